@@ -1,130 +1,139 @@
-"""The public interface for node types: :class:`NodeType`, and helpers for its keys, shapes, parameters and cost estimates.
+"""The public interface for node types: :class:`NodeType`, and what its forward function is called with.
+
+It also exports the names of :mod:`.node_specs` and :mod:`.node_rules`, so that a node type needs only this module.
 
 Shapes do not include the batch axis; ``T`` is a sequence length. Tensors in a kernel have the batch axis first. A "row" is one example.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
-from typing import Any, Final, Protocol
+from dataclasses import dataclass, field
+from typing import Any, Protocol
 
 from dcnr.ids import VNodeId
-from dcnr.model.declarations import BASE_KERNELS, VARIANT_KERNELS, AdapterPart, LoRASite, StateSpec
+from dcnr.model.declarations import AdapterPart, LoRASite, StateSpec
 from dcnr.model.graph import ConfigValue
+from dcnr.model.node_rules import (
+    BIAS,
+    EPS,
+    ROPE_THETA,
+    SEQ_LEN,
+    SOFTCAP,
+    all_alike,
+    along_last,
+    always,
+    axis_of,
+    base_kernels,
+    compute_dtype,
+    copy_of,
+    dimension,
+    expect_dim,
+    expect_float,
+    expect_last,
+    flag,
+    infer_dim,
+    integer,
+    integers,
+    kept_copies,
+    kernels_with,
+    matrix,
+    number,
+    per_element,
+    positions,
+    products,
+    same_shape,
+    taken,
+    text,
+    vector,
+    zero,
+)
+from dcnr.model.node_specs import (
+    AXES_MOST,
+    DIMENSION_MOST,
+    DTYPE_BYTES,
+    DTYPE_OF,
+    ELEMENTS_MOST,
+    FLOATING,
+    HEAD_CHUNK,
+    INIT_STD,
+    INPUT_DTYPES,
+    LLAMA3_ROTATIONS,
+    PRECISIONS,
+    YARN_ROTATIONS,
+    Count,
+    Inputs,
+    Key,
+    Mismatch,
+    ParameterSpec,
+    Settings,
+    TensorSpec,
+    from_numpy,
+)
 
-Settings = Mapping[str, ConfigValue]
-"""A node's config with all defaults, values in their declared types."""
-
-DTYPE_OF: Final[Mapping[str, str]] = {"float32": "float32", "float64": "float64", "bf16": "bfloat16"}
-"""Precisions as named in files, with the dtype of their tensors."""
-LLAMA3_ROTATIONS: Final = (1.0, 4.0)
-YARN_ROTATIONS: Final = (1.0, 32.0)
-"""Bounds of RoPE scaling in all published models: frequencies with fewer rotations in the original context are low, with more are high."""
-PRECISIONS: Final = tuple(DTYPE_OF)
-FLOATING: Final = frozenset(DTYPE_OF.values())
-DTYPE_BYTES: Final[Mapping[str, int]] = {"float32": 4, "float64": 8, "bfloat16": 2, "int64": 8}
-INPUT_DTYPES: Final = ("float32", "float64", "int64")
-"""Dtypes of a model's inputs. Datasets use numpy's dtypes, which do not include bfloat16."""
-HEAD_CHUNK: Final = 1 << 22
-"""Logits per chunk of ``Library.head_cross_entropy``: 16 MiB in float32. It affects bits, by which rows are multiplied together."""
-INIT_STD: Final = 0.02
-DIMENSION_MOST: Final = 2**31 - 1
-"""Limit on the size of a tensor's axis. Tensor libraries use 32-bit indexes in kernels, and a larger number is probably a typo."""
-ELEMENTS_MOST: Final = 2**40
-"""Limit on a tensor's elements: more than any machine can hold, and small enough that no product of sizes overflows."""
-AXES_MOST: Final = 8
-"""Limit on a tensor's number of axes, without the batch axis. Torch's kernels are made for few axes."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class TensorSpec:
-    """Type of a tensor in the graph: its shape without the batch axis, and its dtype (one of :data:`DTYPE_BYTES`)."""
-
-    shape: tuple[int, ...]
-    dtype: str
-
-    @property
-    def elements(self) -> int:
-        return math.prod(self.shape)
-
-    @property
-    def bytes(self) -> int:
-        """Size of the tensor per example, in bytes."""
-        return self.elements * DTYPE_BYTES[self.dtype]
-
-    def __str__(self) -> str:
-        return f"{list(self.shape)} {self.dtype}"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ParameterSpec:
-    """A parameter that a VNode owns. ``init`` is ``normal``, ``zeros`` or ``ones``; ``std`` belongs to normal."""
-
-    name: str
-    shape: tuple[int, ...]
-    dtype: str
-    init: str
-    std: float
-    tensor_type: str = ""
-    """The GGUF type in which releases store this matrix (:mod:`dcnr.model.tensor_types`); '' = they store ordinary floats."""
-
-    @property
-    def elements(self) -> int:
-        return math.prod(self.shape)
-
-    @property
-    def bytes(self) -> int:
-        return self.elements * DTYPE_BYTES[self.dtype]
-
-    @property
-    def wide_dtype(self) -> str:
-        """Dtype of gradient sums and of the optimizer's state, for which bfloat16 is not precise enough."""
-        return from_numpy(self.dtype)
-
-    @property
-    def wide_bytes(self) -> int:
-        return self.elements * DTYPE_BYTES[self.wide_dtype]
-
-
-class Mismatch(Exception):
-    """Raised by a shape rule for invalid inputs. Its message becomes a line of :class:`~dcnr.errors.InvalidNetwork`."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Key:
-    """Schema of one config key of a node type. ``default=None`` means absent, unless ``derive`` computes it from the other values.
-
-    ``kind``: ``str``, ``bool``, ``int``, ``float`` or ``ints`` (a list). ``none``: the text ``none`` means absent. ``count``: the length of
-    ``ints``, to which a single integer is repeated. ``least`` and ``below`` bound each number. ``about`` documents the key, and ``derived``
-    the result of ``derive``.
-    """
-
-    name: str
-    kind: str
-    default: ConfigValue = None
-    required: bool = False
-    derive: Callable[[Settings], ConfigValue] | None = None
-    choices: tuple[str, ...] = ()
-    none: bool = False
-    count: int | None = None
-    least: float | None = None
-    below: float | None = None
-    about: str = ""
-    derived: str = ""
-
-
-Inputs = tuple[TensorSpec, ...]
-Count = Callable[[Settings, Inputs, Inputs], int]
-"""Computes a per-example estimate, such as FLOPs or bytes, from a node's settings, input specs and output specs."""
-
-
-def zero(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> int:
-    return 0
-
-
-# --- arithmetic --------------------------------------------------------------------------------------------
+__all__ = [
+    "AXES_MOST",
+    "BIAS",
+    "DIMENSION_MOST",
+    "DTYPE_BYTES",
+    "DTYPE_OF",
+    "ELEMENTS_MOST",
+    "EPS",
+    "FLOATING",
+    "HEAD_CHUNK",
+    "INIT_STD",
+    "INPUT_DTYPES",
+    "LLAMA3_ROTATIONS",
+    "PRECISIONS",
+    "ROPE_THETA",
+    "SEQ_LEN",
+    "SOFTCAP",
+    "YARN_ROTATIONS",
+    "Call",
+    "Count",
+    "Example",
+    "Inputs",
+    "Kernel",
+    "Key",
+    "Library",
+    "Mismatch",
+    "NodeType",
+    "ParameterSpec",
+    "Probe",
+    "Settings",
+    "Tensor",
+    "TensorSpec",
+    "Tensors",
+    "Weights",
+    "all_alike",
+    "along_last",
+    "always",
+    "axis_of",
+    "base_kernels",
+    "compute_dtype",
+    "copy_of",
+    "dimension",
+    "expect_dim",
+    "expect_float",
+    "expect_last",
+    "flag",
+    "from_numpy",
+    "infer_dim",
+    "integer",
+    "integers",
+    "kept_copies",
+    "kernels_with",
+    "matrix",
+    "number",
+    "per_element",
+    "positions",
+    "products",
+    "same_shape",
+    "taken",
+    "text",
+    "vector",
+    "zero",
+]
 
 Tensor = Any
 """A torch tensor, typed ``Any`` so that describing a model never imports torch. In a kernel's inputs, the batch axis comes first."""
@@ -324,219 +333,3 @@ class NodeType:
     @property
     def is_cost(self) -> bool:
         return self.target is not None
-
-
-# --- typed reading of settings -----------------------------------------------------------------------------
-
-
-def integer(settings: Settings, name: str) -> int:
-    value = settings[name]
-    assert isinstance(value, int)
-    return value
-
-
-def number(settings: Settings, name: str) -> float:
-    value = settings[name]
-    assert isinstance(value, int | float)
-    return float(value)
-
-
-def text(settings: Settings, name: str) -> str:
-    value = settings[name]
-    assert isinstance(value, str)
-    return value
-
-
-def flag(settings: Settings, name: str) -> bool:
-    value = settings[name]
-    assert isinstance(value, bool)
-    return value
-
-
-def integers(settings: Settings, name: str) -> tuple[int, ...]:
-    value = settings[name]
-    assert isinstance(value, tuple)
-    return value
-
-
-# --- precision ---------------------------------------------------------------------------------------------
-
-
-def compute_dtype(settings: Settings) -> str:
-    """The dtype in which a node computes: floating inputs and weights are cast to it, and outputs have it."""
-    # Losses have their own key, in addition to that of every node.
-    return DTYPE_OF[str(settings.get("cost_precision") or settings["activation_precision"])]
-
-
-def taken(settings: Settings, inputs: Inputs) -> Inputs:
-    """Returns the input specs as a node's kernel sees them, with floating ones cast to its compute dtype."""
-    dtype = compute_dtype(settings)
-    if all(spec.dtype not in FLOATING or spec.dtype == dtype for spec in inputs):
-        return inputs
-    return tuple(replace(spec, dtype=dtype) if spec.dtype in FLOATING else spec for spec in inputs)
-
-
-def from_numpy(dtype: str) -> str:
-    """Returns the numpy dtype that can hold ``dtype``: the same one, or float32 for bfloat16."""
-    return "float32" if dtype == "bfloat16" else dtype
-
-
-# --- shape rules that types share --------------------------------------------------------------------------
-
-
-def expect_float(settings: Settings, found: TensorSpec) -> None:
-    if found.dtype != compute_dtype(settings):
-        raise Mismatch(f"found input {found}, expected dtype {compute_dtype(settings)}")
-
-
-def expect_last(settings: Settings, found: TensorSpec, size: int, key: str) -> None:
-    expect_float(settings, found)
-    if not found.shape or found.shape[-1] != size:
-        raise Mismatch(f"found input {found}, expected [.., {size}] ({key})")
-
-
-def expect_dim(settings: Settings, inputs: Inputs) -> Inputs:
-    """Shape rule of types that keep the shape and have ``dim`` as last axis."""
-    expect_last(settings, inputs[0], integer(settings, "dim"), "dim")
-    return inputs
-
-
-def same_shape(settings: Settings, inputs: Inputs) -> Inputs:
-    """Shape rule of elementwise types."""
-    expect_float(settings, inputs[0])
-    return inputs
-
-
-def all_alike(settings: Settings, inputs: Inputs) -> Inputs:
-    """Shape rule of elementwise types with several inputs, without broadcasting."""
-    for slot, spec in enumerate(inputs):
-        expect_float(settings, spec)
-        if spec != inputs[0]:
-            raise Mismatch(f"found input {spec} at slot {slot}, expected {inputs[0]} as at slot 0")
-    return inputs[:1]
-
-
-def axis_of(found: TensorSpec, axis: int) -> int:
-    """Returns ``axis`` as a non-negative index. Raises :class:`Mismatch` if the tensor does not have it."""
-    rank = len(found.shape)
-    if not -rank <= axis < rank:
-        raise Mismatch(f"found input {found}, expected one with axis {axis} (the batch axis is not counted)")
-    return axis % rank
-
-
-def always(_settings: Settings, _inputs: Inputs, _outputs: Inputs) -> bool:
-    """Says that a node type never mixes sequence positions, so that KV-cached decoding may use it: ``by_position`` of elementwise types."""
-    return True
-
-
-def along_last(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> bool:
-    """Whether a node that works along the last axis keeps sequence positions independent (``by_position``): true unless that is its only axis."""
-    return len(inputs[0].shape) > 1
-
-
-def base_kernels(_settings: Settings, _inputs: Inputs) -> tuple[str, ...]:
-    """Says that the base family of native kernels serves a node type: its ``kernel_families``."""
-    return (BASE_KERNELS,)
-
-
-def kernels_with(*keys: str) -> Callable[[Settings, Inputs], tuple[str, ...]]:
-    """Returns the ``kernel_families`` of a type of the base family, whose nodes belong to ``variants`` if they use one of ``keys``."""
-    return lambda settings, _inputs: (
-        (VARIANT_KERNELS, BASE_KERNELS) if any(settings[key] for key in keys) else (BASE_KERNELS,)
-    )
-
-
-# --- parameters --------------------------------------------------------------------------------------------
-
-
-def matrix(settings: Settings, name: str, shape: tuple[int, ...], std_key: str = "init_std") -> ParameterSpec:
-    """Declares a parameter of two or more dimensions, initialized as the node's ``init`` and ``std_key`` settings say."""
-    return ParameterSpec(
-        name=name,
-        shape=shape,
-        dtype=DTYPE_OF[text(settings, "param_precision")],
-        init=text(settings, "init"),
-        std=number(settings, std_key),
-    )
-
-
-def vector(settings: Settings, name: str, size: int, init: str) -> ParameterSpec:
-    """Declares a one-dimensional parameter: a bias (``zeros``) or a norm's gain (``ones``)."""
-    dtype = DTYPE_OF[text(settings, "param_precision")]
-    return ParameterSpec(name=name, shape=(size,), dtype=dtype, init=init, std=0.0)
-
-
-# --- cost estimates, keys ----------------------------------------------------------------------------------
-
-
-def positions(inputs: Inputs) -> int:
-    """Number of vectors along the last axis of the first input."""
-    return math.prod(inputs[0].shape[:-1])
-
-
-def per_element(count: int) -> Count:
-    """Returns a function that estimates a node's FLOPs as ``count`` per input element. A transcendental function counts as eight."""
-
-    def flops(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
-        return count * sum(spec.elements for spec in inputs)
-
-    return flops
-
-
-def products(_settings: Settings, inputs: Inputs, outputs: Inputs) -> int:
-    """Returns the FLOPs of multiplying the first input by a matrix."""
-    return 2 * inputs[0].elements * outputs[0].shape[-1]
-
-
-def kept_copies(count: int) -> Count:
-    """Returns a function that estimates a node's bytes saved for backward (``NodeType.kept``) as ``count`` times its first input."""
-
-    def kept(_settings: Settings, inputs: Inputs, _outputs: Inputs) -> int:
-        return count * inputs[0].bytes
-
-    return kept
-
-
-def infer_dim(_config: Settings, inputs: Inputs, _tied: tuple[int, ...] | None) -> Settings:
-    return {"dim": inputs[0].shape[-1]} if inputs[0].shape else {}
-
-
-def dimension(
-    name: str,
-    about: str,
-    *,
-    required: bool = False,
-    derive: Callable[[Settings], ConfigValue] | None = None,
-    derived: str = "",
-) -> Key:
-    return Key(
-        name=name,
-        kind="int",
-        required=required,
-        derive=derive,
-        least=1,
-        below=DIMENSION_MOST + 1,
-        about=about,
-        derived=derived,
-    )
-
-
-def copy_of(name: str) -> Callable[[Settings], ConfigValue]:
-    return lambda settings: settings.get(name)
-
-
-SEQ_LEN: Final = dimension("seq_len", "Longest sequence; unlimited if absent.")
-ROPE_THETA: Final = Key(
-    name="rope_theta", kind="float", default=10000.0, least=1.0, about="Base of the rotation angles."
-)
-BIAS: Final = Key(name="bias", kind="bool", default=True, about="Whether a bias is added.")
-SOFTCAP: Final = Key(
-    name="softcap",
-    kind="float",
-    none=True,
-    least=1e-6,
-    about="Soft-capping: each product y becomes `softcap` * tanh(y / `softcap`).",
-)
-EPS: Final = Key(
-    name="eps", kind="float", default=1e-5, least=0.0, about="Added under the root to prevent a division by 0."
-)
