@@ -58,7 +58,7 @@ class PersonalKeys:
         self._unknown += not known
         try:
             # A person may have been added a moment ago.
-            since = now - limits.people_refresh_s * known
+            since = now - limits.people_refresh_s if known else now
             await self._fetched(since, limits.people_refresh_s if usable else limits.people_stale_s)
         finally:
             self._unknown -= not known
