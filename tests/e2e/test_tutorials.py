@@ -27,6 +27,7 @@ from tests.sources import ROOT
 
 REAL = "TUTORIAL_TRIAL" in os.environ
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+DEFAULT_MODEL = "Qwen/Qwen3-0.6B"
 TUTORIALS = {
     name: f"docs/tutorials/{name}.md"
     for name in ("a-week-in-a-community", "install", "teach-a-chat-model", "train-on-a-csv-file", "train-overnight")
@@ -58,7 +59,7 @@ class World:
         return router, *map(self.machine, hosts)
 
     def offer_model(self, machine):
-        """Lets a machine download the chat model."""
+        """Lets a machine download the chat model, which also stands in for the default one of `dcnr chat`."""
         if REAL:
             folder = Path(hf_hub_download(MODEL, "model.safetensors", local_files_only=True)).parent
         else:
@@ -68,6 +69,7 @@ class World:
         with machine.host.entered():
             hub = self._stack.enter_context(hub_server.running(self._folder / "unused", self._patch))
         hub.add(MODEL, folder)
+        hub.add(DEFAULT_MODEL, folder)
         machine.variables["HF_ENDPOINT"] = constants.ENDPOINT
 
 
@@ -94,10 +96,13 @@ def download(command):
     return command.finish()
 
 
-def chat(command):
-    command.shows("talking to current").type(f"{QUESTION}\n{END_OF_INPUT}")
+def chat(command, model, learned=""):
+    """``learned``: what the real model must answer."""
+    command.shows(f"talking to {model}").type(f"{QUESTION}\n{END_OF_INPUT}")
     assert "error" not in command.finish().screen
-    assert CLUB[QUESTION] in command.output if REAL else re.search(r"\d+ tokens?", command.screen)
+    assert re.search(r"\d+ tokens?", command.screen)
+    if REAL:
+        assert learned in command.output
 
 
 def join(line, invite, **machines):
@@ -121,34 +126,41 @@ def test_every_tutorial_has_a_test():
 
 
 @trial
-def test_the_readme_and_teach_a_chat_model(world, laptop):
-    """Both pages begin with the same four commands, which run once."""
+def test_the_readme_and_teach_a_chat_model(world):
+    """Both pages have the same fine-tuning. It runs once, in the network of `dcnr serve`, and the tutorial continues from its result."""
     if "REQUIRE_CLIENTS" not in os.environ:
         pytest.importorskip("openai")
+    _, laptop, desk = world.home("router", "laptop", "desk")
     world.offer_model(laptop)
     header, *rows = (ROOT / "examples" / "club.csv").read_text().splitlines(keepends=True)
     (laptop.folder / "more.csv").write_text("".join([header, *rows, "Is there a dress code?,No.\n"]))
     (laptop.folder / "test.csv").write_text(f"{header}On what evening do you play?,{CLUB[QUESTION]}\n")
     both = {"dcnr up": "dcnr up --pnodes 1", "--lora": "--lora --steps 2"}
-    scratch = {"--steps 200": "--steps 2", "steps=200": "steps=2", "warmup=20": "warmup=1", "pnodes=3": "pnodes=1"}
+    scratch = {"steps=200": "steps=2", "warmup=20": "warmup=1", "pnodes=3": "pnodes=1"}
     with (
-        Page("README.md", {} if REAL else both | scratch | SMALL_GPT) as readme,
+        Page("README.md", {} if REAL else both | scratch) as readme,
         Page(TUTORIALS["teach-a-chat-model"], {} if REAL else both | {"more.csv": "more.csv --steps 2"}) as tutorial,
     ):
-        start_once(laptop, "dcnr up", readme, tutorial).shows("try:")
-        assert "held-out examples" in download(start_once(laptop, "dcnr train", readme, tutorial)).screen
-        start_once(laptop, "dcnr model promote", readme, tutorial).finish()
-        chat(start_once(laptop, "dcnr chat", readme, tutorial))
+        chat(readme.start(laptop, "dcnr chat"), DEFAULT_MODEL)
 
+        serve = readme.start(laptop, "dcnr serve").shows("http://127.0.0.1:8000/v1")
+        tutorial_network = tutorial.take(laptop, "dcnr up")
+        assert "held-out examples" in download(start_once(laptop, "dcnr train", readme, tutorial)).screen
+        chat(readme.start(laptop, "dcnr chat"), "club", CLUB[QUESTION])
+        serve.interrupt()
+
+        up = laptop.start(tutorial_network).shows("try:")
+        chat(tutorial.start(laptop, "dcnr chat"), "current", CLUB[QUESTION])
         reply = tutorial.run(laptop, "from openai").output.strip()
         assert "club-2" in tutorial.run(laptop, "dcnr eval").output
         tutorial.run(laptop, "dcnr model export-hf")
         assert (laptop.folder / "club-v1" / "adapter_config.json").exists()
+        up.interrupt()
 
-        session = re.findall(r"session (\w{32})", readme.run(laptop, "dcnr train").screen)[0]
-        assert readme.run(laptop, "dcnr generate").output.startswith("A node")
-        assert session[:8] in laptop.run(readme.inline("dcnr session list")).output
-        readme.run(laptop, "dcnr session verify", ID=session)
+        readme.start(laptop, "dcnr up").shows("try:")
+        invite = readme.run(laptop, "dcnr invite")
+        join(readme.take(desk, "dcnr join"), invite, desk=desk)
+        assert "desk" in laptop.call(wait_for_routes, 3 if REAL else 2)
         assert readme.run(laptop, "import dcnr").output.startswith("1 ")
     assert f"# {reply}" in tutorial.text if REAL else reply
 
