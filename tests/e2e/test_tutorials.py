@@ -137,6 +137,7 @@ def test_the_readme_and_teach_a_chat_model(world):
     (laptop.folder / "test.csv").write_text(f"{header}On what evening do you play?,{CLUB[QUESTION]}\n")
     both = {"dcnr up": "dcnr up --pnodes 1", "--lora": "--lora --steps 2"}
     scratch = {"steps=200": "steps=2", "warmup=20": "warmup=1", "pnodes=3": "pnodes=1"}
+    scratch["layers=4, dim=192, heads=6, vocab=1024"] = "layers=1, dim=32, heads=2, vocab=300"
     with (
         Page("README.md", {} if REAL else both | scratch) as readme,
         Page(TUTORIALS["teach-a-chat-model"], {} if REAL else both | {"more.csv": "more.csv --steps 2"}) as tutorial,
