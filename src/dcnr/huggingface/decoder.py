@@ -140,9 +140,14 @@ class DecoderSpec:
         return replace(self, positions=min([self.positions, *unused]), layers=tuple(layers))
 
 
+def yarn_mscale(factor: float, mscale: float = 1.0) -> float:
+    """Returns the number by which YaRN (Peng et al., 2023) multiplies queries and keys, for a context that is ``factor`` times as long."""
+    return 0.1 * mscale * math.log(factor) + 1.0
+
+
 def usual_scale(head_dim: int, rope: Rope | None) -> float:
     """Returns the default scale of attention scores: 1/sqrt(head_dim), with YaRN's correction."""
-    sharper = 0.1 * math.log(rope.factor) + 1.0 if rope is not None and rope.kind == "yarn" else 1.0
+    sharper = yarn_mscale(rope.factor) if rope is not None and rope.kind == "yarn" else 1.0
     return sharper**2 / math.sqrt(head_dim)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dcnr.errors import InvalidNetwork
-from dcnr.huggingface.decoder import Rope
+from dcnr.huggingface.decoder import Rope, yarn_mscale
 from dcnr.model.node_type import DIMENSION_MOST
 
 CONFIG = "config.json"
@@ -149,10 +149,10 @@ def read_rope(name: str, given: Any, theta: float, positions: int, original_len:
     sharper = 1.0
     if kind == "yarn":
         # The factor applies to both queries and keys, so scores get its square.
-        usual = 0.1 * math.log(factor) + 1.0
+        usual = yarn_mscale(factor)
         if values.get("mscale") and values.get("mscale_all_dim"):
             above, below = (positive(f"{name}.{key}", values[key]) for key in ("mscale", "mscale_all_dim"))
-            usual = (0.1 * above * math.log(factor) + 1.0) / (0.1 * below * math.log(factor) + 1.0)
+            usual = yarn_mscale(factor, above) / yarn_mscale(factor, below)
         sharper = positive(f"{name}.attention_factor", values.get("attention_factor", usual))
     return Rope(theta=theta, kind=kind, factor=factor, original_len=original), sharper**2
 

@@ -17,6 +17,8 @@ from dcnr.model.node_type import LLAMA3_ROTATIONS, YARN_ROTATIONS
 _TAU: Final = Decimal(math.tau)
 _TERMS: Final = 12
 """Terms of each Taylor series. For angles up to pi, the first one left out is below 1e-11."""
+_LEAST_GROWTH = 256
+"""Least number of positions that a :class:`RopeTable` computes ahead. A long one grows by an eighth."""
 
 
 class Rope(NamedTuple):
@@ -73,7 +75,8 @@ class RopeTable:
 
     def __getitem__(self, positions: NDArray) -> NDArray:
         if (last := int(positions.max())) >= len(self._table):
-            more = cos_sin(self._frequencies, np.arange(len(self._table), last + 1 + max(256, last // 8)))
+            end = last + 1 + max(_LEAST_GROWTH, last // 8)
+            more = cos_sin(self._frequencies, np.arange(len(self._table), end))
             self._table = np.concatenate([self._table, more])
         rows: NDArray = self._table[positions]
         return rows

@@ -41,6 +41,9 @@ _SQRT_HALF_BITS: Final = 0x3F3504F3
 _EXP_RANGE: Final = (-60.0, 80.0)
 _ERFC: Final = (0.3275911, (1.061405429, -1.453152027, 1.421413741, -0.284496736, 0.254829592, 0.0))
 """Abramowitz and Stegun, formula 7.1.26, whose error is below 1.5e-7."""
+_MANTISSA_BITS: Final = 23
+_WITHOUT_SIGN: Final = 0x7FFFFFFF
+"""Mask of all bits of a float32 but its sign."""
 
 
 def at_least(x: Value, bound: Value | float) -> Value:
@@ -84,7 +87,7 @@ def largest_magnitude(x: Array, term: Callable[[Value], Value]) -> Value:
     """The largest absolute value of ``term(at)`` over the chunks of ``x``. Bits are compared as integers, so that a NaN wins."""
     found = Variable(zeros(I32))
     for at in x.chunks():
-        found.set(at_least(found.get(), term(at).view(I32) & 0x7FFFFFFF))
+        found.set(at_least(found.get(), term(at).view(I32) & _WITHOUT_SIGN))
     return fold(found.get(), at_least).view(F32)
 
 
@@ -97,7 +100,7 @@ def square(x: Value) -> Value:
 
 
 def magnitude(x: Value) -> Value:
-    return (x.view(I32) & 0x7FFFFFFF).view(F32)
+    return (x.view(I32) & _WITHOUT_SIGN).view(F32)
 
 
 def look_up(table: Sequence[int], codes: Value) -> Value:
@@ -139,13 +142,13 @@ def exp(x: Value) -> Value:
     power = shifted - _ROUND
     rest = clamped - power * _LN2_HIGH - power * (_LN2 - _LN2_HIGH)
     series = _polynomial(rest, [1 / math.factorial(order) for order in range(6, -1, -1)])
-    return select(x < least, 0.0, series * ((shifted.view(I32) + 127) << 23).view(F32))
+    return select(x < least, 0.0, series * ((shifted.view(I32) + 127) << _MANTISSA_BITS).view(F32))
 
 
 def log(x: Value) -> Value:
     """The natural logarithm of a positive normal number: its binary exponent, and the series of 2 artanh for the rest. A NaN stays."""
-    exponent = (x.view(I32) - _SQRT_HALF_BITS) >> 23
-    rest = (x.view(I32) - (exponent << 23)).view(F32)
+    exponent = (x.view(I32) - _SQRT_HALF_BITS) >> _MANTISSA_BITS
+    rest = (x.view(I32) - (exponent << _MANTISSA_BITS)).view(F32)
     ratio = (rest - 1.0) / (rest + 1.0)
     series = ratio * _polynomial(square(ratio), [2 / order for order in range(9, 0, -2)])
     return exponent.cast("sitofp", F32) * _LN2 + series + 0.0 * x

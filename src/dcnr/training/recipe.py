@@ -47,6 +47,8 @@ LORA_INT8 = "lora-int8"
 """Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
 RELEASES = "releases"
 """Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
+_COSINE_DEGREE = 24
+"""Degree of the Taylor polynomial of the cosine schedule. It affects bits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,7 +139,7 @@ def _cosine_by_series(schedule: Schedule, peak: float, done: int, steps: int) ->
     """The cosine schedule with equal bits everywhere: (1 + cos x) / 2 is the square of cos(x / 2), which is summed as a Taylor series."""
     half = 0.5 * math.pi * (done - schedule.warmup) / max(1, steps - schedule.warmup)
     cosine = 1.0
-    for power in range(24, 0, -2):
+    for power in range(_COSINE_DEGREE, 0, -2):
         cosine = 1.0 - cosine * half * half / (power * (power - 1))
     return schedule.min_lr + (peak - schedule.min_lr) * cosine * cosine
 

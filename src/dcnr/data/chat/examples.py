@@ -39,6 +39,8 @@ NO_ANSWER = "no answer", "Add their answers to train on them"
 Messages = Sequence[Mapping[str, Any]]
 _Rendering = str | UsageError
 """A rendered conversation, or the template's refusal."""
+_OVERHEAD_CHARACTERS = 200
+"""Size that each rendering adds to a batch besides its messages and its template."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -154,7 +156,8 @@ class ChatTokenizer:
             batch.append(
                 Tokenized(conversation=conversation, messages=messages, answers=answers, remarks=remarks, length=least)
             )
-            size += (sum(characters) + 2 * sum(thoughts) + len(self._chat.chat_template) + 200) * max(1, len(answers))
+            rendered = sum(characters) + 2 * sum(thoughts) + len(self._chat.chat_template) + _OVERHEAD_CHARACTERS
+            size += rendered * max(1, len(answers))
             if size >= BATCH_CHARACTERS:
                 yield batch
                 batch, size = [], 0

@@ -39,6 +39,8 @@ _CHUNK_VALUES = 1 << 22
 """Number of values that are converted at once, so that a large embedding is not copied several times."""
 _OLLAMA_ENGINE = ("qwen3", "qwen3moe", "qwen35", "qwen35moe", "gemma3", "gemma4", "mistral3")
 """The architectures that Ollama 0.24 computes with its own code, and not with llama.cpp's."""
+_QUANTIZED_BLOCK = 32
+"""Number of weights in a quantized block. A matrix whose rows are not whole blocks is written in F16."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +81,7 @@ class GgufModel:
         # As in llama.cpp's converter, routers are not rounded: a small error would choose other experts.
         if is_matrix(info, source) and ".ffn_gate_inp" not in source.name:
             width = next(spec.shape[1] for spec in info.parameters if spec.name == source.parts[0][0])
-            kind = _Type.F16 if width % 32 else self._type
+            kind = _Type.F16 if width % _QUANTIZED_BLOCK else self._type
         return _Tensor(name=source.name, shape=source.file_shape(info), type=kind)
 
     def write(self, file: BinaryIO, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata) -> None:
