@@ -20,7 +20,7 @@ from tests.e2e.processes import Processes
 from tests.e2e.test_inference import PROMPT
 from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import SHORT, audited, signed
-from tests.metrics.scraping import free_address, get
+from tests.metrics.scraping import free_address, get, scrape
 from tests.waiting import until
 
 LIMITS = "--disk", "20G", "--up", "600K", "--down", "600K"
@@ -61,8 +61,8 @@ class Club:
     def start_founder(self):
         self.founder = self._start("orchestrator", "orchestrator", "--charter", "charter.json")
 
-    def start_standby(self, name, http="127.0.0.1:0"):
-        return self._start(name, "standby", self.invite, "--http", http, *LIMITS)
+    def start_standby(self, name, http="127.0.0.1:0", options=()):
+        return self._start(name, "standby", self.invite, "--http", http, *LIMITS, *options)
 
     def start_pnode(self, name, *options, invite=None):
         return self._start(name, "pnode", "--bootstrap", invite or self.invite, "--threads", "1", *options)
@@ -131,7 +131,8 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
         client.remove_person("Ben")
         club.copied(other)
     club.founder.kill()
-    one = club.start_standby("one")
+    metrics = free_address()
+    one = club.start_standby("one", options=("--metrics", metrics))
 
     call(one, m.SubmitExamples(key=ben, examples=(example("of a removed person"),)))
     call(other, m.SubmitExamples(key=ana, examples=(example("at the other"),)))
@@ -162,6 +163,7 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     until(lambda: submissions(one, ana) == [("at the other", "pending"), ("kept", "pending")])
     until(lambda: not list((one.home / "store" / "standby" / "queue").glob("*/*")))
     assert len(list((one.home / "store" / "people" / "texts").iterdir())) == 2
+    assert scrape(metrics)["dcnr_standbys"] == 1
 
 
 @pytest.mark.trial

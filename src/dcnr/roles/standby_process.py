@@ -159,7 +159,8 @@ class StandbyProcess:
         hub.tunnels.orchestrator = self._relay_address
         self._security.check_available = self._check_available
         if self._options.metrics is not None:
-            wiring.measure(self._options.metrics, mirror, None, lambda: (follower.state(), *follower.others()))
+            endpoint = self._options.metrics.duplicate()  # After a restart or a takeover, the socket is needed again.
+            wiring.measure(endpoint, mirror, None, lambda: (follower.state(), *follower.others()))
         listens(hub.commands)
         return await wiring.run_machine(self._background())
 

@@ -30,6 +30,10 @@ class MetricsEndpoint:
     listener: socket.socket
     keys: tuple[str, ...] = field(repr=False)
 
+    def duplicate(self) -> MetricsEndpoint:
+        """Returns this endpoint with a duplicate of its socket. Serving closes the socket at the end, so an endpoint serves only once."""
+        return MetricsEndpoint(listener=self.listener.dup(), keys=self.keys)
+
     @asynccontextmanager
     async def serving(self, collect: Callable[[], Awaitable[Iterable[Metric]]]) -> AsyncIterator[None]:
         """Serves the metrics that ``collect`` returns, and the standard ones of this process, during the block."""
