@@ -64,6 +64,8 @@ class Folder(ModelDescription):
 
     remarks: tuple[str, ...]
     """Further notes on the import for the user, as sentences."""
+    network: Network = field(repr=False, compare=False)
+    """The analyzed :attr:`definition`."""
     _tensors: tuple[TensorMap, ...] = field(repr=False)
     _stored: Mapping[str, FileTensor] = field(repr=False)
 
@@ -158,6 +160,7 @@ def read_pretrained(
         origin={**(origin or origin_of(folder)), **layout},
         ignored=config.ignored,
         remarks=tuple(remarks),
+        network=network,
         _tensors=mappings,
         _stored=stored,
     )

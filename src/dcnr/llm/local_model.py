@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.completions.outputs import TokenChunk
@@ -15,7 +16,7 @@ from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.model_runner import load, threads_for
 from dcnr.inference.requests import new_request
-from dcnr.inference.serving_class import find_backend
+from dcnr.inference.serving_class import backend_for, find_backend
 from dcnr.json_documents import field_values
 from dcnr.llm.async_engine import AsyncEngine
 from dcnr.llm.cache import packed_folder
@@ -55,7 +56,8 @@ class ModelLoader:
             raise UsageError("dtype: GGUF weights are never converted: leave it out", argument="dtype")
         self._precision = precision_for(written, precision)
         self._threads, self._templates = threads_for(written, threads), templates
-        needs, free_bytes = memory(rewritten(written, SERVING), self._precision, LIMITS), available_bytes()
+        self._served = rewritten(written, SERVING)
+        needs, free_bytes = memory(self._served, self._precision, LIMITS), available_bytes()
         self._context = max_model_len or needs.context(free_bytes)
         if self._context > needs.longest:
             raise UsageError(
@@ -66,24 +68,29 @@ class ModelLoader:
 
     def load(self, files: ModelFiles) -> LocalModel:
         """Packs the weights, or maps them from the cache. Raises :class:`Unavailable` if the native kernels do not work."""
-        backend = find_backend(self._precision, self._threads)
+        backend = backend_for(self._served, find_backend(self._precision, self._threads))
         if backend.target is None:
             raise Unavailable(f"the native kernels cannot be used here: {backend.fallback}")
-        written, tokenizer = files.network, load_tokenizer(files.tokenizer)
+        written = files.network
         # Unless the weights are GGUF, an adapter is merged into them. Caching that would take the size of the model for each adapter.
         merged = files.lora is not None and not written.gguf
-        with files.weight_files() as weights:
+        with files.weight_files() as weights, ThreadPoolExecutor(1) as beside:
+            reading = beside.submit(
+                load_tokenizer, files.tokenizer
+            )  # The checksum of the packed weights releases the GIL.
             settings: dict[str, Any] = {
                 "files": weights,
                 "rewrites": TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite),
                 "precision": self._precision,
-                "vocabulary": tokenizer.vocab,
+                "vocabulary": 0,
                 "positions": self._kv_tokens,
                 "parts": [],
                 "part": 0,
                 "packed_folder": None if merged else packed_folder(written.definition.name, files.base.paths),
             }
             runner = load(written, settings, backend)
+        tokenizer = reading.result()
+        runner = replace(runner, vocabulary=min(runner.vocabulary, tokenizer.vocab))
         return_freed_memory()
         engine = AsyncEngine(runner, tokenizer, self._context)
         return LocalModel(tokenizer=tokenizer, release=files, templates=self._templates, engine=engine)

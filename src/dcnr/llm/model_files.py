@@ -18,7 +18,6 @@ from dcnr.huggingface.importing import Folder
 from dcnr.huggingface.sources import locate, read_folder, resolved
 from dcnr.ids import VNodeId
 from dcnr.inference.stored_weights import WeightFile
-from dcnr.model.analysis import analyse
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.platform.progress_bar import progress_bar
@@ -87,7 +86,7 @@ def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolde
     files = ModelFiles(
         name=str(path.absolute()) if os.path.exists(path) else os.fspath(name),
         base=model,
-        network=analyse(model.definition),
+        network=model.network,
         tokenizer=model.tokenizer,
         chat_template=model.chat_template,
         generation=model.generation,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import codecs
+import copy
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -19,7 +20,7 @@ from typing import Any
 import numpy as np
 import tokenizers
 from numpy.typing import NDArray
-from tokenizers import decoders, models, pre_tokenizers, trainers
+from tokenizers import decoders, models, normalizers, pre_tokenizers, trainers
 
 from dcnr.errors import InvalidData
 from dcnr.inference.special_tokens import default_separator, steps
@@ -185,15 +186,16 @@ class Tokenizer:
         """Returns a variant of a tokenizer that matches special tokens, except where :meth:`escape` has marked them."""
         if not self.special:
             return plain
-        document = json.loads(plain.to_str())
-        normalizers = steps(document["normalizer"])
-        if not normalizers:  # Then it makes no difference whether tokens are matched before normalization.
-            for token in document["added_tokens"]:
-                token["normalized"] &= not token["special"]
-        remove = {"type": "Replace", "pattern": {"String": _BREAK}, "content": ""}
-        inner = _from_document(document | {"normalizer": {"type": "Sequence", "normalizers": [remove, *normalizers]}})
-        inner.encode_special_tokens = False
-        return inner
+        variant = tokenizers.Tokenizer(plain.model)  # It shares the vocabulary and the merges, which take long to load.
+        remove_marks = normalizers.Replace(_BREAK, "")
+        normalizes = plain.normalizer is not None and bool(steps(json.loads(plain.normalizer.__getstate__())))
+        variant.normalizer = normalizers.Sequence([remove_marks, plain.normalizer]) if normalizes else remove_marks
+        variant.pre_tokenizer, variant.post_processor = plain.pre_tokenizer, plain.post_processor
+        added = [token for _, token in sorted(plain.get_added_tokens_decoder().items())]
+        if not normalizes:  # Then it makes no difference whether tokens are matched before normalization.
+            added = [_unnormalized(token) if token.special else token for token in added]
+        variant.add_tokens(added)
+        return variant
 
     def encode_parts(self, parts: Sequence[tuple[str, bool]]) -> list[list[int]]:
         """Encode parts of documents, each with whether it begins its document."""
@@ -275,8 +277,7 @@ def load_tokenizer(data: bytes) -> Tokenizer:
     if data.startswith(POINTER):
         raise InvalidData(f"not a tokenizer.json but {POINTED}")
     try:
-        document = json.loads(data.decode())
-        inner = _from_document(document)
+        inner = tokenizers.Tokenizer.from_str(data.decode())
         if not inner.get_vocab_size():
             raise ValueError("its vocabulary is empty")
     except Exception as error:  # The library raises no more specific exception for an invalid file.
@@ -292,9 +293,21 @@ def _from_document(document: dict[str, Any]) -> tokenizers.Tokenizer:
     return inner
 
 
+def _unnormalized(token: tokenizers.AddedToken) -> tokenizers.AddedToken:
+    """Returns a special token that is matched before the text is normalized."""
+    return tokenizers.AddedToken(
+        token.content,
+        single_word=token.single_word,
+        lstrip=token.lstrip,
+        rstrip=token.rstrip,
+        normalized=False,
+        special=True,
+    )
+
+
 def _without_prefix(document: dict[str, Any]) -> dict[str, Any]:
     """Returns a copy of a ``tokenizer.json`` that inserts no space at the beginning of a text."""
-    changed: dict[str, Any] = json.loads(json.dumps(document))
+    changed = document | {"pre_tokenizer": copy.deepcopy(document["pre_tokenizer"])}
     if any(step["type"] == "Prepend" for step in steps(changed["normalizer"])):
         rest = [step for step in steps(changed["normalizer"]) if step["type"] != "Prepend"]
         changed["normalizer"] = {"type": "Sequence", "normalizers": rest}
@@ -311,8 +324,9 @@ def _table(words: dict[str, int], decoder: dict[str, Any] | None, inner: Any) ->
     kinds = [step["type"] for step in steps(decoder)]
     if "ByteLevel" in kinds:
         alphabet = _byte_alphabet()
+        letters, to_latin1 = frozenset(alphabet), str.maketrans(alphabet)
         return {
-            number: bytes(alphabet[c] for c in word) if all(c in alphabet for c in word) else word.encode()
+            number: word.translate(to_latin1).encode("latin-1") if letters.issuperset(word) else word.encode()
             for word, number in words.items()
         }, False
     table: dict[int, bytes] = {}

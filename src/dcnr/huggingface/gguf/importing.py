@@ -51,7 +51,8 @@ class GgufImport(ModelDescription):
 
     remarks: tuple[str, ...]
     """Notes on the import for the user, as sentences."""
-    _network: Network = field(repr=False, compare=False)
+    network: Network = field(repr=False, compare=False)
+    """The analyzed :attr:`definition`."""
     _source: GgufSource = field(repr=False)
     _tensors: tuple[tuple[TensorMap, GgufTensor], ...] = field(repr=False)
 
@@ -77,7 +78,7 @@ class GgufImport(ModelDescription):
     def object_of(self, vnode: VNodeId) -> bytes:
         """Returns one VNode's weights as a state object. Raises :class:`InvalidData`."""
         tensors = {mapping: tensor for mapping, tensor in self._tensors if mapping.vnode == vnode}
-        return _object(self._network.vnodes[vnode], tensors)
+        return _object(self.network.vnodes[vnode], tensors)
 
     @property
     def paths(self) -> list[Path]:
@@ -192,7 +193,7 @@ def read_gguf(
         or (source.on_hub.licence if source.on_hub else ""),
         origin=origin,
         remarks=(*source.remarks, *text.remarks, *filter(None, [template_remark])),
-        _network=analyse(definition),
+        network=analyse(definition),
         _source=source,
         _tensors=tuple((mapping, stored[mapping.name]) for mapping in mappings),
     )

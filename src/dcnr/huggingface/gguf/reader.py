@@ -32,6 +32,8 @@ ENTRIES_MOST = 1 << 15
 """Limit for the keys, and for the tensors, of a model. The deepest one that can be imported has half as many tensors."""
 _NAME_BYTES_MOST, _DIMENSIONS_MOST = 1024, 4
 _READ_AHEAD_BYTES = 1 << 20
+_LENGTH_BYTES = 8
+"""Size of the number that precedes a string."""
 _TYPES = {kind.value: (kind.name, *sizes) for kind, sizes in gguf.GGML_QUANT_SIZES.items()}
 """Name, weights per block and bytes per block of each tensor type, by its number."""
 _SCALARS = {kind.value: np.dtype(one).newbyteorder("<") for kind, one in gguf.GGUFReader.gguf_scalar_to_np.items()}
@@ -174,11 +176,24 @@ class _Parser:
 
     def _values(self, kind: int, count: int) -> list[Any]:
         if kind == GGUFValueType.STRING:
-            return [self._string(HEADER_BYTES_MOST) for _ in range(count)]
+            return self._strings(count)
         if kind not in _SCALARS:
             found = "an array of arrays" if kind == GGUFValueType.ARRAY else f"a value of the type {kind}"
             raise self._damaged(found, "numbers, strings or an array of them")
         return list(np.frombuffer(self._take(count * _SCALARS[kind].itemsize), _SCALARS[kind]).tolist())
+
+    def _strings(self, count: int) -> list[str]:
+        """Reads an array of strings. Those within the buffer are decoded in place, because a vocabulary has hundreds of thousands."""
+        strings = []
+        for _ in range(count):
+            first = self._position - self._buffer_first + _LENGTH_BYTES
+            end = first + int.from_bytes(self._buffer[first - _LENGTH_BYTES : first], "little")
+            if end <= len(self._buffer):
+                strings.append(self._buffer[first:end].decode("utf-8", "replace"))
+                self._position = self._buffer_first + end
+            else:
+                strings.append(self._string(HEADER_BYTES_MOST))
+        return strings
 
     def _string(self, most: int) -> str:
         return self._take(self._count("bytes in a string", most)).decode(errors="replace")
