@@ -142,7 +142,9 @@ def test_the_readme_and_teach_a_chat_model(world):
         Page("README.md", {} if REAL else both | scratch) as readme,
         Page(TUTORIALS["teach-a-chat-model"], {} if REAL else both | {"more.csv": "more.csv --steps 2"}) as tutorial,
     ):
-        chat(readme.start(laptop, "dcnr chat"), DEFAULT_MODEL)
+        first_chat = readme.start(laptop, "dcnr chat")
+        first_chat.shows(f"Download {DEFAULT_MODEL}? [y/N]").type("y\n")
+        chat(first_chat, DEFAULT_MODEL)
 
         serve = readme.start(laptop, "dcnr serve").shows("http://127.0.0.1:8000/v1")
         tutorial_network = tutorial.take(laptop, "dcnr up")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
@@ -64,6 +65,9 @@ def chat(
 
     Ctrl-C stops a response, Ctrl-D ends. From a pipe, each line is a message.
     """
+    # No tokenizer reads half a character. This cannot be set after a read, such as the answer to "Download?".
+    if isinstance(sys.stdin, io.TextIOWrapper):
+        sys.stdin.reconfigure(errors="replace")
     with running_network(network, "this conversation") as address:
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import sys
 import time
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
@@ -29,8 +28,6 @@ class Terminal:
         self._loop = loop
         self._conversation = conversation
         self._interactive = sys.stdin.isatty()
-        if isinstance(sys.stdin, io.TextIOWrapper):
-            sys.stdin.reconfigure(errors="replace")  # No tokenizer reads half a character.
         with suppress(ImportError):  # With it, arrow keys change the line and bring former ones back.
             import readline  # noqa: F401
 
