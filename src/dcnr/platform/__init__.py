@@ -1,5 +1,6 @@
-"""What differs between POSIX systems and Windows. Both sides have the same modules with the same functions, which ``posix`` documents.
+"""The operating system: files, child processes, threads, memory and terminals.
 
+``posix`` and ``windows`` have what differs between the systems: the same modules with the same functions, which ``posix`` documents.
 Elsewhere, a lint rule refuses ``fcntl``, ``resource``, signals, ``exec`` and the other calls that only one side has.
 """
 

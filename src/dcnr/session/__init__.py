@@ -1,1 +1,1 @@
-"""The data model of a training session: recipe, record, log, checkpoint and dataset manifests, releases and events."""
+"""The data model of a training session: record, log, checkpoint manifests, releases and events. :mod:`dcnr.training` has its recipe."""

@@ -1,4 +1,4 @@
-"""Constrained decoding with llguidance: JSON schemas as grammars, their validation in a sandbox, and the token masks of a completion."""
+"""Constrained decoding with llguidance: JSON schemas as grammars, and the token masks of a completion."""
 
 from functools import cache
 from importlib import metadata
