@@ -27,6 +27,8 @@ BOTH = "give --listen HOST:PORT, or --host and --port, not both"
         ("--listen 81", {"DCNR_SERVE_PORT": "82"}, "", "127.0.0.1:81 is taken"),
         ("--port 82", {"DCNR_SERVE_LISTEN": "81"}, "", "127.0.0.1:82 is taken"),
         ("", {"DCNR_SERVE_LISTEN": "81"}, "[serve]\nport = 82", "127.0.0.1:81 is taken"),
+        ("", {}, "listen = '0.0.0.0:50050'", "127.0.0.1:8000 is taken"),
+        ("", {}, "port = 82\n[serve]\nlisten = 81", "127.0.0.1:81 is taken"),
         ("", {}, "listen = 81\n[serve]\nport = 82", "127.0.0.1:82 is taken"),
     ],
 )

@@ -39,6 +39,8 @@ FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")
 """Global options that are also accepted after the command's name, where people look for them."""
+_ONLY_IN_OWN_TABLE = {("serve", "listen")}
+"""Options that a key above all tables does not set. There, ``listen`` is the address of a network, to which the API must not move."""
 
 Command = Any
 """Type of Typer's commands, groups and parameters, whose classes are private to Typer."""
@@ -218,6 +220,7 @@ def _fill(
         normalized = key.replace("-", "_")
         # Above all tables a key is for every command that has the option.
         matching = [o for o in known if normalized in o.keys and (o.path == path or not path)]
+        matching = [o for o in matching if path or (*o.path, normalized) not in _ONLY_IN_OWN_TABLE]
         # A value of ``dcnr`` itself would take the place of the group's table: ``config``, which no file can name anyway.
         matching = [o for o in matching if o.path or key not in below]
         where = ".".join((*path, key))
