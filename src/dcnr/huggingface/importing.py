@@ -267,7 +267,8 @@ def check_tensors(
     if surplus:
         raise InvalidData(f"{where}: found also {some(surplus)}, expected only weights that {config} describes")
     for tensor in expected:
-        if (actual := shapes[tensor.name]) != (shape := tensor.file_shape(network.vnodes[tensor.vnode])):
+        actual, shape = shapes[tensor.name], tensor.file_shape(network.vnodes[tensor.vnode])
+        if actual != shape:
             raise InvalidData(
                 f"{where}: {tensor.name}: found shape {list(actual)}, expected {list(shape)}, which follows from {config}"
             )

@@ -26,7 +26,8 @@ _OLLAMA_FOLDERS = ("~/.ollama/models", "/usr/share/ollama/.ollama/models")
 def locate(source: str | Path, revision: str = "", *, only_gguf: bool = False) -> Path | GgufSource | tuple[str, str]:
     """Finds a model on this machine, or returns its name and revision on the hub. Raises :class:`UsageError` and :class:`UnknownName`."""
     text, path = str(source), Path(os.path.expanduser(source))
-    if local := on_disk(path) if only_gguf and os.path.exists(path) else local_gguf(text):
+    local = on_disk(path) if only_gguf and os.path.exists(path) else local_gguf(text)
+    if local:
         if revision:
             raise UsageError(f"revision: found {revision!r}, but {source} is on the disk", argument="revision")
         return local
@@ -92,7 +93,8 @@ def means_gguf(text: str) -> bool:
 
 
 def _ollama_folders() -> list[str]:
-    return [own] if (own := os.environ.get("OLLAMA_MODELS", "").strip("\"' ")) else list(_OLLAMA_FOLDERS)
+    own = os.environ.get("OLLAMA_MODELS", "").strip("\"' ")
+    return [own] if own else list(_OLLAMA_FOLDERS)
 
 
 def manifests_of(name: str) -> dict[str, Path]:

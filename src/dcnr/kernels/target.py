@@ -107,7 +107,8 @@ def compile_function(source: str, target: Target) -> int:
     )
     inputs = hashlib.sha256(f"{llvm.llvm_version_info} {triple} {target} {source}".encode()).hexdigest()
     file = None if _cache_folder is None else _cache_folder / inputs
-    if (code := None if file is None else _cached(file)) is None:
+    code = None if file is None else _cached(file)
+    if code is None:
         # The engine only gets the machine code, because it would keep the module and the code generator's tables.
         with machine() as generator, llvm.parse_assembly(source) as module:
             module.triple, module.data_layout = triple, str(generator.target_data)

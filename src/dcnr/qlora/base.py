@@ -90,7 +90,8 @@ class FrozenBase:
         own = [spec.name for spec in info.parameters]
         for names in matrices:
             keys = weights.keys(info, *(name for name in names if name in own))
-            if keys and (key := " ".join(keys)) not in self.matrices:
+            key = " ".join(keys)
+            if keys and key not in self.matrices:
                 self.matrices[key] = pack([parameters[part] for part in keys], self.precision, key)
         for key in weights.keys(info, *(name for name in own if all(name not in names for names in matrices))):
             self.others[key] = read_rows([parameters[key]], key)

@@ -57,7 +57,8 @@ class GgufTensor:
 
     def piece(self, axis: int, begin: int, count: int) -> GgufTensor:
         """Returns a range of the first or the second dimension as a tensor. Raises :class:`InvalidData` if that would cut a block."""
-        if axis == len(self.shape) - 1 and (begin % (block := TENSOR_TYPES[self.type].block) or count % block):
+        block = TENSOR_TYPES[self.type].block if axis == len(self.shape) - 1 else 1
+        if begin % block or count % block:
             raise InvalidData(
                 f"{self.part.name}: {self.name}: found {self.type} with parts of {count} values, expected a type whose blocks fit them"
             )
@@ -66,7 +67,7 @@ class GgufTensor:
             shape=(*self.shape[:axis], count, *self.shape[axis + 1 :]),
             first=self.first + self.size_bytes * begin // math.prod(self.shape[: axis + 1]),
             size_bytes=self.size_bytes * count // self.shape[axis],
-            stride_bytes=axis * self.size_bytes // self.shape[0],
+            stride_bytes=self.size_bytes // self.shape[0] if axis == 1 else 0,
         )
 
     def rows(self, first: int, count: int) -> Array:
@@ -107,6 +108,15 @@ def read_header(parts: Sequence[Part]) -> Header:
     return whole
 
 
+def _other_file(begin: bytes) -> str:
+    """Describes a file that is not GGUF by its first bytes."""
+    if begin == POINTER:
+        return POINTED
+    if begin.lstrip().startswith(b"<"):
+        return "a web page"
+    return f"a file that begins with {begin[:8]!r}" if begin else "an empty file"
+
+
 class _Parser:
     """Reads the header of one file from its beginning. Each size is checked before anything of that size is read or allocated."""
 
@@ -117,10 +127,9 @@ class _Parser:
 
     def parse(self, tensors: dict[str, GgufTensor]) -> dict[str, Any]:
         """Returns the file's metadata, and adds its tensors to ``tensors``."""
-        if (begin := self._part.read(0, min(len(POINTER), self._part.size_bytes)))[: len(MAGIC)] != MAGIC:
-            known = POINTED if begin == POINTER else "a web page" if begin.lstrip().startswith(b"<") else ""
-            found = known or (f"a file that begins with {begin[:8]!r}" if begin else "an empty file")
-            raise InvalidData(f"{self._part.name}: found {found}, expected a GGUF file")
+        begin = self._part.read(0, min(len(POINTER), self._part.size_bytes))
+        if not begin.startswith(MAGIC):
+            raise InvalidData(f"{self._part.name}: found {_other_file(begin)}, expected a GGUF file")
         self._take(len(MAGIC))
         if (version := self._integer(4)) not in gguf.READER_SUPPORTED_VERSIONS:
             found = "a big-endian file" if version and version % (1 << 16) == 0 else f"GGUF version {version}"

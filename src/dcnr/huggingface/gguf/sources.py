@@ -66,7 +66,7 @@ class GgufSource:
     def origin(self) -> dict[str, str | int]:
         """Returns the origin of a release of the model, with its default name and a digest, for which a local file is read once."""
         digests = [part.digest() for part in self.parts]
-        digest = hashlib.sha256("".join(digests).encode()).hexdigest() if digests[1:] else digests[0]
+        digest = hashlib.sha256("".join(digests).encode()).hexdigest() if len(digests) > 1 else digests[0]
         name = re.sub(r"[^\w./:+-]", "-", self.name)[-_NAME_CHARACTERS:].lstrip("-")
         return {**self.place, "gguf": name, "digest": digest}
 
@@ -115,7 +115,8 @@ def on_disk(path: Path) -> GgufSource:
         folder, path = path, path / choose(str(path), names)[0]
         remarks = choice_remarks(str(folder), variants_of(names))
     files = parts_of(path.name)
-    if files[1:] and (missing := [part for part in map(path.with_name, files) if not part.is_file()]):
+    missing = [part for part in map(path.with_name, files) if not part.is_file()]
+    if len(files) > 1 and missing:
         raise InvalidData(f"file not found: {missing[0]}. All {len(files)} parts of a split file must be in one folder")
     parts = tuple(local_part(path.with_name(file)) for file in files)
     return GgufSource(name=stem_of(path.name), parts=parts, place={"file": files[0]}, remarks=remarks)

@@ -92,7 +92,8 @@ def read_text(metadata: Mapping[str, Any], vocab: int) -> TextParts:
         *(number for number in _array(metadata, "eos_token_ids", int) if 0 <= number < len(words)),  # Ollama's key.
         *(ids[word] for word in added if word in end_names),
     ]
-    if not 1 <= len(ends := list(dict.fromkeys(ends))) <= LIMITS.max_stop_tokens:
+    ends = list(dict.fromkeys(ends))
+    if not 1 <= len(ends) <= LIMITS.max_stop_tokens:
         raise _invalid("eos_token_id", f"{len(ends):,} end tokens", f"1 to {LIMITS.max_stop_tokens}")
     generation = {
         **{f"{name}_id": known[key] for key, name in _NAMED.items() if key in known and key != "unknown"},
@@ -172,12 +173,11 @@ def _vocabulary(metadata: Mapping[str, Any], vocab: int) -> tuple[list[str], dic
     if count > 1:
         raise _invalid("tokens", f"{_shown(word)} {count:,} times", "each token once")
     by_name = {*table.end_names(words), *table.GEMMA4_MARKUP}
-    added = {
-        word: special
-        for word, kind in zip(words, types, strict=False)
-        if (special := kind in (TokenType.CONTROL, TokenType.UNKNOWN) or word in by_name)
-        or kind == TokenType.USER_DEFINED
-    }
+    added = {}
+    for word, kind in zip(words, types, strict=False):
+        special = kind in (TokenType.CONTROL, TokenType.UNKNOWN) or word in by_name
+        if special or kind == TokenType.USER_DEFINED:
+            added[word] = special
     if len(added) > _ADDED_MOST:
         raise _invalid("token_type", f"{len(added):,} control and user-defined tokens", f"at most {_ADDED_MOST:,}")
     return words, added
@@ -250,9 +250,9 @@ def _beginning_with(word: str, number: int) -> dict[str, Any]:
 
 def file_template(metadata: Mapping[str, Any]) -> str:
     """Returns the chat template in a file's metadata; '' = none. Raises :class:`InvalidData`."""
-    named = {}
+    named, prefix = {}, "tokenizer.chat_template."
     for key, template in metadata.items():
-        if f"{key}.".startswith(prefix := "tokenizer.chat_template."):
+        if f"{key}.".startswith(prefix):
             if not isinstance(template, str):
                 raise InvalidData(f"{_shown(key)}: found the type {type(template).__name__}, expected str")
             named[key[len(prefix) :] or "default"] = template
@@ -262,10 +262,9 @@ def file_template(metadata: Mapping[str, Any]) -> str:
 
 def _sampling(metadata: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the sampling defaults, without the rounding error of float32. Values outside of the possible ranges are ignored."""
-    defaults = {
-        name: type(RANGES[name].least)(float(f"{value:.7g}"))
-        for name, key in table.SAMPLING_KEYS.items()
-        if isinstance(value := metadata.get(f"general.sampling.{key}"), int | float)
-        and RANGES[name].least <= value <= RANGES[name].most
-    }
+    defaults = {}
+    for name, key in table.SAMPLING_KEYS.items():
+        value, (least, most) = metadata.get(f"general.sampling.{key}"), RANGES[name]
+        if isinstance(value, int | float) and least <= value <= most:
+            defaults[name] = type(least)(float(f"{value:.7g}"))
     return defaults | ({"do_sample": defaults.get("temperature") != 0} if defaults else {})
