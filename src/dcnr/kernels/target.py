@@ -77,7 +77,12 @@ def find_target(name: str = NATIVE) -> Target:
             raise UsageError(f"this CPU cannot run kernels for {name}")
         features, present = "", set(needed)
     intrinsics = x86 and name != "generic"
-    vector_bytes = 16 if not intrinsics else 64 if "avx512bw" in present else 32 if "avx2" in present else 16
+    if intrinsics and "avx512bw" in present:
+        vector_bytes = 64
+    elif intrinsics and "avx2" in present:
+        vector_bytes = 32
+    else:
+        vector_bytes = 16
     shuffle = {64: "x86.avx512.pshuf.b.512", 32: "x86.avx2.pshuf.b"}.get(vector_bytes, "")
     return Target(
         name=name,
