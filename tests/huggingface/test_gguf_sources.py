@@ -14,8 +14,8 @@ from dcnr.errors import InvalidData, InvalidNetwork, Unavailable, UnknownName, U
 from dcnr.huggingface import hub as hub_client
 from dcnr.huggingface.gguf import reader as gguf_reader
 from dcnr.huggingface.gguf.variants import choose
+from dcnr.huggingface.sources import locate, resolved
 from dcnr.planning.inputs import planned_model
-from dcnr.roles import model_sources
 from tests import hub_server, llama_cpp
 from tests.huggingface.gguf_files import add_blob, add_to_ollama, exported, rewritten, split
 
@@ -224,8 +224,8 @@ def test_a_split_file_in_a_subfolder_of_the_hub(hub, file, tmp_path):
 
 def test_safetensors_come_first_unless_gguf_is_asked_for(hub):
     hub.models[REPO]["model.safetensors"] = b"weights"
-    assert not model_sources.resolved(model_sources.locate(REPO)).is_gguf
-    assert model_sources.resolved(model_sources.locate(REPO, only_gguf=True)).name == f"{REPO}:Q4_K_M"
+    assert not resolved(locate(REPO)).is_gguf
+    assert resolved(locate(REPO, only_gguf=True)).name == f"{REPO}:Q4_K_M"
 
 
 @pytest.mark.parametrize(

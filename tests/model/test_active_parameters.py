@@ -6,11 +6,11 @@ import pytest
 
 import dcnr
 from dcnr.config import LIMITS
+from dcnr.inference import model_runner
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
 from dcnr.planning.suggestions import serving_forecast
-from dcnr.roles import serving
 from tests.cli.test_suggest import pnodes
 from tests.orchestrator.test_replicas import Bench
 
@@ -43,8 +43,8 @@ def test_more_experts_cost_memory_but_no_time(monkeypatch):
     assert forecasts[1]["tokens_per_s"] == pytest.approx(forecasts[0]["tokens_per_s"], rel=0.03)
     layouts = [layout_of(rewritten(model, SERVING), "int8") for model in (few, many)]
     assert layouts[1].active[-1] == pytest.approx(layouts[0].weights[-1], rel=0.03)
-    monkeypatch.setattr(serving, "LIMITS", replace(LIMITS, parameters_per_serving_thread=EXPERT))
-    assert serving.threads_for(many, 8) == serving.threads_for(few, 8) == 3
+    monkeypatch.setattr(model_runner, "LIMITS", replace(LIMITS, parameters_per_serving_thread=EXPERT))
+    assert model_runner.threads_for(many, 8) == model_runner.threads_for(few, 8) == 3
 
 
 def test_latency_decides_between_pnodes_if_few_parameters_are_active():
