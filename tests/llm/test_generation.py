@@ -37,7 +37,7 @@ def batches(monkeypatch):
 
 
 def test_many_prompts_share_batches_and_get_the_outputs_of_single_ones(llm, batches):
-    prompts = [f"{number} boats" for number in range(20)]
+    prompts = [f"{number} boats" for number in range(40)]
     together = llm.generate(prompts, SEEDED)
     assert max(batches) == 16
     assert [(one.request_id, one.prompt, one.finished) for one in together] == [
@@ -145,6 +145,25 @@ def test_a_failed_step_reaches_the_caller_and_leaves_the_model_usable(llm, monke
         with pytest.raises(ComputeError, match="not finite"):
             llm.generate(["a", "b"], SEEDED)
     assert llm.generate("a", SEEDED) == expected
+
+
+@pytest.mark.parametrize("repetition", range(3))
+def test_closing_a_model_ends_the_calls_of_other_threads(folder, repetition, caplog):
+    def generate_for_ever():
+        running.wait()
+        while True:
+            shared.generate(["a", "b"], SEEDED)
+
+    running = threading.Barrier(4)
+    with ThreadPoolExecutor(3) as threads, dcnr.LLM(folder) as shared:
+        calls = [threads.submit(generate_for_ever) for _ in range(3)]
+        running.wait()
+        stream = shared.generate("c", SEEDED, stream=True)
+        next(stream)
+    for ended in (*(call.result for call in calls), stream.__next__):
+        with pytest.raises(UsageError, match="this LLM is closed"):
+            ended()
+    assert caplog.text == ""
 
 
 def test_the_context_length_can_be_chosen(folder):

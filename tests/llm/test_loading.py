@@ -99,8 +99,12 @@ def test_the_cache_is_reused_repaired_and_replaced(tmp_path, monkeypatch):
     model, other = small_gpt2.write(tmp_path / "model"), small_gpt2.write(tmp_path / "other", seed=1)
     expected = sampled(model)
     (packed,) = tmp_path.rglob("*.packed")
+    abandoned = packed.with_name(".unfinished")
+    abandoned.touch()
+    os.utime(abandoned, (0, 0))
     with packed.open("r+b") as file:
         assert sampled(model) == expected
+        assert not abandoned.exists()
         assert os.path.samestat(os.fstat(file.fileno()), packed.stat())
         file.write(bytes(packed.stat().st_size // 2))
     assert sampled(model) == expected
@@ -108,6 +112,22 @@ def test_the_cache_is_reused_repaired_and_replaced(tmp_path, monkeypatch):
     changed = sampled(model)
     assert not packed.exists()
     assert changed == sampled(other) != expected
+
+
+def test_files_that_change_before_the_first_request_are_refused(tmp_path):
+    model, other = small_gpt2.write(tmp_path / "model"), small_gpt2.write(tmp_path / "other", seed=1)
+    with dcnr.LLM(model) as llm:
+        shutil.copy(other / "model.safetensors", model)
+        with pytest.raises(dcnr.errors.InvalidData, match="have changed since"):
+            llm.generate("a")
+    assert sampled(model) == sampled(other)
+
+
+def test_a_relative_path_survives_a_change_of_directory(folder, llm, tmp_path, monkeypatch):
+    monkeypatch.chdir(folder.parent)
+    with dcnr.LLM(folder.name) as relative:
+        monkeypatch.chdir(tmp_path)
+        assert relative.generate("a", SEEDED) == llm.generate("a", SEEDED)
 
 
 def test_it_works_without_a_cache(folder, llm, tmp_path, monkeypatch, caplog):

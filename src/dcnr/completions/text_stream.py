@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
@@ -208,12 +209,20 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
 
 
 async def interleave(
-    streams: Sequence[AsyncGenerator[TextChunk]], silence_s: float | None
+    streams: Sequence[AsyncGenerator[TextChunk]], silence_s: float | None, window: int | None = None
 ) -> AsyncGenerator[tuple[int, TextChunk]]:
-    """Yields the chunks of all streams with their indexes, and a keepalive after ``silence_s``. If one stream fails, all are closed."""
-    pending = {asyncio.ensure_future(anext(each, None)): number for number, each in enumerate(streams)}
+    """Yields the chunks of all streams with their indexes, and a keepalive after ``silence_s``. If one stream fails, all are closed.
+    ``window``: the most streams that are open at once; ``None`` = all."""
+    unstarted = deque(range(len(streams)))
+    pending: dict[asyncio.Future[TextChunk | None], int] = {}
+
+    def advance(number: int) -> None:
+        pending[asyncio.ensure_future(anext(streams[number], None))] = number
+
     try:
-        while pending:
+        while pending or unstarted:
+            while unstarted and (window is None or len(pending) < window):
+                advance(unstarted.popleft())
             done, _ = await asyncio.wait(pending, timeout=silence_s, return_when=asyncio.FIRST_COMPLETED)
             if not done:
                 yield 0, TextChunk()
@@ -221,7 +230,7 @@ async def interleave(
                 chunk = future.result()
                 number = pending.pop(future)
                 if chunk is not None:
-                    pending[asyncio.ensure_future(anext(streams[number], None))] = number
+                    advance(number)
                     yield number, chunk
     finally:
         for future in pending:

@@ -13,7 +13,9 @@ import logging
 import os
 import re
 import shutil
+import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 
@@ -24,6 +26,8 @@ logger = logging.getLogger(__name__)
 
 _DIGEST_DIGITS = 16
 _NAME_CHARACTERS = 40
+_ABANDONED_S = 600
+"""Time without a write after which a temporary file counts as that of a killed process."""
 
 
 def cache_kernels() -> None:
@@ -37,23 +41,26 @@ def version_of(paths: Iterable[Path]) -> str:
     return _digest([(state.st_ino, state.st_size, state.st_mtime_ns, state.st_ctime_ns) for state in states])
 
 
-def packed_folder(name: str, paths: Sequence[Path]) -> Path | None:
-    """Creates the folder for the packed form of the weight files ``paths``, and deletes those of their earlier versions. ``name`` helps
+def packed_folder(name: str, paths: Sequence[Path], version: str) -> Path | None:
+    """Creates the folder for the packed form of one ``version`` of the weight files ``paths``, and deletes the others. ``name`` helps
     people to recognize it. Returns ``None`` if it cannot be created."""
     label = re.sub(r"[^\w.-]", "-", name)[-_NAME_CHARACTERS:]
     versions = (
         machine.cache_folder(os.environ) / "packed" / f"{label}-{_digest([str(path.resolve()) for path in paths])}"
     )
+    # Another version of DCNR may import the same files differently.
+    folder = versions / f"{metadata.version('dcnr')}-{version}"
     try:
-        folder = (
-            versions / f"{metadata.version('dcnr')}-{version_of(paths)}"
-        )  # Another version may import them otherwise.
         folder.mkdir(parents=True, exist_ok=True)
         for outdated in set(versions.iterdir()) - {folder}:
             shutil.rmtree(outdated, ignore_errors=True)
     except OSError as error:
         logger.warning("the packed weights stay in memory, because %s cannot be written: %s", versions, error.strerror)
         return None
+    for unfinished in folder.glob(".*"):
+        with suppress(OSError):
+            if time.time() - unfinished.stat().st_mtime > _ABANDONED_S:
+                unfinished.unlink()
     return folder
 
 

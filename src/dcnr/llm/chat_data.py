@@ -79,7 +79,8 @@ def read_chat_data(
             notes=notes,
             progress=progress,
         )
+    obvious = ("kind", "chat template") if model.chat_template else ("kind",)
     for heading, text in prepared.understood.items():
-        if heading != "kind":
+        if heading not in obvious:
             logger.warning("%s: %s", heading, text)
     return ChatData(Manifest.from_bytes(prepared.manifest), prepared.objects)

@@ -87,7 +87,7 @@ class _StateObjects(Mapping[VNodeId, bytes]):
         self._files, self._vnodes = files, [*files.holders, *files.adapters]
 
     def __getitem__(self, vnode: VNodeId) -> bytes:
-        return self._files.base.object_of(vnode) if vnode in self._files.network.vnodes else self._files.adapters[vnode]
+        return self._files.object_of(vnode) if vnode in self._files.network.vnodes else self._files.adapters[vnode]
 
     def __iter__(self) -> Iterator[VNodeId]:
         return iter(self._vnodes)

@@ -7,10 +7,14 @@ from contextlib import closing
 
 from dcnr.completions.ports import LanguageModel
 from dcnr.completions.text_stream import TextChunk, complete, interleave
+from dcnr.config import LIMITS
 from dcnr.llm.outputs import RequestOutput, completion_output
 from dcnr.llm.requests import Request
 from dcnr.platform.loop_thread import LoopThread
 from dcnr.platform.progress_bar import progress_bar
+
+_WINDOW = 2 * LIMITS.max_num_seqs
+"""Completions that the engine gets at once: enough to refill its batch, while the cost of a step does not grow with the prompts."""
 
 
 class Generation:
@@ -43,7 +47,7 @@ class Generation:
         """Yields each chunk after the number of its request and the index of its completion."""
         places = [(number, index) for number, count in enumerate(self._unfinished) for index in range(count)]
         streams = [complete(self._model, self._requests[number].completions[index]) for number, index in places]
-        with closing(self._loop.iterate(interleave(streams, None))) as chunks:
+        with closing(self._loop.iterate(interleave(streams, None, _WINDOW))) as chunks:
             for stream, chunk in chunks:
                 number, index = places[stream]
                 if chunk.finish:

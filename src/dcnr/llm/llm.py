@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, Self, overload
+from typing import Any, Literal, Self, TypedDict, Unpack, overload
 
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
@@ -31,6 +31,21 @@ Params = SamplingParams | Sequence[SamplingParams] | None
 Adapter = LoRARequest | ModelName | None
 _WEIGHT_FORMATS = {"auto": "", "int8": "int8", "fp16": "fp16", "float16": "fp16", "half": "fp16", "float32": "float32"}
 """The weight format for each ``dtype``."""
+_CLOSED = "this LLM is closed: create another one"
+_OWN = ""
+"""Key of the loaded model that has no further adapter."""
+
+
+class _GenerateOptions(TypedDict, total=False):
+    use_tqdm: bool
+    lora_request: Adapter
+
+
+class _ChatOptions(_GenerateOptions, total=False):
+    add_generation_prompt: bool | None
+    continue_final_message: bool
+    tools: Sequence[Mapping[str, Any]] | None
+    chat_template_kwargs: Mapping[str, Any] | None
 
 
 class LLM:
@@ -41,7 +56,7 @@ class LLM:
     or ``float32``; GGUF weights stay as they are. ``max_model_len``: the context length; by default as the free memory allows.
     ``threads``: by default the physical cores; they change no bit. Raises the errors of ``dcnr.pretrained``.
 
-    Threads may share it, and their requests share batches. The weights are loaded by the first request.
+    Threads may share it, and their requests for the same adapter share batches. The weights are loaded by the first request.
     """
 
     def __init__(
@@ -66,11 +81,11 @@ class LLM:
             self._base.network, _WEIGHT_FORMATS[dtype], max_model_len, self._threads, self._templates
         )
         self._loaded: dict[str, LocalModel] = {}
-        """The model itself under '', and the adapter that was used last under the version of its files."""
+        """The model itself under ``_OWN``, and the adapter that was used last under the version of its files."""
         self._lock = threading.Lock()
-        self._loop = LoopThread()
+        self._loop = LoopThread(_CLOSED)
         # The garbage collector may run on the loop's thread, which cannot wait for itself.
-        ending = threading.Thread(target=_shut_down, args=(self._loop, self._templates), daemon=True)
+        ending = threading.Thread(target=self._loop.stop, args=(self._templates.__aexit__,), daemon=True)
         self._finalizer = weakref.finalize(self, ending.start)
         self._finalizer.atexit = False
         cache_kernels()
@@ -88,7 +103,7 @@ class LLM:
         """Free the weights, and end the model's threads and its sandbox. That also happens when the object is garbage-collected."""
         with self._lock:
             if self._finalizer.detach():
-                _shut_down(self._loop, self._templates)
+                self._loop.stop(self._templates.__aexit__)
                 self._loaded.clear()
 
     @overload
@@ -98,7 +113,7 @@ class LLM:
         sampling_params: Params = None,
         *,
         stream: Literal[False] = False,
-        **options: Any,
+        **options: Unpack[_GenerateOptions],
     ) -> list[RequestOutput]: ...
 
     @overload
@@ -108,10 +123,10 @@ class LLM:
         sampling_params: Params = None,
         *,
         stream: Literal[True],
-        **options: Any,
+        **options: Unpack[_GenerateOptions],
     ) -> Generator[RequestOutput]: ...
 
-    def generate(  # type: ignore[misc]
+    def generate(
         self,
         prompts: Prompt | Iterable[Prompt],
         sampling_params: Params = None,
@@ -138,7 +153,7 @@ class LLM:
         sampling_params: Params = None,
         *,
         stream: Literal[False] = False,
-        **options: Any,
+        **options: Unpack[_ChatOptions],
     ) -> list[RequestOutput]: ...
 
     @overload
@@ -148,10 +163,10 @@ class LLM:
         sampling_params: Params = None,
         *,
         stream: Literal[True],
-        **options: Any,
+        **options: Unpack[_ChatOptions],
     ) -> Generator[RequestOutput]: ...
 
-    def chat(  # type: ignore[misc]
+    def chat(
         self,
         messages: Conversation | Sequence[Conversation],
         sampling_params: Params = None,
@@ -203,9 +218,8 @@ class LLM:
         self._check_open()
         chosen = chosen_hyperparameters(self._files, lora, hyperparameters)
         read = partial(read_chat_data, data, self._files, columns or {}, chosen.context, split)
-        examples = self._loop.run(
-            in_background(read, None)
-        )  # It starts an event loop, which a notebook's thread cannot.
+        # In another thread, because it starts an event loop, which a notebook's thread cannot.
+        examples = self._loop.run(in_background(read, None))
         folder = Path(output_dir).expanduser().absolute()
         with progress_bar(use_tqdm) as update:
             return finetune(self._files, examples, chosen, folder, self._threads, update)
@@ -229,20 +243,21 @@ class LLM:
 
     def _model(self, adapter: ModelName | None) -> LocalModel:
         """Returns the model with an adapter or without one, and loads it if necessary."""
-        key = "" if adapter is None else _adapter_version(adapter)
+        key = _OWN if adapter is None else _adapter_version(adapter)
         with self._lock:
             self._check_open()
             if key not in self._loaded:
                 files = self._files
                 if adapter is not None:
                     files = self._base.with_adapter(open_adapter(adapter))
-                    self._loaded = {key: model for key, model in self._loaded.items() if not key}
+                    for earlier in self._loaded.keys() - {_OWN}:
+                        del self._loaded[earlier]
                 self._loaded[key] = self._loader.load(files)
             return self._loaded[key]
 
     def _check_open(self) -> None:
         if not self._finalizer.alive:
-            raise UsageError("this LLM is closed: create another one")
+            raise UsageError(_CLOSED)
 
 
 def _adapter_version(adapter: ModelName) -> str:
@@ -256,8 +271,3 @@ def _adapter_version(adapter: ModelName) -> str:
     if not os.path.isdir(folder):
         return os.fspath(adapter)
     return version_of([folder, *sorted(filter(Path.is_file, folder.iterdir()))])
-
-
-def _shut_down(loop: LoopThread, templates: ChatTemplates) -> None:
-    loop.run(templates.__aexit__())
-    loop.stop()

@@ -57,36 +57,38 @@ class ModelLoader:
         self._precision = precision_for(written, precision)
         self._threads, self._templates = threads_for(written, threads), templates
         self._served = rewritten(written, SERVING)
-        needs, free_bytes = memory(self._served, self._precision, LIMITS), available_bytes()
-        self._context = max_model_len or needs.context(free_bytes)
+        needs = memory(self._served, self._precision, LIMITS)
+        self._context = max_model_len or needs.context(available_bytes())
         if self._context > needs.longest:
             raise UsageError(
                 f"max_model_len: found {max_model_len}, expected at most the model's {needs.longest}",
                 argument="max_model_len",
             )
-        self._kv_tokens = max(needs.cache.tokens(needs.cache_bytes(free_bytes)), kv_capacity(self._context))
+        self._needs = needs
 
     def load(self, files: ModelFiles) -> LocalModel:
         """Packs the weights, or maps them from the cache. Raises :class:`Unavailable` if the native kernels do not work."""
         backend = backend_for(self._served, find_backend(self._precision, self._threads))
         if backend.target is None:
             raise Unavailable(f"the native kernels cannot be used here: {backend.fallback}")
+        files.check_unchanged()
         written = files.network
+        kv_tokens = self._needs.cache.tokens(self._needs.cache_bytes(available_bytes()))
         # Unless the weights are GGUF, an adapter is merged into them. Caching that would take the size of the model for each adapter.
         merged = files.lora is not None and not written.gguf
+        folder = None if merged else packed_folder(written.definition.name, files.base.paths, files.version)
         with files.weight_files() as weights, ThreadPoolExecutor(1) as beside:
-            reading = beside.submit(
-                load_tokenizer, files.tokenizer
-            )  # The checksum of the packed weights releases the GIL.
+            # The checksum of the packed weights releases the GIL, so the tokenizer loads meanwhile.
+            reading = beside.submit(load_tokenizer, files.tokenizer)
             settings: dict[str, Any] = {
                 "files": weights,
                 "rewrites": TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite),
                 "precision": self._precision,
                 "vocabulary": 0,
-                "positions": self._kv_tokens,
+                "positions": max(kv_tokens, kv_capacity(self._context)),
                 "parts": [],
                 "part": 0,
-                "packed_folder": None if merged else packed_folder(written.definition.name, files.base.paths),
+                "packed_folder": folder,
             }
             runner = load(written, settings, backend)
         tokenizer = reading.result()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,9 +18,10 @@ from dcnr.huggingface.importing import Folder
 from dcnr.huggingface.sources import locate, read_folder, resolved
 from dcnr.ids import VNodeId
 from dcnr.inference.stored_weights import WeightFile
+from dcnr.llm.cache import version_of
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
-from dcnr.platform.progress_bar import progress_bar
+from dcnr.platform.progress_bar import Update, progress_bar
 
 if TYPE_CHECKING:
     from dcnr.huggingface.gguf.importing import GgufImport
@@ -35,6 +36,8 @@ class ModelFiles:
     name: str
     """The name or absolute path by which the base model is found again."""
     base: Folder | GgufImport
+    version: str
+    """The :func:`~dcnr.llm.cache.version_of` the weight files when their headers were read."""
     network: Network
     tokenizer: bytes
     chat_template: str
@@ -64,10 +67,24 @@ class ModelFiles:
             generation=fitted.generation,
         )
 
+    def object_of(self, vnode: VNodeId) -> bytes:
+        """Reads the state object of a VNode of the base. Raises :class:`InvalidData`, also if the files have changed."""
+        try:
+            return self.base.object_of(vnode)
+        finally:
+            self.check_unchanged()
+
+    def check_unchanged(self) -> None:
+        """Raises :class:`InvalidData` unless the weight files are those whose headers were read."""
+        with suppress(OSError):
+            if version_of(self.base.paths) == self.version:
+                return
+        raise InvalidData(f"{self.name}: the weight files have changed since this LLM was created: create it again")
+
     @contextmanager
     def weight_files(self) -> Iterator[dict[VNodeId, WeightFile]]:
         """Yields the state object of each VNode. Those of the base are read when they are needed, and only one is kept."""
-        read = lru_cache(maxsize=1)(self.base.object_of)
+        read = lru_cache(maxsize=1)(self.object_of)
         try:
             yield {**{vnode: partial(read, vnode) for vnode in self.holders}, **self.adapters}
         finally:
@@ -82,10 +99,10 @@ def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolde
         model = _base_of(adapter)
     if not model.tokenizer:
         raise InvalidData(f"{name}: found no tokenizer.json, which a model needs to read text")
-    path = Path(os.path.expanduser(name))
     files = ModelFiles(
-        name=str(path.absolute()) if os.path.exists(path) else os.fspath(name),
+        name=str(_absolute(name)),
         base=model,
+        version=version_of(model.paths),
         network=model.network,
         tokenizer=model.tokenizer,
         chat_template=model.chat_template,
@@ -118,8 +135,16 @@ def _base_of(adapter: AdapterFolder) -> Folder | GgufImport:
     return base
 
 
+def _absolute(name: ModelName) -> str | Path:
+    """Makes a path absolute, because the working directory may change before the weights are read. Other names stay as they are."""
+    if not isinstance(name, str | os.PathLike) or not os.fspath(name):
+        raise UsageError(f"model: found {name!r:.60}, expected a name or a path", argument="model")
+    path = Path(os.path.expanduser(name))
+    return name if isinstance(name, str) and not os.path.exists(path) else path.absolute()
+
+
 def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport:
-    found = resolved(locate(name if isinstance(name, str) else Path(name), revision))
+    found = resolved(locate(_absolute(name), revision))
     with _download_bar() as on_progress:
         if not isinstance(found, GgufSource):
             return read_folder(found, None, on_progress)
@@ -137,10 +162,13 @@ def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport
 def _download_bar() -> Iterator[hub.Progress]:
     """Yields the callback of a progress bar that only appears if something is downloaded."""
     with ExitStack() as stack:
-        bar = cache(lambda: stack.enter_context(progress_bar()))
+        update: Update | None = None
 
         def on_progress(activity: str, done: int, total: int) -> None:
-            if done < total or bar.cache_info().currsize:
-                bar()(done, total, f"{activity}: {done >> 20:,} of {total >> 20:,} MiB")
+            nonlocal update
+            if update is None and done < total:
+                update = stack.enter_context(progress_bar())
+            if update is not None:
+                update(done, total, f"{activity}: {done >> 20:,} of {total >> 20:,} MiB")
 
         yield on_progress

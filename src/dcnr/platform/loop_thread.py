@@ -9,7 +9,8 @@ import queue
 import sys
 import threading
 import weakref
-from collections.abc import AsyncIterator, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
 
 from dcnr.errors import UsageError
@@ -47,6 +48,13 @@ class _Call(Generic[T]):
         else:
             self._task.cancel()
 
+    def abandon(self) -> None:
+        """Ends the wait for a coroutine whose loop is closed."""
+        self._work.close()
+        outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
+        outcome.cancel()
+        self._outcome.put(outcome)
+
     def _hand_over(self, task: asyncio.Task[T]) -> None:
         self._task = None  # Freeing a task runs a callback, which would swallow a Ctrl-C in the waiting thread.
         outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
@@ -59,7 +67,7 @@ class _Call(Generic[T]):
         self._outcome.put(outcome)
 
     def result(self) -> T:
-        """Waits for the coroutine's result. Only this method is called outside of the loop."""
+        """Waits for the coroutine's result. It is called outside of the loop."""
         while True:
             try:
                 outcome = self._outcome.get(timeout=processes.WAIT_SLICE_S)
@@ -74,10 +82,13 @@ class LoopThread:
 
     _all: ClassVar[weakref.WeakSet[LoopThread]] = weakref.WeakSet()
 
-    def __init__(self) -> None:
+    def __init__(self, closed_message: str = "this client is closed: connect again") -> None:
         for other in list(self._all):
             other.check_process()
         self._process = os.getpid()
+        self._closed_message, self._stopping = closed_message, False
+        self._open: set[_Call[Any]] = set()
+        """The calls for which other threads wait."""
         self._all.add(self)
         self._loop = asyncio.new_event_loop()
         self._loop.set_exception_handler(_handle_exception)
@@ -91,12 +102,26 @@ class LoopThread:
         except UsageError:
             work.close()
             raise
-        if self._loop.is_closed():
-            work.close()
-            raise UsageError("this client is closed: connect again")
         call = _Call(work)
+        self._open.add(call)  # Before the check, so that either this thread or the stopping one sees the other.
         try:
-            self._loop.call_soon_threadsafe(call.start)
+            if not self._stopping:
+                return self._wait_for(call, partial(self._start_unless_stopping, call))
+            work.close()
+        except (concurrent.futures.CancelledError, RuntimeError):
+            if not self._stopping:
+                raise
+        finally:
+            self._open.discard(call)
+        raise UsageError(self._closed_message)
+
+    def _start_unless_stopping(self, call: _Call[T]) -> None:
+        if not self._stopping:  # Otherwise nothing would cancel its task. :meth:`stop` abandons it.
+            call.start()
+
+    def _wait_for(self, call: _Call[T], start: Callable[[], None]) -> T:
+        try:
+            self._loop.call_soon_threadsafe(start)
             return call.result()
         except BaseException:
             if not self._loop.is_closed():
@@ -107,7 +132,7 @@ class LoopThread:
         """Raises :class:`UsageError` if this loop was running when the process was forked."""
         if self._process != os.getpid() and not self._loop.is_closed():
             raise UsageError(
-                "this process was forked while a client of DCNR was open, so none works here: close clients before that, or start "
+                "this process was forked while a client of DCNR was open, or a dcnr.LLM, so none works here: close them before that, or start "
                 "processes with multiprocessing.get_context('spawn')"
             )
 
@@ -134,25 +159,32 @@ class LoopThread:
         finally:
             # If the client is already closed, there is nothing to close. On the loop's own thread (where the garbage
             # collector may run this) and at the end of the program, waiting for the loop would never end.
-            if sys.is_finalizing() or self._loop.is_closed():
+            if sys.is_finalizing() or self._stopping:
                 pass
             elif threading.current_thread() is self._thread:
                 self._loop.create_task(close())
             else:
                 self.run(close())
 
-    def stop(self) -> None:
-        """Cancel all tasks on the loop, then end the loop and its thread."""
+    def stop(self, clean_up: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Cancel all tasks on the loop, await ``clean_up``, then end the loop and its thread. Waiting calls raise :class:`UsageError`."""
         if self._loop.is_closed():
             return
-        self.run(self._cancel_others())
+        self.check_process()
+        self._stopping = True
+        last = _Call(self._wind_down(clean_up))
+        self._wait_for(last, last.start)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+        for call in self._open.copy():
+            call.abandon()
 
-    async def _cancel_others(self) -> None:
+    async def _wind_down(self, clean_up: Callable[[], Awaitable[None]] | None) -> None:
         others = asyncio.all_tasks() - {asyncio.current_task()}
         for task in others:
             task.cancel()
         await asyncio.gather(*others, return_exceptions=True)
         await self._loop.shutdown_asyncgens()
+        if clean_up is not None:
+            await clean_up()
