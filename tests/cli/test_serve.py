@@ -20,6 +20,7 @@ BOTH = "give --listen HOST:PORT, or --host and --port, not both"
         ("--listen [::1]:81", {}, "", "[::1]:81 is taken"),
         ("--listen 81", {}, "", "127.0.0.1:81 is taken"),
         ("--listen :81", {}, "", "127.0.0.1:81 is taken"),
+        ("--listen http://localhost:81", {}, "", "--listen takes HOST:PORT without a scheme"),
         ("--listen localhost", {}, "", "--listen takes HOST:PORT"),
         ("--listen 81 --port 8000", {}, "", BOTH),
         ("--listen 81 --host localhost", {}, "", BOTH),

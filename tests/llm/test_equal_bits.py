@@ -85,11 +85,17 @@ def test_the_defaults_of_training_and_the_example_that_checks_an_answer(local, f
             model,
             QUESTION,
         ]
-        return subprocess.check_output(
-            command, cwd=folder.parent, env=os.environ | {"OPENAI_API_KEY": "none"}, text=True
+        return subprocess.run(
+            command,
+            cwd=folder.parent,
+            env=os.environ | {"OPENAI_API_KEY": "none"},
+            text=True,
+            capture_output=True,
+            check=False,
         )
 
     compare(local, folder, folder.name, tmp_path, epochs=1)
     _imported("openai")
-    assert checked(tmp_path / "theirs").startswith("equal: ")
-    assert checked(folder).startswith("DIFFERENT: ")
+    assert checked(tmp_path / "theirs").stdout.startswith("equal: ")
+    wrong = checked(folder)
+    assert (wrong.returncode, wrong.stderr[:10]) == (1, "DIFFERENT:")

@@ -127,6 +127,7 @@ def test_a_completion_follows_its_schema(llm, form):
         (lambda llm: llm.generate("a", SamplingParams(top_p=2), stream=True), "top_p: expected a number from 0 to 1"),
         (lambda llm: llm.generate("a", SamplingParams(structured_outputs={})), "StructuredOutputsParams"),
         (lambda llm: llm.generate("a", lora_request=["x"]), "expected one folder"),
+        (lambda llm: llm.generate("a", lora_request="nope"), "a folder with adapter_config.json"),
     ],
 )
 def test_an_invalid_request_is_refused_before_any_is_computed(llm, batches, call, message):
@@ -164,6 +165,15 @@ def test_closing_a_model_ends_the_calls_of_other_threads(folder, repetition, cap
         with pytest.raises(UsageError, match="this LLM is closed"):
             ended()
     assert caplog.text == ""
+
+
+def test_the_seed_of_a_model_determines_those_of_its_requests(folder):
+    with dcnr.LLM(folder, seed=1, enable_lora=True) as one, dcnr.LLM(folder, seed=1, enable_lora=False) as other:
+        first, second = completions(one.generate(["a", "a"]))
+        assert first != second
+        assert completions(other.generate(["a", "a"])) == [first, second]
+        with pytest.raises(UsageError, match="enable_lora=False"):
+            other.generate("a", lora_request=folder)
 
 
 def test_the_context_length_can_be_chosen(folder):

@@ -76,7 +76,10 @@ def finetune(
     trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
     losses = _train(trainer, update)
     _save(trainer, files, data, folder)
+    summary = f"step {recipe.steps} of {recipe.steps}  loss {losses[-1]:.4f}"
+    update(recipe.steps, recipe.steps, f"{summary}  validating")
     validation_loss = _mean_loss(trainer, ChatRows(data, "validation"))
+    update(recipe.steps, recipe.steps, f"{summary}  saved")
     return FinetuneOutput(path=folder, losses=losses, validation_loss=validation_loss, recipe=recipe)
 
 
@@ -101,6 +104,8 @@ def _check_writable(folder: Path) -> None:
     try:
         prepare_folder(folder)
         tempfile.TemporaryFile(dir=folder).close()
+    except UsageError as error:
+        raise UsageError(f"{error}: choose another output_dir, or delete it", argument="output_dir") from error
     except OSError as error:
         raise UsageError(f"output_dir: {folder} cannot be written: {error.strerror}", argument="output_dir") from error
 

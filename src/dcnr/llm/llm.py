@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import threading
 import weakref
 from collections.abc import Generator, Iterable, Mapping, Sequence
@@ -32,6 +33,7 @@ Adapter = LoRARequest | ModelName | None
 _WEIGHT_FORMATS = {"auto": "", "int8": "int8", "fp16": "fp16", "float16": "fp16", "half": "fp16", "float32": "float32"}
 """The weight format for each ``dtype``."""
 _CLOSED = "this LLM is closed: create another one"
+_SEED_BITS = 31
 _OWN = ""
 """Key of the loaded model that has no further adapter."""
 
@@ -54,7 +56,8 @@ class LLM:
     ``model``: a name or address on the Hugging Face Hub, a ``transformers`` or ``peft`` folder, a GGUF file, OWNER/REPO:Q4_K_M, or a model
     of the local Ollama. ``revision``: a branch, tag or commit on the hub. ``dtype``: the weight format, ``int8`` (``auto``), ``float16``
     or ``float32``; GGUF weights stay as they are. ``max_model_len``: the context length; by default as the free memory allows.
-    ``threads``: by default the physical cores; they change no bit. Raises the errors of ``dcnr.pretrained``.
+    ``threads``: by default the physical cores; they change no bit. ``seed`` determines the seeds of the requests that have none.
+    ``enable_lora``: whether requests may have adapters. Raises the errors of ``dcnr.pretrained``.
 
     Threads may share it, and their requests for the same adapter share batches. The weights are loaded by the first request.
     """
@@ -67,6 +70,8 @@ class LLM:
         dtype: str = "auto",
         max_model_len: int | None = None,
         threads: int | None = None,
+        seed: int | None = None,
+        enable_lora: bool = True,
     ) -> None:
         if dtype not in _WEIGHT_FORMATS:
             raise UsageError(f"dtype: found {dtype!r}, expected one of {', '.join(_WEIGHT_FORMATS)}", argument="dtype")
@@ -75,6 +80,7 @@ class LLM:
                 raise UsageError(f"{name}: found {value!r}, expected an integer of at least 1", argument=name)
         self._base, adapter = open_model(model, revision or "")
         self._files = self._base if adapter is None else self._base.with_adapter(adapter)
+        self._seeds, self._enable_lora = random.Random(seed), enable_lora
         self._threads = threads or physical_cores()
         self._templates, self._grammars = ChatTemplates(), GrammarSandbox(LIMITS, LIMITS.grammar_cpu_s)
         self._loader = ModelLoader(
@@ -225,7 +231,9 @@ class LLM:
             return finetune(self._files, examples, chosen, folder, self._threads, update)
 
     def _prepare(self, bodies: Sequence[Mapping[str, Any]], params: Params, adapter: Adapter) -> Generation:
-        fields = request_fields(bodies, params)
+        if adapter is not None and not self._enable_lora:
+            raise UsageError("lora_request: this LLM has enable_lora=False", argument="lora_request")
+        fields = [one.with_defaults(seed=self._seeds.getrandbits(_SEED_BITS)) for one in request_fields(bodies, params)]
         model = self._model(adapter.lora_path if isinstance(adapter, LoRARequest) else adapter)
         requests = []
         for number, one in enumerate(fields):
@@ -233,7 +241,7 @@ class LLM:
                 requests.append(self._loop.run(read_request(one, model, self._grammars)))
             except UsageError as error:
                 if len(fields) > 1:
-                    error.add_note(f"This concerns the prompt at index {number}.")
+                    raise UsageError(f"{error} (the prompt at index {number})", argument=error.argument) from error
                 raise
         return Generation(model, requests, self._loop)
 

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.errors import InvalidData, Unavailable, UnknownName, UsageError
 from dcnr.huggingface import hub
-from dcnr.huggingface.adapters import AdapterFolder
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
+from dcnr.huggingface.adapters import AdapterFolder, is_adapter
 from dcnr.huggingface.gguf.sources import GgufSource, on_hub
 from dcnr.huggingface.importing import Folder
 from dcnr.huggingface.sources import locate, read_folder, resolved
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from dcnr.huggingface.gguf.importing import GgufImport
 
 ModelName = str | os.PathLike[str]
+_EXPORT_FIRST = "A network's release must be exported first: `dcnr model export-hf NAME FOLDER`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +95,12 @@ class ModelFiles:
 
 def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolder | None]:
     """Reads all of a model but its weights. If ``name`` means an adapter, returns its base and it. Raises as ``dcnr.pretrained``."""
-    model, adapter = _read(name, revision), None
+    try:
+        model, adapter = _read(name, revision), None
+    except (UnknownName, Unavailable) as error:
+        if "/" in str(name) or ":" in str(name):
+            raise
+        raise type(error)(f"there is no file or folder {name}, and {error}. {_EXPORT_FIRST}") from error
     if isinstance(model, AdapterFolder):
         adapter, name = model, model.config.base
         model = _base_of(adapter)
@@ -115,9 +122,14 @@ def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolde
 
 def open_adapter(name: ModelName) -> AdapterFolder:
     """Reads a ``peft`` folder on the disk or on the hub. Raises as ``dcnr.pretrained``."""
-    adapter = _read(name, "")
+    where = _absolute(name)
+    found = is_adapter(where) if isinstance(where, Path) and where.is_dir() else bool(hub.hub_name(str(where))[0])
+    adapter = _read(where, "") if found else None
     if not isinstance(adapter, AdapterFolder):
-        raise UsageError(f"lora_request: {name} is a complete model, expected a peft adapter", argument="lora_request")
+        raise UsageError(
+            f"lora_request: {name} is no adapter: expected a folder with {ADAPTER_CONFIG}, or OWNER/NAME of one on the hub",
+            argument="lora_request",
+        )
     return adapter
 
 

@@ -21,6 +21,8 @@ class StructuredOutputsParams:
     def __post_init__(self) -> None:
         if (self.json is not None) == bool(self.json_object):
             raise UsageError("structured_outputs: expected either json or json_object", argument="structured_outputs")
+        if isinstance(self.json, type):
+            raise UsageError("json: found a class, expected a schema, such as its model_json_schema()", argument="json")
 
 
 @dataclass(slots=True, kw_only=True)

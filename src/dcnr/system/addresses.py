@@ -16,6 +16,8 @@ def parse_listen(text: str, option: str = "--listen") -> str:
     host, _, port = text.rpartition(":")
     if not (port.isascii() and port.isdecimal()) or int(port) > PORT_MOST:
         raise UsageError(f"{option} takes HOST:PORT with a port up to {PORT_MOST}, found {text!r}")
+    if "/" in host:
+        raise UsageError(f"{option} takes HOST:PORT without a scheme or path, found {text!r}")
     return f"{host or '127.0.0.1'}:{port}"
 
 
