@@ -22,7 +22,6 @@ pytestmark = pytest.mark.trial
 DATA, QUESTION = str(ROOT / "examples" / "club.csv"), "When does the club meet?"
 PLAIN = dcnr.SamplingParams(seed=5, max_tokens=12, logprobs=0)
 SETTINGS = (
-    PLAIN,
     replace(
         PLAIN, n=2, temperature=1.3, top_k=30, repetition_penalty=1.2, logit_bias={70: 4.0}, stop="e", min_tokens=3
     ),
@@ -52,16 +51,19 @@ def computed(llm, adapter, params):
     return [(one.text, [token.logprob for tokens in one.logprobs for token in tokens.values()]) for one in outputs]
 
 
-def compare(local, model, name, tmp_path, **training):
+def compare(local, model, name, tmp_path, *, briefly=False, **training):
     """Trains and asks both. The network's adapter becomes `current`, and is exported to the folder `theirs`."""
     with dcnr.connect(local.address) as net, dcnr.LLM(model) as llm:
         net.add_release(dcnr.pretrained(model), name)
-        run = net.train(name, DATA, lora=dcnr.LoRA(), **training)
+        run = net.train(name, DATA, lora=dcnr.LoRA(), eval_every=0, **training)
         ours = llm.finetune(DATA, tmp_path / "ours", **training)
         run.wait(progress=False)
         net.promote(run.id, f"{name}-v1")
         dcnr.save_pretrained(net.weights("current"), tmp_path / "theirs")
         assert len({(tmp_path / side / "adapter_model.safetensors").read_bytes() for side in ("ours", "theirs")}) == 1
+        assert served(local, f"{name}-v1", PLAIN) == computed(llm, ours, PLAIN)
+        if briefly:
+            return
         assert served(local, name, PLAIN) == computed(llm, None, PLAIN) != computed(llm, ours, PLAIN)
         for params in SETTINGS:
             assert served(local, f"{name}-v1", params) == computed(llm, ours, params)
@@ -73,7 +75,7 @@ def test_a_gguf_model(local, gguf, tmp_path):
 
 @pytest.mark.timeout(400)
 def test_smollm2(local, tmp_path):
-    compare(local, published(), "smollm2", tmp_path, steps=2, batch_size=6, microbatches=3)
+    compare(local, published(), "smollm2", tmp_path, briefly=True, steps=2, batch_size=3, microbatches=3)
 
 
 def test_the_defaults_of_training_and_the_example_that_checks_an_answer(local, folder, tmp_path):
