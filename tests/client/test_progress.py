@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dcnr.client import description, progress
+from dcnr.client import description
 from dcnr.client.progress import session_bar
 from dcnr.platform.progress_bar import progress_bar
 from dcnr.session.events import Finished, StepDone, Waiting
@@ -55,7 +55,7 @@ def test_a_notebook_shows_step_loss_and_time_left(notebook: list[str]) -> None:
 
 
 def test_fast_updates_are_left_out_but_not_the_last(notebook: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(progress.time, "monotonic", lambda: 0.0)
+    monkeypatch.setattr("time.monotonic", lambda: 0.0)
     with progress_bar() as update:
         for number in range(99):
             update(number, 99, f"{number}")
