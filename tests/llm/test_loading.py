@@ -130,6 +130,15 @@ def test_a_relative_path_survives_a_change_of_directory(folder, llm, tmp_path, m
         assert relative.generate("a", SEEDED) == llm.generate("a", SEEDED)
 
 
+def test_only_the_first_start_shows_a_progress_bar(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    model = small_gpt2.write(tmp_path / "model")
+    sampled(model)
+    assert "packing the weights" in capsys.readouterr().err
+    sampled(model)
+    assert capsys.readouterr().err == ""
+
+
 def test_it_works_without_a_cache(folder, llm, tmp_path, monkeypatch, caplog):
     expected = llm.generate("a", SEEDED)
     (tmp_path / "file").touch()

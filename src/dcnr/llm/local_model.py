@@ -27,6 +27,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.platform.allocator import return_freed_memory
 from dcnr.platform.available_memory import available_bytes
+from dcnr.platform.progress_bar import lazy_progress_bar
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,7 +78,7 @@ class ModelLoader:
         # Unless the weights are GGUF, an adapter is merged into them. Caching that would take the size of the model for each adapter.
         merged = files.lora is not None and not written.gguf
         folder = None if merged else packed_folder(written.definition.name, files.base.paths, files.version)
-        with files.weight_files() as weights, ThreadPoolExecutor(1) as beside:
+        with files.weight_files() as weights, ThreadPoolExecutor(1) as beside, lazy_progress_bar() as update:
             # The checksum of the packed weights releases the GIL, so the tokenizer loads meanwhile.
             reading = beside.submit(load_tokenizer, files.tokenizer)
             settings: dict[str, Any] = {
@@ -90,7 +91,9 @@ class ModelLoader:
                 "part": 0,
                 "packed_folder": folder,
             }
-            runner = load(written, settings, backend)
+            runner = load(
+                written, settings, backend, lambda share: update(round(100 * share), 100, "packing the weights")
+            )
         tokenizer = reading.result()
         runner = replace(runner, vocabulary=min(runner.vocabulary, tokenizer.vocab))
         return_freed_memory()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from pathlib import Path
@@ -22,7 +22,7 @@ from dcnr.inference.stored_weights import WeightFile
 from dcnr.llm.cache import version_of
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
-from dcnr.platform.progress_bar import Update, progress_bar
+from dcnr.platform.progress_bar import Update, lazy_progress_bar
 
 if TYPE_CHECKING:
     from dcnr.huggingface.gguf.importing import GgufImport
@@ -157,7 +157,8 @@ def _absolute(name: ModelName) -> str | Path:
 
 def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport:
     found = resolved(locate(_absolute(name), revision))
-    with _download_bar() as on_progress:
+    with lazy_progress_bar() as update:
+        on_progress = partial(_show_download, update)
         if not isinstance(found, GgufSource):
             return read_folder(found, None, on_progress)
         from dcnr.huggingface.gguf.importing import read_gguf  # It needs the optional package gguf.
@@ -170,17 +171,5 @@ def _read(name: ModelName, revision: str) -> Folder | AdapterFolder | GgufImport
         return read_gguf(found)
 
 
-@contextmanager
-def _download_bar() -> Iterator[hub.Progress]:
-    """Yields the callback of a progress bar that only appears if something is downloaded."""
-    with ExitStack() as stack:
-        update: Update | None = None
-
-        def on_progress(activity: str, done: int, total: int) -> None:
-            nonlocal update
-            if update is None and done < total:
-                update = stack.enter_context(progress_bar())
-            if update is not None:
-                update(done, total, f"{activity}: {done >> 20:,} of {total >> 20:,} MiB")
-
-        yield on_progress
+def _show_download(update: Update, activity: str, done_bytes: int, total_bytes: int) -> None:
+    update(done_bytes, total_bytes, f"{activity}: {done_bytes >> 20:,} of {total_bytes >> 20:,} MiB")

@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from html import escape
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -39,6 +39,22 @@ def progress_bar(enabled: bool = True) -> Iterator[Update]:
             yield update
     else:
         yield lambda done, total, text: None
+
+
+@contextmanager
+def lazy_progress_bar() -> Iterator[Update]:
+    """Like :func:`progress_bar`, for work that a cache may save: the bar only appears once unfinished work is reported."""
+    with ExitStack() as stack:
+        shown: Update | None = None
+
+        def update(done: int, total: int, text: str) -> None:
+            nonlocal shown
+            if shown is None and done < total:
+                shown = stack.enter_context(progress_bar())
+            if shown is not None:
+                shown(done, total, text)
+
+        yield update
 
 
 def _in_notebook() -> bool:
