@@ -158,6 +158,16 @@ def test_a_forgotten_model_finishes_its_stream_and_then_ends_its_sandbox(folder)
     assert not sandbox.is_running()
 
 
+def test_each_dtype_has_its_own_bits_and_finer_ones_are_nearer_to_float32(folder):
+    def logprob(dtype):
+        with dcnr.LLM(folder, dtype=dtype) as llm:
+            (output,) = llm.generate("a boat", dcnr.SamplingParams(temperature=0, max_tokens=1, logprobs=0))[0].outputs
+        return output.logprobs[0][output.token_ids[0]].logprob
+
+    exact = logprob("float32")
+    assert 0 < abs(logprob("float16") - exact) < abs(logprob("int8") - exact)
+
+
 def test_gguf_weights_have_no_other_dtype(gguf):
     with pytest.raises(dcnr.errors.UsageError, match="never converted"):
         dcnr.LLM(gguf, dtype="float16")

@@ -23,6 +23,7 @@ from dcnr.cli.main import app
 from dcnr.client import blocking, connect
 from dcnr.completions.outputs import TokenChunk
 from dcnr.config import LIMITS, Limits
+from dcnr.moved import MOVED
 from tests.released import FOLDER, SOURCES, SURFACE, python_path
 from tests.sources import SRC
 
@@ -179,3 +180,8 @@ def test_limits_can_be_read_and_set_by_their_released_names(release) -> None:
     for name in names:
         assert getattr(dataclasses.replace(LIMITS, **{name: -7}), name) == -7
     assert Limits(answers_at_once=3) == Limits(max_num_seqs=3) != LIMITS
+
+
+def test_every_former_name_finds_the_file_of_its_moved_module() -> None:
+    for former, current in MOVED.items():
+        assert importlib.util.find_spec(former).origin == importlib.util.find_spec(current).origin, former

@@ -133,7 +133,9 @@ async def _withdraw(request: Request, fields: Fields) -> dict[str, Any]:
     queued = bool(reply.get("waiting"))
     standbys: tuple[m.StandbyState, ...] = ()
     with suppress(Unavailable):  # The withdrawal has succeeded.
-        standbys = (await calls.expect(m.GetStatus(mirrored="" if queued else "people"), m.Status)).standbys[queued:]
+        standbys = (await calls.expect(m.GetStatus(mirrored="" if queued else "people"), m.Status)).standbys
+    if queued:
+        standbys = standbys[1:]
     return reply | {"lacking": [one.url or one.peer[:12] for one in standbys if not one.confirmed]}
 
 

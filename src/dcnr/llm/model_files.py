@@ -40,7 +40,6 @@ class ModelFiles:
     base: Folder | GgufImport
     version: str
     """The :func:`~dcnr.llm.cache.version_of` the weight files when their headers were read."""
-    network: Network
     tokenizer: bytes
     chat_template: str
     generation: Mapping[str, Any]
@@ -51,6 +50,10 @@ class ModelFiles:
     """The state objects of the adapter VNodes."""
     id: str = ""
     base_id: str = ""
+
+    @property
+    def network(self) -> Network:
+        return self.base.network
 
     @property
     def holders(self) -> list[VNodeId]:
@@ -110,7 +113,6 @@ def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolde
         name=str(_absolute(name)),
         base=model,
         version=version_of(model.paths),
-        network=model.network,
         tokenizer=model.tokenizer,
         chat_template=model.chat_template,
         generation=model.generation,
@@ -123,8 +125,11 @@ def open_model(name: ModelName, revision: str) -> tuple[ModelFiles, AdapterFolde
 def open_adapter(name: ModelName) -> AdapterFolder:
     """Reads a ``peft`` folder on the disk or on the hub. Raises as ``dcnr.pretrained``."""
     where = _absolute(name)
-    found = is_adapter(where) if isinstance(where, Path) and where.is_dir() else bool(hub.hub_name(str(where))[0])
-    adapter = _read(where, "") if found else None
+    if isinstance(where, Path):
+        may_be_adapter = where.is_dir() and is_adapter(where)
+    else:
+        may_be_adapter = bool(hub.hub_name(where)[0])
+    adapter = _read(where, "") if may_be_adapter else None
     if not isinstance(adapter, AdapterFolder):
         raise UsageError(
             f"lora_request: {name} is no adapter: expected a folder with {ADAPTER_CONFIG}, or OWNER/NAME of one on the hub",

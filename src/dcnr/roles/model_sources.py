@@ -56,7 +56,7 @@ def exact_release(net: Client, name: str) -> ReleaseInfo | None:
 
 
 def release_among(model: GgufImport, releases: Sequence[ReleaseInfo]) -> ReleaseInfo | None:
-    """Of the releases of a GGUF model's file, oldest first, returns the one that makes its import unnecessary.
+    """Returns the existing release that an import of ``model`` can reuse. ``releases``: those of the same GGUF file, oldest first.
 
     The file's name means the newest release that was given a chat template, so giving another template always needs a new release.
     """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import os
 import re
@@ -16,6 +15,7 @@ from dcnr.huggingface.gguf.modelfile import render_probes, shows_question
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.small_files import read_bytes, read_json, read_template, template_in
 from dcnr.huggingface.sources import is_published
+from dcnr.model.file_encoding import marked_encoding
 from dcnr.roles.model_sources import outside_network
 
 if TYPE_CHECKING:
@@ -74,7 +74,8 @@ def _in_file(path: Path) -> str:
         raise _refusal(str(path), f"more than {_FILE_BYTES_MOST:,} bytes")
     data = read_bytes(path)
     try:
-        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+        encoding, _ = marked_encoding(data)
+        text = data.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError:
         raise _refusal(str(path), "bytes that are not UTF-8") from None
     if _WEB_PAGE.match(text):

@@ -93,7 +93,7 @@ class TwoStores(ScenarioWorld):
         if isinstance(effect, e.Exit) and process.role == "orchestrator":
             self.refused.add(process.name)
         continued = self.heir in (process, self.by_peer.get(getattr(effect, "peer", self.old[0].peer)))
-        self.store, self._store_effects, self.data = self._sides[continued]
+        self.store, self._store_effects, self.data = self._sides[1 if continued else 0]
         super()._perform(process, effect)
 
     def launch(self, process: Process) -> None:

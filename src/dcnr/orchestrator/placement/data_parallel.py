@@ -242,7 +242,7 @@ class StepEstimator:
         return StepEstimate(
             microbatches={one.peer: share for one, share in zip(pnodes, shares, strict=True) if share},
             compute_s=high + (costs.update_gflop + coding * costs.coding_gflop) / min(speeds[: len(updaters)]),
-            exchange_s=sums_s + update_s + homes * HOME_WAITS_S,
+            exchange_s=sums_s + update_s + (HOME_WAITS_S if homes else 0.0),
             sent_bytes=round((sums_bytes + update_bytes) / len(pnodes)),
         )
 
