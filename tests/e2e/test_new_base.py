@@ -128,9 +128,12 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     for number in range(20):
         pair = club.call("api/v1/vote/pair", question=f"Is {number}0 there?")
         assert {"receipt", "prompt", "a", "b"} <= pair.keys() <= {"receipt", "prompt", "a", "b", "sources"}
-        pick = max("ab", key=lambda side: pair[side]["text"].isascii())
-        if club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)["outcome"] != "open":
+        # Ballots are sampled with secret seeds. The candidate often misses "yes", but it stops early, unlike the untrained model.
+        pick = min("ab", key=lambda side: len(pair[side]["text"]))
+        tally = club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)
+        if tally["outcome"] != "open":
             break
+    assert tally["outcome"] == "won", tally
     run("model", "promote", "move-v1")
     until(lambda: club.chat()[0] != before[0])
     assert "yes" in club.chat()[1]
