@@ -1,4 +1,4 @@
-"""A small Qwen 3 whose weights make it write one sentence with citations, whatever it is asked."""
+"""A small Qwen 3 whose weights make it write one text, by default a sentence with citations, whatever it is asked."""
 
 import json
 from pathlib import Path
@@ -13,14 +13,14 @@ TOKENS = ("We meet on **Tuesdays** [", "1", "], and never on Fridays [", "7", "]
 """The sentence. Each citation spans three tokens, so it arrives in pieces."""
 
 
-def write(folder: Path, positions: int) -> Path:
+def write(folder: Path, positions: int, tokens=TOKENS, template=small_qwen3.TEMPLATE) -> Path:
     """Creates the folder, and returns it. The layers add nothing, so each token alone determines the next: it is a bigram model."""
-    small_qwen3.write(folder)
+    small_qwen3.write(folder, template)
     words = Tokenizer.from_file(str(folder / "tokenizer.json"))
-    words.add_tokens([token for token in TOKENS if len(token) > 1])
+    words.add_tokens([token for token in tokens if len(token) > 1])
     words.save(str(folder / "tokenizer.json"))
     # A generation prompt ends with a newline.
-    chain = [words.encode(text).ids[0] for text in ("\n", *TOKENS, small_qwen3.END)]
+    chain = [words.encode(text).ids[0] for text in ("\n", *tokens, small_qwen3.END)]
     embedding = np.zeros((words.get_vocab_size(), small_qwen3.DIM), np.float32)
     head = embedding.copy()
     embedding[chain[:-1], range(len(chain) - 1)] = 1

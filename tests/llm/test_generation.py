@@ -12,7 +12,9 @@ import dcnr
 from dcnr import SamplingParams, StructuredOutputsParams
 from dcnr.errors import ComputeError, UsageError
 from dcnr.inference.model_runner import ModelRunner
+from tests import reciting_model
 from tests.chats import talk
+from tests.tool_templates import HERMES
 
 pytestmark = pytest.mark.portable
 
@@ -74,6 +76,18 @@ def test_each_conversation_may_have_its_own_parameters(llm):
         "</think>\n\n"
     )
     assert llm.chat(talk("a", "b"), SEEDED, continue_final_message=True)[0].prompt.endswith("assistant\nb")
+
+
+def test_tools_reach_the_prompt_and_their_calls_are_parsed(tmp_path):
+    tokens = ('<tool_call>\n{"name": "book", ', '"arguments": {"seats": 4}}\n</tool_call>')
+    parameters = {"type": "object", "properties": {"seats": {"type": "integer"}}}
+    tool = {"type": "function", "function": {"name": "book", "description": "Books a boat.", "parameters": parameters}}
+    with dcnr.LLM(reciting_model.write(tmp_path / "caller", 1024, tokens, HERMES)) as llm:
+        (output,) = llm.chat(talk("A four, please."), SamplingParams(temperature=0, max_tokens=60), tools=[tool])
+    assert "Books a boat." in output.prompt
+    (completion,) = output.outputs
+    assert completion.text == ""
+    assert [(call.name, json.loads(call.arguments)) for call in completion.tool_calls] == [("book", {"seats": 4})]
 
 
 def test_a_stream_adds_up_to_the_whole_output(llm):
