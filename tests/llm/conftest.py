@@ -1,4 +1,5 @@
 import pytest
+from huggingface_hub import constants
 
 import dcnr
 from tests import random_gguf, small_qwen3
@@ -8,6 +9,7 @@ from tests import random_gguf, small_qwen3
 def cache(tmp_path_factory):
     folder = tmp_path_factory.mktemp("cache")
     with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("HF_HOME", constants.HF_HOME)  # By default it follows XDG_CACHE_HOME, which would hide downloads.
         patch.setenv("XDG_CACHE_HOME", str(folder))
         yield folder / "dcnr"
 
