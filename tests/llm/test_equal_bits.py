@@ -78,6 +78,12 @@ def test_smollm2(local, tmp_path):
     compare(local, published(), "smollm2", tmp_path, briefly=True, steps=2, batch_size=3, microbatches=3)
 
 
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(600)
+def test_smollm2_with_its_base_and_all_sampling_settings(local, tmp_path):
+    compare(local, published(), "smollm2-all", tmp_path, steps=2, batch_size=6, microbatches=3)
+
+
 def test_the_defaults_of_training_and_the_example_that_checks_an_answer(local, folder, tmp_path):
     def checked(model):
         command = [
