@@ -85,7 +85,7 @@ class ModelLoader:
                 "files": weights,
                 "rewrites": TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite),
                 "precision": self._precision,
-                "vocabulary": 0,
+                "vocabulary": 0,  # No limit until the tokenizer has loaded.
                 "positions": max(kv_tokens, kv_capacity(self._context)),
                 "parts": [],
                 "part": 0,
