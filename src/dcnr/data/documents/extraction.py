@@ -18,12 +18,21 @@ from dcnr.errors import InvalidData
 from dcnr.people.documents import DocumentText, check_size
 from dcnr.platform import sandbox
 
+_READERS = {
+    "text": markup.read_text,
+    "markdown": markup.read_markdown,
+    "html": markup.read_html,
+    "docx": markup.read_docx,
+    "pdf": pdf.read_pdf,
+}
+"""The reader of each format in :data:`FORMATS`."""
+
 
 def extract(name: str, data: bytes) -> tuple[str, bytes]:
     """Returns a note, and the serialized document. Raises :class:`InvalidData`, and whatever a library raises for a damaged file."""
     path = PurePosixPath(name)
     kind = FORMATS[path.suffix.lower()]
-    blocks, title, note = getattr(pdf if kind == "pdf" else markup, f"read_{kind}")(data)
+    blocks, title, note = _READERS[kind](data)
     check_size(sum(len(one.text.strip()) for one in blocks))
     if (first := next((one for one in blocks if clean(one.text)), None)) is None:
         raise InvalidData("it has no text")

@@ -5,32 +5,19 @@ from __future__ import annotations
 import html
 import io
 import re
-import zipfile
 from typing import Any
 
-import charset_normalizer
 import docx
 from docx.oxml import parse_xml
 from lxml import etree
 from markdown_it import MarkdownIt
 
+from dcnr.data.documents.archives import open_archive
+from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.passages import Block, Extracted
-from dcnr.data.tables.encoding import may_be_windows, wide_encoding
-from dcnr.errors import InvalidData
 
-UNPACKED_BYTES = 256 << 20
-"""Size limit of an unpacked DOCX file, against zip bombs."""
-_SNIFFED_BYTES = 4096
-"""Length of a file's beginning from which UTF-16 and UTF-32 are detected."""
 _CHARSET_BYTES = 2048
 """Length of an HTML file's beginning that is searched for a declared encoding."""
-_CHARACTERS_PER_NUL = 30
-"""A decoded text with more than one NUL in this many characters is binary, or in another encoding."""
-_NON_ASCII_PER_ERROR = 4
-"""A file with more than this many non-ASCII characters per decoding error is damaged UTF-8, and not in an older encoding."""
-_OLE_SIGNATURE = b"\xd0\xcf\x11\xe0"
-"""First bytes of an OLE compound file, the container of DOC files and of encrypted DOCX files."""
-_OTHER_SCRIPTS = "cp1251 koi8_r cp1253 cp1255 cp1256 gb18030 big5 cp932 euc_jp cp949 utf_16_le utf_16_be"
 _HEADINGS = {f"h{level}": level for level in range(1, 7)}
 _BLOCKS = re.compile(r"h[1-6r]|p|div|li|[oud]l|d[td]|tr|table|pre|blockquote|.*caption|section|article|(head|foot)er")
 _UNSEEN = "//head|//script|//style|//template|//noscript|//nav|//svg|//*[@hidden or contains(translate(@style,' ',''),'display:none')]"
@@ -40,38 +27,13 @@ _WORD_CHARACTERS = {"t": "", "tab": " ", "noBreakHyphen": "-"}
 _WORD_UNSEEN = "pPr", "rPr", "del", "moveFrom", "Fallback"  # Properties, tracked deletions, copies of text boxes.
 
 
-def _decoded(data: bytes, declared: str = "") -> tuple[str, str]:
-    """Returns a file's text, and a note if its encoding is a guess."""
-    for encoding in filter(None, (wide_encoding(data[:_SNIFFED_BYTES]), "utf-8", declared)):
-        try:
-            text = data.decode(encoding)
-        except (UnicodeError, LookupError):
-            continue
-        if text.count("\0") <= len(text) / _CHARACTERS_PER_NUL:
-            return text.removeprefix("\ufeff"), ""
-    lenient = data.decode(errors="replace")
-    non_ascii = len(lenient) - len(lenient.encode("ascii", "ignore"))
-    errors = lenient.count("\ufffd")
-    if errors and non_ascii > _NON_ASCII_PER_ERROR * errors:
-        raise InvalidData("it has bytes that are invalid in its encoding: save it as UTF-8 again")
-    if may_be_windows([data]):  # Western encodings differ in few letters, so the usual one wins a tie.
-        matches = charset_normalizer.from_bytes(data, cp_isolation=["cp1252", "cp1250"])
-        best = min(matches, key=lambda one: (one.chaos, "cp1252" not in one.could_be_from_charset), default=None)
-        encoding = "cp1252" if best is None or "cp1252" in best.could_be_from_charset else best.encoding
-    elif best := charset_normalizer.from_bytes(data, cp_isolation=_OTHER_SCRIPTS.split()).best():
-        encoding = best.encoding
-    else:
-        raise InvalidData("it is no text, or damaged, or its encoding is unknown: save it as UTF-8")
-    return data.decode(encoding), f"its encoding was guessed as {encoding}"
-
-
 def read_text(data: bytes) -> Extracted:
-    text, note = _decoded(data)
+    text, note = decoded(data)
     return Extracted([Block(one) for one in re.split(r"\n\s*\n", "\n".join(text.splitlines()))], note=note)
 
 
 def read_markdown(data: bytes) -> Extracted:
-    text, note = _decoded(data)
+    text, note = decoded(data)
     text = re.sub(r"\A---\r?\n(?=\w+:)(?s:.*?)\n---\r?\n", "", text)  # Front matter.
     return _of_html(MarkdownIt().enable("table").render(text), note)
 
@@ -79,7 +41,7 @@ def read_markdown(data: bytes) -> Extracted:
 def read_html(data: bytes) -> Extracted:
     declared = re.search(rb"""charset=["']?([\w-]+)""", data[:_CHARSET_BYTES], re.IGNORECASE)
     name = declared[1].decode().lower() if declared else ""
-    return _of_html(*_decoded(data, {"iso-8859-1": "cp1252", "gb2312": "gb18030"}.get(name, name)))  # As browsers do.
+    return _of_html(*decoded(data, {"iso-8859-1": "cp1252", "gb2312": "gb18030"}.get(name, name)))  # As browsers do.
 
 
 def _of_html(text: str, note: str = "") -> Extracted:
@@ -119,10 +81,7 @@ def _item_number(item: Any) -> str:
 
 
 def read_docx(data: bytes) -> Extracted:
-    if data.startswith(_OLE_SIGNATURE):
-        raise InvalidData("it is encrypted, or in Word's old format: save it as DOCX without a password")
-    if sum(one.file_size for one in zipfile.ZipFile(io.BytesIO(data)).infolist()) > UNPACKED_BYTES:
-        raise InvalidData(f"it unpacks to more than {UNPACKED_BYTES >> 20} MiB")
+    open_archive(data, "DOCX")
     document = docx.Document(io.BytesIO(data))
     names = {one.style_id: re.fullmatch(r"(?i)title|heading ([1-5])", one.name or "") for one in document.styles}
     headings = {style: f"h{int(name[1] or 0) + 1}" for style, name in names.items() if name}
