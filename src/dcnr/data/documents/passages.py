@@ -1,4 +1,7 @@
-"""Cuts a document's text into passages of 200 to 300 tokens: at headings, then between paragraphs, then between sentences."""
+"""Cuts a document's text into passages of 200 to 300 tokens: at headings, then between paragraphs, then between sentences.
+
+Tables are cut between rows, and each of their passages repeats the caption and the notes.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import re
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 from typing import NamedTuple
 
 from dcnr.people.documents import Passage
@@ -14,6 +18,11 @@ from dcnr.people.documents import Passage
 TOKENS_LEAST, TOKENS_MOST = 200, 300
 HEADING_CHARACTERS = 200
 """Length limit of a heading. A longer one is treated as a paragraph."""
+CELL_SEPARATOR = " | "
+_CONTEXT_TOKENS = 50
+"""Length limit of each text that a table's passages repeat: that above it, that below it, and the first cell of a divided row."""
+_CONTEXT_PARAGRAPHS = 2
+"""Number of paragraphs on each side of a table that may be its caption or unit."""
 _LOOKAHEAD_TOKENS = 3 * TOKENS_MOST
 """Length of the text that is considered when the end of a passage is chosen."""
 _LEAST_SHARE_DIVISOR = 3
@@ -37,6 +46,20 @@ class Block(NamedTuple):
     text: str
     level: int = 0
     page: int = 0
+    row: int = 0
+    """Number of a table's row, from 1; 0 for other blocks."""
+    caption: str = ""
+    """Caption of a row's table."""
+
+
+class _Part(NamedTuple):
+    """A row or a piece of prose. A passage that begins with it repeats ``above``, and one that ends with it ``below``."""
+
+    page: int
+    text: str
+    separator: str = "\n\n"
+    above: str = ""
+    below: str = ""
 
 
 class Extracted(NamedTuple):
@@ -75,7 +98,7 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
             if above and above.level >= block.level:
                 section = [above]  # A heading without text or subheadings would otherwise be in no passage.
             path = " › ".join(one.text for one in headings if one.text != title).replace("\n", " ")
-            for page, text in _pieces(section):
+            for page, text in _packed(section) if any(one.row for one in section) else _pieces(section):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
             section = []
         if is_heading:
@@ -84,6 +107,76 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
             section.append(block)
             above = None
     return tuple(passages)
+
+
+def _packed(section: list[Block]) -> Iterator[tuple[int, str]]:
+    """Yields page and text of the passages of a section with tables."""
+    page, text, below = 0, "", ""
+    for part in _parts(section):
+        if text and tokens(_joined(text, part.text, part.below)) <= TOKENS_MOST:
+            text += part.separator + part.text
+        else:
+            if text:
+                yield page, _joined(text, below)
+            page, text = part.page, _joined(part.above, part.text)
+        below = part.below
+    yield page, _joined(text, below)
+
+
+def _joined(*paragraphs: str) -> str:
+    return "\n\n".join(filter(None, paragraphs))
+
+
+def _parts(section: list[Block]) -> Iterator[_Part]:
+    # The rows of one table share the difference between their position and their number.
+    for table, run in groupby(range(len(section)), lambda at: at - section[at].row if section[at].row else None):
+        positions = list(run)
+        start, end = positions[0], positions[-1] + 1
+        if table is None:
+            yield from (_Part(page, text) for page, text in _pieces(section[start:end]))
+            continue
+        before = section[max(0, start - _CONTEXT_PARAGRAPHS - 1) : start]
+        above = _joined(*reversed(_context(before[::-1]))) or _shortened(section[start].caption, _CONTEXT_TOKENS)
+        below = _joined(*_context(section[end : end + _CONTEXT_PARAGRAPHS + 1], is_below=True))
+        for row in section[start:end]:
+            for text in _divided(row.text, TOKENS_MOST - tokens(_joined(above, " ", below))):
+                yield _Part(row.page, text, "\n" if row.row > 1 else "\n\n", above, below)
+
+
+def _context(neighbors: list[Block], *, is_below: bool = False) -> list[str]:
+    """Returns the short paragraphs on one side of a table that belong to it. They and ``neighbors`` begin with the nearest."""
+    context: list[str] = []
+    for block, beyond in zip(neighbors[:_CONTEXT_PARAGRAPHS], [*neighbors[1:], BREAK], strict=False):
+        if block.row or tokens(_joined(*context, block.text)) > _CONTEXT_TOKENS:
+            break
+        # The only paragraph between two tables is the caption of the second. A sentence may also be a note on the first.
+        if beyond.row and (context or (is_below and (beyond.caption or not block.text.endswith(".")))):
+            break
+        context.append(block.text)
+    return context
+
+
+def _divided(row: str, room_tokens: float) -> Iterator[str]:
+    """Yields a row, or its parts if it is too long. Each repeats the first cell, and the name of a cell that goes on."""
+    key = row.partition(CELL_SEPARATOR)[0] + CELL_SEPARATOR
+    if tokens(key) > _CONTEXT_TOKENS:
+        key = ""
+    while (fitting := _shortened(row, room_tokens)) != row:
+        least = len(_shortened(row, room_tokens / 2))
+        patterns = map(re.compile, (re.escape(CELL_SEPARATOR), *_BOUNDARIES))
+        end = next(filter(None, ([match.end() for match in one.finditer(fitting, least)] for one in patterns)))[-1]
+        yield row[:end].removesuffix(CELL_SEPARATOR).strip()
+        name, colon, _ = row[:end].rpartition(CELL_SEPARATOR)[2].partition(": ")
+        repeated = key + name + colon
+        row = (repeated if colon and tokens(repeated) <= _CONTEXT_TOKENS else key) + row[end:]
+    yield row
+
+
+def _shortened(text: str, most_tokens: float) -> str:
+    text = text[: int(most_tokens * _TOKEN_BYTES)]
+    if tokens(text) <= most_tokens:
+        return text
+    return text[: bisect_right(range(len(text)), most_tokens, key=lambda end: tokens(text[:end])) - 1]
 
 
 def _pieces(section: list[Block]) -> Iterator[tuple[int, str]]:

@@ -1,0 +1,134 @@
+"""Finds the header rows of a table. Most files do not mark them, so their content decides."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from itertools import accumulate
+
+_DEPTH_MOST = 4
+_NAME_CHARACTERS = 120
+"""Length limit of a header cell that is not marked as one."""
+_SAMPLE_ROWS = 50
+"""Number of rows with which a possible header is compared."""
+_UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
+_COLUMN_WORD = re.compile(
+    r"(?i)(name|nom|nombre|nome|naam|value|wert|valeur|valor|description|beschreibung|descripción|meaning|bedeutung"
+    r"|definition|detail|answer|antwort|réponse|respuesta|price|preis|prix|precio|prezzo|prijs|fee|cost|amount|betrag"
+    r"|date|datum|fecha|day|tag|time|zeit|hour|who|wer|person|contact|kontakt|role|task|aufgabe|responsible|zuständig"
+    r"|place|location|ort|lieu|lugar|type|status|note|comment|bemerkung|phone|telefon|e-?mail|event|owner)s?"
+)
+"""Usual names of a second column. They tell ``Role | Name`` from the first pair of a key-value list, ``Chair | Helen``."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Slot:
+    """A cell at its position. ``right`` and ``bottom`` are exclusive. Slots are equal only if they are the same cell."""
+
+    text: str = ""
+    header: bool = False
+    left: int = 0
+    right: int = 0
+    bottom: int = 0
+
+
+Row = list[Slot]
+EMPTY = Slot()
+
+
+def texts(row: Row) -> list[str]:
+    return [slot.text for slot in row]
+
+
+def filled(row: Row) -> Row:
+    """Returns the cells that have text, a merged one once."""
+    return [slot for slot in dict.fromkeys(row) if slot.text]
+
+
+def is_marked(row: Row) -> bool:
+    """Whether the file marks a row as a header. The corner is often left unmarked."""
+    return all(slot.header for slot in filled(row[1:]) or row[:1])
+
+
+def header_depth(grid: list[Row]) -> int:
+    """Returns the number of header rows, which is 0 for a table such as a key-value list."""
+    grid = grid[:_SAMPLE_ROWS]
+    marks_differ = not all(map(is_marked, grid))
+    if len(grid) == 1 or not ((marks_differ and is_marked(grid[0])) or _reads_as_header(grid[0], grid[1:])):
+        return 0
+    depth = 1
+    while depth < min(_DEPTH_MOST, len(grid) - 1):
+        above, row, *below = grid[depth - 1 :]
+        beside_corner = [slot for slot in filled(row) if slot is not row[0]]
+        if not beside_corner or _has_data(row, below):
+            break
+        has_units = all(_UNIT.fullmatch(slot.text) for slot in beside_corner) and row[0] in (EMPTY, above[0])
+        if not (has_units or _subdivides(row, above) or (marks_differ and is_marked(row))):
+            break
+        depth += 1
+    return depth
+
+
+def column_names(header: list[Row], width: int) -> list[str]:
+    """Returns each column's name, which joins those of its header rows."""
+    levels = [texts(row) for row in header]
+    for number, row in enumerate(header[1:]):
+        if _repeats_names(row):  # Without merged cells, a group's name stands above its first column only.
+            groups = accumulate(levels[number], lambda left, text: text or left)
+            names = texts(row)
+            levels[number] = [
+                group if name and names.count(name) > 1 else own
+                for group, own, name in zip(groups, levels[number], names, strict=True)
+            ]
+    parts = (dict.fromkeys(level[column].rstrip(": ") for level in levels) for column in range(width))
+    return [" ".join(filter(None, one)) for one in parts]
+
+
+def _reads_as_header(row: Row, below: list[Row]) -> bool:
+    if any(len(slot.text) > _NAME_CHARACTERS for slot in row):
+        return False
+    if not row[0].text and any(other[0].text for other in below):
+        return True
+    if _has_data(row, below) or (row[0].text.endswith(":") and below[0][0].text.endswith(":")):
+        return False
+    if len(row) != 2 or _COLUMN_WORD.fullmatch(row[1].text):
+        return True
+    # The values of a key-value list are of several kinds, and those below a header are of one.
+    columns = ([_kind(slot.text) for slot in column if slot.text] for column in zip(*below, strict=True))
+    return any(kinds.count(kind) > len(kinds) / 2 for kinds in columns for kind in kinds if kind)
+
+
+def _has_data(row: Row, below: list[Row]) -> bool:
+    """Whether a row has a number, date or address of the same kind as most cells below it."""
+    for column, slot in enumerate(row):
+        kinds = [_kind(other[column].text) for other in below if other[column].text and other[column] is not slot]
+        if (kind := _kind(slot.text)) and kinds.count(kind) > len(kinds) / 2:
+            return True
+    return False
+
+
+def _kind(text: str) -> str:
+    """Returns a pattern that values of one kind share, such as "9:9" for times; '' for words."""
+    if "@" in text:
+        return "address"
+    if re.fullmatch(r"(19|20)\d\d", text):
+        return "year"
+    if not re.match(r"([A-Z]{3} )?\W*\d", text):
+        return ""
+    numbers = re.sub(r"-?\d+([,.' ]\d{3})*([.,]\d+)?", "9", text)
+    return re.sub(r"[^\W\d]+", "a", numbers)
+
+
+def _repeats_names(row: Row) -> bool:
+    return len(set(texts(filled(row)))) < len(filled(row))
+
+
+def _subdivides(row: Row, above: Row) -> bool:
+    """Whether a row names the columns of the groups in the row above it."""
+    if any(slot in above for slot in filled(row)):
+        return True
+    groups = [slot for slot in filled(above) if above.count(slot) > 1 and slot is not above[0]]
+    has_gaps = any(slot.text and not upper.text for upper, slot in zip(above[1:], row[1:], strict=True))
+    if not (row[0].text and above[0].text) and groups:
+        return True
+    return (has_gaps or bool(groups)) and _repeats_names(row) and all(texts(row[1:]))

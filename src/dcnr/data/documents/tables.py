@@ -1,0 +1,123 @@
+"""Turns a table of any format into lines that name their headers: ``Category: Student | Annual fee (EUR): 170``."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from dcnr.data.documents.passages import CELL_SEPARATOR, Block, clean
+from dcnr.data.documents.table_headers import EMPTY, Row, Slot, column_names, filled, header_depth, is_marked, texts
+from dcnr.errors import InvalidData
+from dcnr.people.documents import check_size
+
+SLOTS_MOST = 2_000_000
+"""Limit of a table's rows times its columns."""
+_SECTION_CHARACTERS = 80
+"""Length limit of a section's name, which each of its rows repeats."""
+
+
+class Cell(NamedTuple):
+    """A cell that spans ``rows`` and ``columns``. ``header``: the file marks it as one, or sets it in bold."""
+
+    text: str
+    rows: int = 1
+    columns: int = 1
+    header: bool = False
+
+
+def table_blocks(rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 0) -> list[Block]:
+    """Returns a table's caption and title rows as a paragraph, a block for each row, and the notes in its last rows.
+
+    As in HTML, ``rows`` leave out the cells that others cover. Raises :class:`InvalidData` if the table is too large.
+    """
+    grid = _grid(rows)
+    if all(len(filled(row)) == 1 for row in grid) and not any(map(is_marked, grid[:1])):  # A frame around prose.
+        return [Block(text, page=page) for text in (caption, *(cell.text for row in rows for cell in row)) if text]
+    start = next((number for number, row in enumerate(grid) if len(filled(row)) > 1), 0)
+    if start and _is_header_beside_corner(grid[start - 1]):
+        start -= 1
+    end = len(grid)
+    while end > start + 1 and _spans_table(grid[end - 1]):
+        end -= 1
+    caption = clean("\n".join([caption, *(filled(row)[0].text for row in grid[:start])]))
+    blocks, size = [Block(caption, page=page)], 0
+    for number, line in enumerate(_lines(grid[start:end]), 1):
+        size += len(line)
+        check_size(size)
+        blocks.append(Block(line, page=page, row=number, caption=caption))
+    blocks.append(Block("\n".join(filled(row)[0].text for row in grid[end:]), page=page))
+    return [block for block in blocks if block.text]
+
+
+def check_slots(count: int) -> None:
+    if count > SLOTS_MOST:
+        raise InvalidData(f"it has a table of more than {SLOTS_MOST:,} cells: divide it")
+
+
+def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:
+    """Returns the rows and columns in which a text begins. A merged cell stands in each position that it covers."""
+    placed: list[list[Slot]] = []
+    above: list[Slot] = []
+    for number, cells in enumerate(rows):
+        slots = {slot.left: slot for slot in above if slot.bottom > number}
+        column = 0
+        for cell in cells:
+            while column in slots:
+                column = slots[column].right
+            text = clean(cell.text).replace("\n", " ")
+            slots[column] = Slot(text, cell.header, column, column + max(1, cell.columns), number + max(1, cell.rows))
+        above = list(slots.values())
+        check_slots(len(placed) * len(above))
+        if any(clean(cell.text) for cell in cells):
+            placed.append(filled(above))
+    columns = sorted({slot.left for row in placed for slot in row})
+    check_slots(len(placed) * len(columns))
+    grid = [[EMPTY] * len(columns) for _ in placed]
+    for row, sparse in zip(grid, placed, strict=True):
+        for slot in sorted(sparse, key=lambda one: one.left):
+            left, right = bisect_left(columns, slot.left), bisect_left(columns, slot.right)
+            row[left:right] = [slot] * (right - left)
+    return grid
+
+
+def _is_header_beside_corner(row: Row) -> bool:
+    return not row[0].text and all(slot.text for slot in row[1:])
+
+
+def _spans_table(row: Row) -> bool:
+    return len(row) > 1 and row[0] is row[-1] is not EMPTY
+
+
+def _lines(grid: list[Row]) -> Iterator[str]:
+    """Yields the lines of a table that begins with its header, if it has one."""
+    depth = header_depth(grid)
+    names = column_names(grid[:depth], len(grid[0]))
+    header = [texts(row) for row in grid[:depth]]
+    body = [row for row in grid[depth:] if texts(row) not in header]
+    if any(name and not any(row[column].text for row in body) for column, name in enumerate(names)):
+        yield CELL_SEPARATOR.join(filter(None, names))  # No row would name the empty column.
+    marked_keys = all(row[0].header for row in body)
+    is_divider = [
+        _spans_table(row) or (len(row) > 1 and filled(row) == row[:1] and row[0].header and not marked_keys)
+        for row in body
+    ]
+    section: list[str] = []
+    for row, divides, next_divides in zip(body, is_divider, [*is_divider[1:], True], strict=False):
+        if not divides:
+            yield CELL_SEPARATOR.join([*section, *_fields(row, names)])
+        elif (is_divider[0] or row[0].header) and not next_divides and len(row[0].text) <= _SECTION_CHARACTERS:
+            section = [row[0].text]
+        else:  # A remark, such as "Lunch break", says nothing about the rows below it.
+            section = []
+            yield row[0].text
+
+
+def _fields(row: Row, names: list[str]) -> list[str]:
+    """Returns a row's values with their names. Without names, empty cells stay, because only its position explains a value."""
+    if not any(names):
+        last = max(column for column, slot in enumerate(row) if slot.text)
+        return texts(row[: last + 1])
+    pairs = (pair for pair, _ in groupby(zip(names, row, strict=True)))
+    return [f"{name}: {slot.text}" if name else slot.text for name, slot in pairs if slot.text]
