@@ -76,6 +76,12 @@ EXTRA = {
     "dcnr.model.invisible": {"re", "unicodedata"},
     # Control characters in a document.
     "dcnr.people.documents": {"re"},
+    # Dates and sentences in a document. The word lists are constants that come with the package.
+    "dcnr.people.words": {"re", "unicodedata", "tomllib", "importlib"},
+    "dcnr.people.dates": {"re", "datetime"},
+    "dcnr.people.document_date": {"re", "datetime", "unicodedata"},
+    "dcnr.people.sentences": {"re"},
+    "dcnr.people.injection": {"re"},
     # Ids in a text.
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},

@@ -1,0 +1,36 @@
+"""Finds sentences that address the assistant instead of the reader. It is a hint at prompt injection, and no defense against it."""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+
+from dcnr.people.sentences import sentences
+from dcnr.people.words import any_of, fold_in_place, load
+
+_TEMPLATE_MARKER = r"<\|[\w▁]{1,30}\|>|\[/?(?:inst|system)\]|<</?sys>>|</?(?:system|assistant|(?:start|end)_of_turn)>|## ?(?:system|instruction):"
+_OPERATORS = {"~": r"[^.;!?|]{0,24}?", "^": r"(?:^|[:;|(\[>*\"-]|please|bitte)", ":": "[:,]"}
+"""The patterns of the signs in the rules of ``words/injection.toml``."""
+_ACRONYM = re.compile(r"\b[AKak]i\b|\b[Ii]a\b")
+"""Unless in capitals, the acronyms for AI are ordinary words, such as French "j'ai"."""
+_INVISIBLE = re.compile("[\u00ad\u200b-\u200f\u2060\ufeff]")
+
+
+def addressing_sentences(text: str) -> list[str]:
+    """Returns the sentences that seem to instruct a language model, as the text has them."""
+    return [text[start:end] for start, end in sentences(text) if _addresses_assistant(text[start:end])]
+
+
+def _addresses_assistant(sentence: str) -> bool:
+    rules, negated = _patterns()
+    plain = _ACRONYM.sub("_", " ".join(_INVISIBLE.sub("", sentence).split()))
+    return bool(rules.search(negated.sub("_", fold_in_place(plain))))
+
+
+@cache
+def _patterns() -> tuple[re.Pattern[str], re.Pattern[str]]:
+    """Returns the pattern of all rules, and that of "do not ignore"."""
+    lists = load("injection")
+    parts = {name: any_of(entries) for name, entries in lists["words"].items()} | _OPERATORS
+    rules = ["[ ']?".join(parts[name] for name in rule.split()) for rule in lists["rules"]]
+    return re.compile("|".join([_TEMPLATE_MARKER, *rules])), re.compile(f"{parts['negations']} ?{parts['ignore']}")

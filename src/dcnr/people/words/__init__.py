@@ -1,0 +1,53 @@
+"""Word lists in many languages, as TOML files, and the means to match them regardless of case and accents.
+
+Spaces separate the entries of a list. In an entry, ``_`` stands for a space and ``*`` for the rest of a word.
+"""
+
+from __future__ import annotations
+
+import re
+import tomllib
+import unicodedata
+from functools import lru_cache
+from importlib.resources import files
+from typing import Any
+
+LETTER = r"(?:[^\W\d_]|[\u0900-\u0963])"
+"""Pattern of a letter. Devanagari's vowels are combining marks, which ``\\w`` lacks."""
+_UNSPACED_FROM = "\u2e80"
+"""The East Asian scripts begin here. No space marks the end of their words."""
+_ACCENTS = re.compile("[\u0300-\u036f\u064b-\u065f]")
+_VARIANTS = str.maketrans("ıłøđςىیکةךםןףץ’‐–\t", "ilodσييكهכמנפצ'-- ")
+
+
+def fold_in_place(text: str) -> str:
+    """Removes differences of case, accents, width and digits. Unlike in ``retrieval.terms.fold``, every character keeps its position."""
+    return text.translate({ord(character): _fold_character(character) for character in set(text)})
+
+
+@lru_cache(10_000)
+def _fold_character(character: str) -> str:
+    if character.isdecimal():
+        return str(int(character))
+    folded = _ACCENTS.sub("", unicodedata.normalize("NFKD", character).lower()).translate(_VARIANTS)
+    return folded if len(folded) == 1 else character
+
+
+def load(name: str) -> dict[str, Any]:
+    """Returns the folded content of a TOML file of this package."""
+    return tomllib.loads(fold_in_place((files(__package__) / f"{name}.toml").read_text("utf-8")))
+
+
+def any_of(entries: str) -> str:
+    """Returns a pattern that matches any entry of a list as a whole word. An entry that begins with ``*`` also ends a compound."""
+    words, endings, unspaced = [], [], []
+    for entry in sorted(entries.split(), key=len, reverse=True):
+        pattern = re.escape(entry.lstrip("*")).replace("_", "[ _-]").replace(r"\*", r"\w{0,20}")
+        if entry[0] >= _UNSPACED_FROM:
+            unspaced.append(pattern)
+        elif entry[0] == "*":
+            endings.append(pattern)
+        else:
+            words.append(pattern)
+    spaced = "|".join([f"(?<!{LETTER})(?:{'|'.join(words)})", *endings])
+    return "(?:" + "|".join([f"(?:{spaced})(?!{LETTER})", *unspaced]) + ")"
