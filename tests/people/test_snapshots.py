@@ -45,6 +45,7 @@ def about_submissions(state, rng):
             lambda: state.require(rng.randrange(4), state.position),
             lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}),
             lambda: moderation.add_document(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
+            lambda: {"do": "encoder", "id": rng.choice(["", other])},
             lambda: moderation.undo(state, name, id, rng.random()),
             lambda: moderation.moderate(moderation.find(state, id), rng.choice(["remove", "reopen", "delete"]), {}),
             lambda: state.deliver(name, {f"queued-{id}": (other, True)}, rng.random()),
@@ -131,4 +132,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
     names = [field.name for part in (Person, Submission, Version, Vote, Ballot) for field in fields(part)]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (2, "7b540c4cfe47")
+    assert (SNAPSHOT_FORMAT, digest) == (3, "a9b60299c6a4")

@@ -237,6 +237,8 @@ class Client(Blocking[AsyncClient]):
 
     add_document = waits(AsyncClient.add_document)
     documents = waits(AsyncClient.documents)
+    document_list = waits(AsyncClient.document_list)
+    set_encoder = waits(AsyncClient.set_encoder)
     add_person = waits(AsyncClient.add_person)
     people = waits(AsyncClient.people)
     remove_person = waits(AsyncClient.remove_person)

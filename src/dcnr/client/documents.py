@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
+from pathlib import Path
 from typing import Any
 
+from dcnr.client.ports import Progress
 from dcnr.client.releases import ReleaseRequests
+from dcnr.ids import sha256_of
 from dcnr.people import document_calls
 from dcnr.people.documents import DocumentText, check_size
+from dcnr.people.encoder_pieces import manifest_of, pieces_of
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 
@@ -25,7 +30,32 @@ class DocumentRequests(ReleaseRequests):
 
     async def documents(self) -> tuple[m.DocumentInfo, ...]:
         """The approved documents, the oldest first."""
-        return (await document_calls.list_documents(self)).documents
+        return (await self.document_list()).documents
+
+    async def document_list(self) -> m.DocumentList:
+        """The approved documents, with the id of the encoder."""
+        return await document_calls.list_documents(self)
+
+    async def set_encoder(self, file: Path | None, on_progress: Progress | None = None) -> str:
+        """Store a packed encoder, with which all gateways then search by meaning; ``None`` turns that off. Returns its id. Only the
+        pieces that the store lacks are uploaded."""
+        id = ""
+        if file is not None:
+            with file.open("rb") as opened:
+                size_bytes = opened.seek(0, os.SEEK_END)
+                for piece in pieces_of(opened):
+                    await self._add_encoder_piece(piece)
+                    if on_progress is not None:
+                        on_progress("storing", opened.tell(), size_bytes)
+                id = await self._add_encoder_piece(manifest_of(opened))
+        await self.document(m.SetEncoder(encoder=id))
+        return id
+
+    async def _add_encoder_piece(self, piece: bytes) -> str:
+        sha256 = sha256_of(piece)
+        if not (await self.document(m.AddEncoderPiece(sha256=sha256)))["stored"]:
+            await self.document(m.AddEncoderPiece(sha256=sha256, data=piece))
+        return sha256
 
     async def add_passages(
         self, examples: Sequence[RatedExample], tell: Callable[[str], None] = lambda _: None

@@ -57,7 +57,7 @@ MEMBER_CALLS = frozenset(
     | {"GetDataset", "ListDatasets", "GetEvidence", "Generate", "Forward", "ListReleases"}
     | {"FollowReplicas", "Answer", "ReportAnswer"}
     | {"Certify", "ListCertificates"}  # A certificate has the signature of an operator, whoever brings it.
-    | {"ListPersonalKeys", "GetTally", "GetProvenance", "ListDocuments", "ReadDocuments"}
+    | {"ListPersonalKeys", "GetTally", "GetProvenance", "ListDocuments", "ReadDocuments", "ReadEncoderPiece"}
     # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
     | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
     | {"UndoReview", "ListToCorrect", "UploadDocument"}

@@ -100,6 +100,8 @@ class Submissions(LogState):
         """The approved documents: a producer's by ``(False, name)``, an uploaded one by ``(True, id)``."""
         self.revision = 0
         """Hash of the set of approved documents: the exclusive or of their hashes."""
+        self.encoder: str | None = None
+        """Id of the encoder for search by meaning; '' = a producer has turned that off, ``None`` = nobody has decided."""
         self._charter = 0
         """Version of the charter from which ``approvals`` comes."""
         self._changed_at = 0
@@ -249,6 +251,7 @@ class Submissions(LogState):
         yield from (("held_out", one.id) for one in self.held_out)
         yield from (("documents", one.id) for one in self.documents.values())
         yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
+        yield "encoder", self.encoder
         yield "withdrawn", sorted(self.withdrawn, key=str)
         for name in ("queued", "counts", "approvals", "held_out_questions", "_charter", "_changed_at", "_barred"):
             yield name, getattr(self, name)
@@ -271,6 +274,8 @@ class Submissions(LogState):
                 self._toggle(self.by_id[value])
             case "datasets":
                 self.datasets = {dataset: self.versions[number - 1] for dataset, number in value.items()}
+            case "encoder":
+                self.encoder = value
             case _:
                 setattr(self, name, type(getattr(self, name))(value))
 
@@ -291,6 +296,8 @@ class Submissions(LogState):
                     entry["id"], entry["person"], float(entry["unix_s"]), trains=False, document=entry["document"]
                 )
                 self.by_id[entry["id"]].entries.append(self.position)
+            case "encoder":
+                self.encoder = str(entry["id"])
             case "review" if self.by_id[entry["id"]].is_reviewable(entry["person"]):
                 submission = self.by_id[entry["id"]]
                 submission.entries.append(self.position)

@@ -15,6 +15,8 @@ class AddDocument(Message):
     """A serialized :class:`~dcnr.people.documents.DocumentText`."""
     by: str = ""
     """The caller's public key, which the server fills in; '' = the call is local, or there is no community."""
+    reader: int = 0
+    """Version of the readers that have made the text; 0 = the first."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,16 +48,24 @@ class DocumentInfo(Message):
     unix_s: float
     uploaded: bool
     """Whether a person has uploaded the document; otherwise a producer has added it."""
+    date: str = ""
+    """The document's own date as ``YYYY``, ``YYYY-MM`` or ``YYYY-MM-DD``; '' = it has none."""
+    reader: int = 0
+    """Version of the readers that have made the text, from 1; 0 = the orchestrator is too old to keep former passages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DocumentList(Message):
     revision: str
-    """Hash of the set of approved documents."""
+    """Hash of the set of approved documents, with their dates."""
     documents: tuple[DocumentInfo, ...]
     more: bool
     trusted_only: bool = False
     """Whether the charter keeps requests with passages on trusted PNodes."""
+    encoder: str = ""
+    """Id of the encoder for search by meaning; '' = there is none. Every reply has it, whatever the revision."""
+    encoder_off: bool = False
+    """Whether a producer has turned search by meaning off."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,6 +79,48 @@ class ReadDocuments(Message):
 class DocumentTexts(Message):
     texts: tuple[bytes, ...]
     """The texts of as many of the first ids as fit into a reply. Empty bytes = that document is not approved, or its text is lost."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetDocumentDate(Message):
+    """A producer's correction of a document's date. Answered by a :class:`~.people.Document`."""
+
+    document: str
+    """Id or number of the document."""
+    date: str
+    """As in :class:`DocumentInfo`."""
+    by: str = ""
+    """The caller's public key, as in :class:`AddDocument`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddEncoderPiece(Message):
+    """Stores a piece of an encoder (:mod:`dcnr.people.encoder_pieces`). Answered by a :class:`~.people.Document` with ``stored``."""
+
+    sha256: str
+    data: bytes = b""
+    """Empty = only asks whether the store has the piece."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetEncoder(Message):
+    """Makes a stored encoder the community's. Answered by a :class:`~.people.Document`."""
+
+    encoder: str
+    """Id of the encoder; '' turns search by meaning off."""
+    by: str = ""
+    """The caller's public key, as in :class:`AddDocument`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadEncoderPiece(Message):
+    sha256: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EncoderPiece(Message):
+    data: bytes
+    """Empty = the piece is missing or damaged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,5 +170,6 @@ class ModerateSubmission(Message):
     """The caller's public key, as in :class:`AddDocument`."""
 
 
-DocumentRequest = AddDocument | UploadDocument | ListDocuments | ReadDocuments
+EncoderRequest = AddEncoderPiece | SetEncoder | ReadEncoderPiece
+DocumentRequest = AddDocument | UploadDocument | ListDocuments | ReadDocuments | SetDocumentDate | EncoderRequest
 ModerationRequest = UndoReview | ListToCorrect | SearchSubmissions | ModerateSubmission

@@ -63,7 +63,14 @@ class StoredDocuments:
     async def list(self, message: m.ListDocuments) -> m.DocumentList:
         state = await self._submissions.log.fresh()
         trusted_only = self._effects.community is not None and self._effects.community.charter.trusted_documents
-        listed = m.DocumentList(revision=f"{state.revision:064x}", documents=(), more=False, trusted_only=trusted_only)
+        listed = m.DocumentList(
+            revision=f"{state.revision:064x}",
+            documents=(),
+            more=False,
+            trusted_only=trusted_only,
+            encoder=state.encoder or "",
+            encoder_off=state.encoder == "",
+        )
         if message.revision == listed.revision:
             return listed
         later = sorted(

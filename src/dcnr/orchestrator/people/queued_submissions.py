@@ -90,7 +90,7 @@ class QueuedSubmissions(StoredSubmissions):
                 await self._effects.write(
                     queue_key(RETRACT, id), json_bytes({"do": RETRACT, "person": person, "id": id})
                 )
-            return await self._delete_object(queue_key(SUBMIT, id))
+            return await self.delete_object(queue_key(SUBMIT, id))
 
         if not all(await concurrently(self._effects, retract, chosen)):
             raise StoreUnavailable("the submission is withdrawn, but the standby does not delete its text: try again")

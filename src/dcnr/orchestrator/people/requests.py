@@ -17,6 +17,7 @@ from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.documents import StoredDocuments
+from dcnr.orchestrator.people.encoder import StoredEncoder
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
@@ -52,6 +53,7 @@ class People:
         self._submissions = submissions
         self._moderation = Moderation(effects, self._submissions, self._directory, older)
         self._documents = StoredDocuments(effects, self._submissions, self._moderation)
+        self._encoder = StoredEncoder(effects, self._submissions)
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
@@ -111,6 +113,12 @@ class People:
                 return await self._documents.list(message)
             case m.ReadDocuments():
                 return await self._documents.read(message)
+            case m.AddEncoderPiece():
+                return await self._encoder.add(message)
+            case m.SetEncoder():
+                return await self._encoder.choose(message)
+            case m.ReadEncoderPiece(sha256=sha256):
+                return m.EncoderPiece(data=await self._encoder.read(sha256))
             case m.ListApproved():
                 return await self._submissions.approved(message)
             case m.RecordDataset():

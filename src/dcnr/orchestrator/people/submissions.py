@@ -135,9 +135,9 @@ class StoredSubmissions:
     async def _delete(self, id: str) -> bool:
         """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""
         await self._effects.write(tombstone_key(id), b"{}")
-        return await self._delete_object(text_key(id))
+        return await self.delete_object(text_key(id))
 
-    async def _delete_object(self, key: str) -> bool:
+    async def delete_object(self, key: str) -> bool:
         """Deletes an object of the store, and returns whether it is gone."""
         effects, pause_s = self._effects, _DELETE_POLL_S
         while pause_s < effects.limits.create_patience_s / 2:

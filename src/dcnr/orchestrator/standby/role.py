@@ -30,12 +30,13 @@ _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions),
-    *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments),
+    *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),
 )
 """The requests that a standby answers unless its copy is stale."""
 _DECISIONS: dict[str, tuple[type, ...]] = {
     "review": (m.ReviewSubmission, m.UndoReview),
-    "moderation": (m.SearchSubmissions, m.ModerateSubmission),
+    "moderation": (m.SearchSubmissions, m.ModerateSubmission, m.SetDocumentDate),
+    "a change of the encoder": (m.AddEncoderPiece, m.SetEncoder),
     "adding a document": (m.AddDocument, m.UploadDocument),
     "voting": (m.PrepareBallot, m.CastBallot, m.OpenVote, m.CloseVote, m.FreezeCandidate),
     "a change of the current model": (m.PromoteSession, m.RollBackModel),

@@ -28,7 +28,7 @@ LARGE = (".safetensors", ".bin")
 """Key suffixes of the objects that may be too large for memory."""
 
 _HASHED = re.compile(
-    r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/(?:texts|documents)|releases/(?:weights|descriptions))/([0-9a-f]{64})\.\w+"
+    r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/(?:texts|documents)|releases/(?:weights|descriptions|encoders))/([0-9a-f]{64})\.\w+"
     r"|datasets/([0-9a-f]{64})/manifest\.json|networks/([0-9a-f]{64})/definition\.json"
     r"|community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.\w+|snapshots/.*-([0-9a-f]{64})\.\w+"
 )

@@ -24,7 +24,7 @@ FORWARDED = (
     *(m.FollowReplicas, m.ReportAnswer, m.Generate, m.Forward),
     *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.GetProvenance),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
-    *(m.ListDocuments, m.ReadDocuments, m.UploadDocument),
+    *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece),
     *(m.GetTally, m.PrepareBallot, m.CastBallot),
 )
 """The requests that a standby makes at the store in its own name for its clients: those that every member may make, and ballots."""
@@ -57,6 +57,10 @@ class StandbyCalls:
                 return await self.takeover.take_over(message)
             case m.GetStatus():
                 return await self._status(message)
+            case m.ReadEncoderPiece():  # A piece never changes, so the mirror's copy saves the store's uplink.
+                piece = await self.machine.call(message)
+                if isinstance(piece, m.EncoderPiece) and piece.data:
+                    return piece
             case m.ReportAnswer() if follower.link is not None:
                 # Both this standby and the store get the report, because only the one that has placed the replica audits it.
                 await self.machine.call(message)

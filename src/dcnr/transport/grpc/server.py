@@ -27,7 +27,15 @@ from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
-from dcnr.protocol.messages import AddDocument, ModerateSubmission, Refusal, Register, ReportStandby
+from dcnr.protocol.messages import (
+    AddDocument,
+    ModerateSubmission,
+    Refusal,
+    Register,
+    ReportStandby,
+    SetDocumentDate,
+    SetEncoder,
+)
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
@@ -357,7 +365,8 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         message = from_proto(request)
         if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
             message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
-        if isinstance(message, AddDocument | ModerateSubmission):  # The log names whose key the caller has proven.
+        # The log names whose key the caller has proven.
+        if isinstance(message, AddDocument | ModerateSubmission | SetDocumentDate | SetEncoder):
             message = replace(message, by="" if security is None else security.caller(context).key.hex())
         return _reply(await calls.call(message))
 

@@ -2932,12 +2932,14 @@ class GetProvenance(_message.Message):
     def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...
 
 class AddDocument(_message.Message):
-    __slots__ = ("text", "by")
+    __slots__ = ("text", "by", "reader")
     TEXT_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     text: bytes
     by: str
-    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ...) -> None: ...
+    reader: int
+    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ...) -> None: ...
 
 class UploadDocument(_message.Message):
     __slots__ = ("key", "text")
@@ -2956,7 +2958,7 @@ class ListDocuments(_message.Message):
     def __init__(self, revision: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class DocumentInfo(_message.Message):
-    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded")
+    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader")
     ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -2965,6 +2967,8 @@ class DocumentInfo(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     UNIX_S_FIELD_NUMBER: _ClassVar[int]
     UPLOADED_FIELD_NUMBER: _ClassVar[int]
+    DATE_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     id: str
     number: int
     name: str
@@ -2973,19 +2977,25 @@ class DocumentInfo(_message.Message):
     size_bytes: int
     unix_s: float
     uploaded: bool
-    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ...) -> None: ...
+    date: str
+    reader: int
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ..., date: _Optional[str] = ..., reader: _Optional[int] = ...) -> None: ...
 
 class DocumentList(_message.Message):
-    __slots__ = ("revision", "documents", "more", "trusted_only")
+    __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     TRUSTED_ONLY_FIELD_NUMBER: _ClassVar[int]
+    ENCODER_FIELD_NUMBER: _ClassVar[int]
+    ENCODER_OFF_FIELD_NUMBER: _ClassVar[int]
     revision: str
     documents: _containers.RepeatedCompositeFieldContainer[DocumentInfo]
     more: bool
     trusted_only: bool
-    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ...) -> None: ...
+    encoder: str
+    encoder_off: bool
+    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ..., encoder: _Optional[str] = ..., encoder_off: bool = ...) -> None: ...
 
 class ReadDocuments(_message.Message):
     __slots__ = ("ids",)
@@ -2998,6 +3008,44 @@ class DocumentTexts(_message.Message):
     TEXTS_FIELD_NUMBER: _ClassVar[int]
     texts: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, texts: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class SetDocumentDate(_message.Message):
+    __slots__ = ("document", "date", "by")
+    DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    DATE_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    document: str
+    date: str
+    by: str
+    def __init__(self, document: _Optional[str] = ..., date: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+
+class AddEncoderPiece(_message.Message):
+    __slots__ = ("sha256", "data")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    data: bytes
+    def __init__(self, sha256: _Optional[str] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class SetEncoder(_message.Message):
+    __slots__ = ("encoder", "by")
+    ENCODER_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    encoder: str
+    by: str
+    def __init__(self, encoder: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+
+class ReadEncoderPiece(_message.Message):
+    __slots__ = ("sha256",)
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    def __init__(self, sha256: _Optional[str] = ...) -> None: ...
+
+class EncoderPiece(_message.Message):
+    __slots__ = ("data",)
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    def __init__(self, data: _Optional[bytes] = ...) -> None: ...
 
 class UndoReview(_message.Message):
     __slots__ = ("key", "submission")

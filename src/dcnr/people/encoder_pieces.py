@@ -1,0 +1,38 @@
+"""The stored form of the encoder's file: content-addressed pieces, and a manifest that lists their hashes.
+
+The manifest is stored like a piece, and its hash is the encoder's id. So each piece can be verified as it arrives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import BinaryIO
+
+from dcnr.errors import InvalidData
+from dcnr.ids import is_sha256, sha256_of
+
+ENCODERS = "releases/encoders/"
+"""Key prefix of the pieces. Older mirrors and standbys copy it too, and do not let a removal wait for it."""
+PIECE_BYTES = 128 << 10
+"""Size of each piece but the last. At 1 Mbit/s, other calls on the connection wait a second behind one."""
+
+
+def piece_key(sha256: str) -> str:
+    """Returns the store key of a piece or manifest. Raises :class:`InvalidData`."""
+    if not is_sha256(sha256):
+        raise InvalidData("expected the sha256 of a piece of an encoder")
+    return f"{ENCODERS}{sha256}.bin"
+
+
+def pieces_of(file: BinaryIO) -> Iterator[bytes]:
+    file.seek(0)
+    while piece := file.read(PIECE_BYTES):
+        yield piece
+
+
+def manifest_of(file: BinaryIO) -> bytes:
+    return "\n".join(map(sha256_of, pieces_of(file))).encode()
+
+
+def hashes_in(manifest: bytes) -> list[str]:
+    return manifest.decode(errors="replace").split("\n")
