@@ -1,4 +1,4 @@
-"""Causal attention over whole sequences for training, forward and backward, as in FlashAttention-2 (Dao, 2023): no scores are stored.
+"""Attention over whole sequences as in FlashAttention-2 (Dao, 2023), without stored scores: causal for training, bidirectional for encoders.
 
 The rows are sequences that follow each other. ``locations`` has the length of each row's sequence, and its position. A unit of work is a
 *block*: one head of up to LANES consecutive positions, one in each lane, beside which the other positions are streamed. The backward pass
@@ -102,9 +102,10 @@ class _Block:
         """The number of positions by which each lane comes after ``row``."""
         return vector(range(LANES), I32) + (self.top - row).cast("trunc", I32)
 
-    def keys(self, window: Value) -> Iterator[tuple[Value, Value]]:
+    def keys(self, window: Value, *, causal: bool = True) -> Iterator[tuple[Value, Value]]:
         """Loops over the rows that this block's queries see, in chunks of (first row, count)."""
-        return _chunks(at_least(self.top + 1 - window, self.first), self.bottom)
+        end = self.bottom if causal else at_most(self.bottom - 1 + window, self.end)
+        return _chunks(at_least(self.top + 1 - window, self.first), end)
 
     def queries(self, window: Value) -> Iterator[tuple[Value, Value]]:
         """Loops over the rows that see this block's keys, in chunks of (first row, count)."""
@@ -157,22 +158,23 @@ def _masked(scores: Value, distance: Value, window: Value) -> Value:
     return select((distance >= 0) & (distance < window.cast("trunc", I32)), scores, -math.inf)
 
 
-@_attention("heads rows", y="out f32[rows, heads, size]", log_sums="out f32[rows, heads]")
-def forward(
-    first: Value, end: Value, q: Array, k: Array, v: Array, locations: Array, scale: Value, window: Value, y: Array, log_sums: Array
+def _attend(
+    blocks: Iterator[tuple[Value, _Block]], q: Array, k: Array, v: Array, scale: Value, window: Value, y: Array,
+    log_sums: Array | None, *, causal: bool,
 ) -> None:  # fmt: skip
-    """Attends to the newest ``window`` positions with an online softmax. ``log_sums`` gets the log-sum-exp of each query's scores."""
     (queries, mixed), scores = _panels(2, q.size(2)), scratch(F32, _CHUNK, LANES)
-    for head, block in _blocks(first, end, locations):
+    for head, block in blocks:
         kv_head = head // (q.size(1) // k.size(1))
         block.load(queries, q, head)
         _clear(mixed)
         maximum, sums = Variable(zeros() + _LOWEST), Variable(zeros())
-        for row, count in block.keys(window):
+        for row, count in block.keys(window, causal=causal):
             _dot(scores, _streamed(k, kv_head, row, count), queries)
             before = maximum.get()
             for key in loop(0, count):
-                visible = _masked(scores[key].load(0, LANES) * scale, block.ahead_of(row + key), window)
+                distance = block.ahead_of(row + key)
+                distance = distance if causal else at_least(distance, 0 - distance)
+                visible = _masked(scores[key].load(0, LANES) * scale, distance, window)
                 scores[key].store(0, visible)
                 maximum.set(at_least(visible, maximum.get()))
             decay = exp(before - maximum.get())
@@ -185,9 +187,26 @@ def forward(
                 mixed[feature].store(0, mixed[feature].load(0, LANES) * decay)
             _mix(mixed, _streamed(v, kv_head, row, count), scores)
         block.store(mixed, y, head, 1.0 / sums.get())
-        scores.store(0, maximum.get() + log(sums.get()))
-        for lane in loop(0, block.bottom - block.top):
-            log_sums[block.top + lane].store(head, scores.load(lane))
+        if log_sums is not None:
+            scores.store(0, maximum.get() + log(sums.get()))
+            for lane in loop(0, block.bottom - block.top):
+                log_sums[block.top + lane].store(head, scores.load(lane))
+
+
+@_attention("heads rows", y="out f32[rows, heads, size]", log_sums="out f32[rows, heads]")
+def forward(
+    first: Value, end: Value, q: Array, k: Array, v: Array, locations: Array, scale: Value, window: Value, y: Array, log_sums: Array
+) -> None:  # fmt: skip
+    """Attends to the newest ``window`` positions with an online softmax. ``log_sums`` gets the log-sum-exp of each query's scores."""
+    _attend(_blocks(first, end, locations), q, k, v, scale, window, y, log_sums, causal=True)
+
+
+@_attention("heads rows", y="out f32[rows, heads, size]")
+def bidirectional(
+    first: Value, end: Value, q: Array, k: Array, v: Array, locations: Array, scale: Value, window: Value, y: Array
+) -> None:
+    """Attends to the positions on both sides that are less than ``window`` away."""
+    _attend(_blocks(first, end, locations), q, k, v, scale, window, y, None, causal=False)
 
 
 def _softmax_backward(scores: Array, slopes: Array, masked: Value, log_sum: Value, mean: Value) -> None:
