@@ -26,7 +26,15 @@ from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf.variants import LATEST, choose, is_gguf_name, model_files, variants_of
-from dcnr.huggingface.small_files import OTHER_TOKENIZERS, TEMPLATES, TOKENIZER, check_tokenizer_format, read_licence
+from dcnr.huggingface.small_files import (
+    MODULES,
+    OTHER_TOKENIZERS,
+    POOLING,
+    TEMPLATES,
+    TOKENIZER,
+    check_tokenizer_format,
+    read_licence,
+)
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, INDEX, unneeded_shards
 from dcnr.installation import extra_command
 from dcnr.model.memory import mb
@@ -42,6 +50,8 @@ DESCRIPTION = frozenset(
     {
         "README.md",
         ADAPTER_CONFIG,
+        MODULES,
+        POOLING,
         "chat_template.jinja",
         "config.json",
         "generation_config.json",
@@ -51,7 +61,7 @@ DESCRIPTION = frozenset(
         "tokenizer_config.json",
     }
 )
-"""Names of the small files that are downloaded with a model: config, tokenizer, chat template and model card."""
+"""Names of the small files that are downloaded with a model: config, tokenizer, chat template, pooling and model card."""
 _NAMED_TEMPLATE = re.compile(rf"{TEMPLATES}/[\w-]+\.jinja", re.ASCII)
 _ADDRESS = re.compile(
     r"(?:https?://)?(?:www\.)?(?:huggingface\.co|hf\.co)/([^/?#]+/[^/?#]+)"

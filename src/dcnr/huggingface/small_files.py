@@ -23,6 +23,8 @@ GENERATION = "generation_config.json"
 TEMPLATE = "chat_template.jinja"
 TEMPLATES = "additional_chat_templates"
 """The folder with the named chat templates other than the default one."""
+MODULES, POOLING = "modules.json", "1_Pooling/config.json"
+"""The files in which ``sentence-transformers`` describes how an embedding model makes one vector of a text."""
 README = "README.md"
 _LICENCE = re.compile(r"^(license|license_name):[ \t]*[\"']?([^\"'\n#]+)", re.MULTILINE)
 _SPECIAL = ("bos_token_id", "eos_token_id", "pad_token_id")

@@ -61,7 +61,7 @@ class GroupedMatrix(Matrix):
             np.multiply(
                 rows - self.columns[1], factors, out=block.reshape(count * PANEL, -1)[: len(rows), : self.width]
             )
-            values, scales = _quantize(block, weights.dtype)
+            values, scales = quantize(block, weights.dtype)
             self.arrays["scales"][first : first + count] = scales.swapaxes(1, 2)
             self.store(first, values.reshape(count * PANEL, -1))
 
@@ -109,7 +109,7 @@ def _column_statistics(parts: Sequence[Parameter], panels: int, name: str) -> ND
     return np.stack([np.maximum(scale / (scale.max() or 1.0), 1 / _COLUMN_RANGE), mean])
 
 
-def _quantize(groups: NDArray, dtype: DTypeLike) -> tuple[NDArray, NDArray]:
+def quantize(groups: NDArray, dtype: DTypeLike) -> tuple[NDArray, NDArray]:
     """Returns the values of ``groups`` [.., GROUP] in ``dtype``, and their scales [..]."""
     if dtype == np.float32:
         return groups, np.ones(groups.shape[:-1], np.float32)
