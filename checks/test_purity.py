@@ -74,8 +74,8 @@ EXTRA = {
     "dcnr.session.numbering": {"shlex"},
     # The category and the name of a character in a file.
     "dcnr.model.invisible": {"re", "unicodedata"},
-    # Control characters in a document.
-    "dcnr.people.documents": {"re"},
+    # Control characters in a document, and whether its date exists.
+    "dcnr.people.documents": {"re", "datetime"},
     # Dates and sentences in a document. The word lists are constants that come with the package.
     "dcnr.people.words": {"re", "unicodedata", "tomllib", "importlib"},
     "dcnr.people.dates": {"re", "datetime"},

@@ -13,6 +13,7 @@ from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
 from dcnr.people import moderation
 from dcnr.people.directory import Directory, Person, key_sha256
+from dcnr.people.editions import Details
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submissions import Submission, Submissions, Version
 from dcnr.people.votes import Ballot, Vote, Votes
@@ -46,6 +47,7 @@ def about_submissions(state, rng):
             lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}),
             lambda: moderation.add_document(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
             lambda: {"do": "encoder", "id": rng.choice(["", other])},
+            lambda: moderation.change_details(state, document, {"corrected_date": rng.choice(["", "2025"])}, {}),
             lambda: moderation.undo(state, name, id, rng.random()),
             lambda: moderation.moderate(moderation.find(state, id), rng.choice(["remove", "reopen", "delete"]), {}),
             lambda: state.deliver(name, {f"queued-{id}": (other, True)}, rng.random()),
@@ -129,7 +131,8 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     functions = [getattr(kind, name) for kind in (Directory, Submissions, Votes) for name in ("_apply", "rows")]
     functions += [getattr(Submissions, name) for name in ("_add", "_judge", "_become", "_frozen", "restore")]
     functions += [Submissions._withdraw, Submissions._moderate, Submissions._toggle, Submission.was_approved]
+    functions += [Submissions._add_document, Submissions._change_details, Details.after]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
-    names = [field.name for part in (Person, Submission, Version, Vote, Ballot) for field in fields(part)]
+    names = [field.name for part in (Person, Submission, Details, Version, Vote, Ballot) for field in fields(part)]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (3, "a9b60299c6a4")
+    assert (SNAPSHOT_FORMAT, digest) == (3, "636c76484d62")

@@ -21,12 +21,18 @@ from dcnr.protocol import messages as m
 class DocumentRequests(ReleaseRequests):
     """The client's methods that manage documents and moderate submissions."""
 
-    async def add_document(self, document: DocumentText) -> dict[str, Any]:
+    async def add_document(self, document: DocumentText, *, reader: int = 0) -> dict[str, Any]:
         """Add a document in place of the one with its name. Returns its ``id`` and ``number``, whether it is ``new``, whether it has
-        ``replaced`` another, and the frozen ``datasets`` that hold text of that one."""
+        ``replaced`` another, and the frozen ``datasets`` that hold text of that one. ``reader``: the version of the readers."""
+        from dcnr.people.document_date import document_date  # Its word lists would slow down every command.
+
         text = document.to_bytes()
         check_size(len(text))
-        return await self.document(m.AddDocument(text=text))
+        return await self.document(m.AddDocument(text=text, date=document_date(document), reader=reader))
+
+    async def set_document_date(self, document: str | int, date: str) -> None:
+        """Correct the date of a document, given by its id or number, to ``YYYY-MM-DD``, ``YYYY-MM`` or ``YYYY``; '' = it has none."""
+        await self.document(m.SetDocumentDate(document=str(document), date=date))
 
     async def documents(self) -> tuple[m.DocumentInfo, ...]:
         """The approved documents, the oldest first."""
@@ -35,6 +41,10 @@ class DocumentRequests(ReleaseRequests):
     async def document_list(self) -> m.DocumentList:
         """The approved documents, with the id of the encoder."""
         return await document_calls.list_documents(self)
+
+    async def check_encoder(self) -> None:
+        """Raise :class:`~dcnr.errors.Refused` if the caller is no producer, or the orchestrator is too old to store an encoder."""
+        await self.document(m.AddEncoderPiece(sha256=sha256_of(b"")))
 
     async def set_encoder(self, file: Path | None, on_progress: Progress | None = None) -> str:
         """Store a packed encoder, with which all gateways then search by meaning; ``None`` turns that off. Returns its id. Only the
@@ -69,7 +79,7 @@ class DocumentRequests(ReleaseRequests):
         async for document, text in document_calls.document_texts(self, ids):
             if not text:  # The document has been removed or lost.
                 continue
-            for passage in DocumentText.from_bytes(text).passages:
+            for passage in DocumentText.from_bytes(text).citable:
                 if (id := passage.id) in wanted:
                     passages[id] = passage
                     holders[id].append(document)

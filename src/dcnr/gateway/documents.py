@@ -15,6 +15,7 @@ from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
 from dcnr.people.document_calls import list_documents
+from dcnr.people.document_date import document_date
 from dcnr.people.documents import DocumentText
 from dcnr.protocol import messages as m
 
@@ -39,7 +40,8 @@ def routes(read: ReadDocument) -> tuple[Route, ...]:
     async def upload(request: Request, fields: Fields) -> dict[str, Any]:
         async with reading:
             document, note = await read(request.query_params.get("name", "").rpartition("/")[2], await request.body())
-        message = m.UploadDocument(key=key_of(request), text=document.to_bytes())
+            date = await asyncio.to_thread(document_date, document)
+        message = m.UploadDocument(key=key_of(request), text=document.to_bytes(), date=date)
         return await people_of(request).calls.document(message) | {"note": note}
 
     return (

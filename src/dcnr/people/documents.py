@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import datetime
 import hashlib
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from dcnr.errors import InvalidData
@@ -28,6 +30,7 @@ PASSAGES_INSTRUCTION = (
 _QUESTION = "\nQuestion: "
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
+_DATE = re.compile(r"([0-9]{4})(?:-([0-9]{2}))?(?:-([0-9]{2}))?")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""
 
@@ -59,6 +62,12 @@ class DocumentText:
     source_sha256: str
     """Hash of the file, by which an unchanged one is recognized without parsing it."""
     passages: tuple[Passage, ...]
+    former: tuple[Passage, ...] = ()
+    """Passages that earlier readers have made of the file. Examples may cite them, but they are neither searched nor listed."""
+
+    @property
+    def citable(self) -> tuple[Passage, ...]:
+        return self.passages + self.former
 
     def to_json(self) -> dict[str, Any]:
         passages = [{"heading": one.heading, "page": one.page, "text": one.text} for one in self.passages]
@@ -66,7 +75,10 @@ class DocumentText:
 
     def to_bytes(self, **more: str | int) -> bytes:
         """Returns the canonical JSON, with further fields."""
-        return json.dumps(self.to_json() | more, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
+        value = self.to_json() | more
+        if self.former:  # Otherwise the field is left out, because a document's id is the hash of this JSON.
+            value["former"] = [asdict(one) for one in self.former]
+        return json.dumps(value, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
 
     @staticmethod
     def from_bytes(data: bytes) -> DocumentText:
@@ -75,11 +87,12 @@ class DocumentText:
             value = json.loads(data)
             name, title, source = (_text(value, key, LABEL_CHARACTERS) for key in ("name", "title", "source_sha256"))
             passages = tuple(_passage(title, one) for one in value["passages"])
+            former = tuple(_passage(_text(one, "title", LABEL_CHARACTERS), one) for one in value.get("former", ()))
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise InvalidData(f"the document is malformed: {error}") from error
         if not name or not passages:
             raise InvalidData("expected a document with a name and text")
-        return DocumentText(name=name, title=title, source_sha256=source, passages=passages)
+        return DocumentText(name=name, title=title, source_sha256=source, passages=passages, former=former)
 
 
 def _passage(title: str, value: Any) -> Passage:
@@ -103,6 +116,16 @@ def check_size(size_bytes: int) -> None:
         raise InvalidData(
             f"a document has at most {DOCUMENT_BYTES >> 20} MiB of text, found {size_bytes / 2**20:.1f}: divide it"
         )
+
+
+def check_date(date: str) -> None:
+    """Raises :class:`InvalidData` unless a document's date is empty, or a year, month or day that exists."""
+    if match := _DATE.fullmatch(date):
+        with suppress(ValueError):
+            datetime.date(*map(int, match.groups("1")))
+            return
+    if date:
+        raise InvalidData(f"expected a date such as 2025-07-31, 2025-07 or 2025, found {date[:40]!r}")
 
 
 def with_passages(question: str, passages: Mapping[int, Passage]) -> str:

@@ -52,6 +52,15 @@ def add_document(state: Submissions, id: str, author: str, document: Mapping[str
     return who | {"do": "document", "id": id, "person": author, "document": dict(document), "replaces": ids}
 
 
+def change_details(state: Submissions, id: str, details: Entry, who: Entry) -> Entry | None:
+    """Logs new values for fields of a document's :class:`~.editions.Details`. Raises :class:`UnknownName`."""
+    if id not in state.details or id in state.withdrawn:
+        raise UnknownName("there is no such document: it may have been replaced or removed")
+    if all(getattr(state.details[id], name) == value for name, value in details.items()):
+        return None
+    return who | details | {"do": "details", "id": id}
+
+
 def undo(state: Submissions, person: str, id: str, unix_s: float) -> Entry | None:
     """Takes back a person's review. The submission is then decided by the other reviews, or waits again."""
     submission = find(state, id)

@@ -6,11 +6,12 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.people.documents import DocumentText
+from dcnr.people.editions import Details
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import DOCUMENT, Entry, LogState
 
@@ -98,8 +99,10 @@ class Submissions(LogState):
         """Hashes of the held-out questions. They stay after a withdrawal, as the frozen text does."""
         self.documents: dict[tuple[bool, str], Submission] = {}
         """The approved documents: a producer's by ``(False, name)``, an uploaded one by ``(True, id)``."""
+        self.details: dict[str, Details] = {}
+        """The details of each document, by its id. They are not in ``Submission.document``, where older orchestrators refuse new fields."""
         self.revision = 0
-        """Hash of the set of approved documents: the exclusive or of their hashes."""
+        """Hash of the set of approved documents: the exclusive or of the hashes of their ids and dates."""
         self.encoder: str | None = None
         """Id of the encoder for search by meaning; '' = a producer has turned that off, ``None`` = nobody has decided."""
         self._charter = 0
@@ -249,6 +252,7 @@ class Submissions(LogState):
         for name, objects in (("all", self.all), ("versions", self.versions)):
             yield from ((name, [getattr(one, slot) for slot in one.__slots__]) for one in objects)
         yield from (("held_out", one.id) for one in self.held_out)
+        yield from (("details", [id, asdict(details)]) for id, details in self.details.items())
         yield from (("documents", one.id) for one in self.documents.values())
         yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
         yield "encoder", self.encoder
@@ -270,6 +274,8 @@ class Submissions(LogState):
                 self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
             case "held_out":
                 self.held_out.append(self.by_id[value])
+            case "details":
+                self.details[value[0]] = Details(**value[1])
             case "documents":
                 self._toggle(self.by_id[value])
             case "datasets":
@@ -291,11 +297,9 @@ class Submissions(LogState):
                 for id, trains in entry["texts"]:
                     self._add(id, author, unix_s, trains=trains, corrects=entry.get("corrects", {}).get(id, ""))
             case "document":
-                self._withdraw(entry["replaces"])
-                self._add(
-                    entry["id"], entry["person"], float(entry["unix_s"]), trains=False, document=entry["document"]
-                )
-                self.by_id[entry["id"]].entries.append(self.position)
+                self._add_document(entry)
+            case "details":
+                self._change_details(entry)
             case "encoder":
                 self.encoder = str(entry["id"])
             case "review" if self.by_id[entry["id"]].is_reviewable(entry["person"]):
@@ -325,6 +329,28 @@ class Submissions(LogState):
             self.counts[PENDING] += 1
             self._barred[submission.author] += 1
             self._judge(submission)
+
+    def _add_document(self, entry: Entry) -> None:
+        id, summary, details = entry["id"], entry["document"], _updated(Details(), entry)
+        for previous in filter(None, map(self.by_id.get, entry["replaces"])):
+            same_file = (previous.document or {}).get("source_sha256") == summary.get("source_sha256")
+            details = details.after(self.details[previous.id], same_file=same_file)
+        self._withdraw(entry["replaces"])
+        self.details.setdefault(id, details)
+        self._add(id, entry["person"], float(entry["unix_s"]), trains=False, document=summary)
+        self.by_id[id].entries.append(self.position)
+
+    def _change_details(self, entry: Entry) -> None:
+        id = entry["id"]
+        before = self._document_hash(id)
+        self.details[id] = _updated(self.details[id], entry)
+        if self.by_id[id].status == APPROVED:
+            self.revision ^= before ^ self._document_hash(id)
+
+    def _document_hash(self, id: str) -> int:
+        """A document's part of the revision. Without a date, it is the same as at an older orchestrator."""
+        date = self.details[id].date
+        return int(hashlib.sha256(f"{id} {date}".encode()).hexdigest() if date else id.removeprefix(DOCUMENT), 16)
 
     def _withdraw(self, ids: Sequence[str]) -> None:
         self.withdrawn.update(ids)
@@ -373,7 +399,7 @@ class Submissions(LogState):
         """Adds a document to the approved ones, or takes it out."""
         if submission.document:
             key = (True, submission.id) if submission.author else (False, submission.document["name"])
-            self.revision ^= int(submission.id.removeprefix(DOCUMENT), 16)
+            self.revision ^= self._document_hash(submission.id)
             if self.documents.pop(key, None) is None:
                 self.documents[key] = submission
 
@@ -395,3 +421,7 @@ class Submissions(LogState):
             )
         )
         return self.versions[-1]
+
+
+def _updated(details: Details, entry: Entry) -> Details:
+    return replace(details, **{name: entry[name] for name in Details.__slots__ if name in entry})

@@ -17,6 +17,8 @@ class AddDocument(Message):
     """The caller's public key, which the server fills in; '' = the call is local, or there is no community."""
     reader: int = 0
     """Version of the readers that have made the text; 0 = the first."""
+    date: str = ""
+    """The date that was found in the document, as in :class:`DocumentInfo`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +27,8 @@ class UploadDocument(Message):
 
     key: str
     text: bytes
+    date: str = ""
+    """The date that was found in the document, as in :class:`DocumentInfo`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,6 +17,8 @@ from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"
 _LIBRARIES = "pypdfium2", "docx", "lxml", "markdown_it", "charset_normalizer"
+READER_VERSION = 2
+"""Increment it when a file can give other passages or another date: ``dcnr documents add`` then reads unchanged files again."""
 FILE_BYTES = 128 << 20
 FORMATS = {
     **dict.fromkeys((".txt", ".text", ".rst"), "text"),

@@ -7,16 +7,18 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import Any
 
+from dcnr.errors import Unavailable
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import moderation
 from dcnr.people.document_calls import READ_DOCUMENTS
-from dcnr.people.documents import DOCUMENT_BYTES, DocumentText, check_size
+from dcnr.people.documents import DOCUMENT_BYTES, DocumentText, Passage, check_date, check_size
+from dcnr.people.editions import FIRST_READER, Details, former_passages
 from dcnr.people.examples import EXAMPLE_BYTES
-from dcnr.people.log import text_key
-from dcnr.people.submissions import APPROVED, Submission
+from dcnr.people.log import Entry, text_key
+from dcnr.people.submissions import APPROVED, Submission, Submissions
 from dcnr.protocol import messages as m
 
 _PAGE = 2000
@@ -31,12 +33,18 @@ class StoredDocuments:
         self._submissions = submissions
         self._moderation = moderating
 
-    async def add(self, serialized: bytes, *, person: str = "", by: str = "") -> dict[str, Any]:
+    async def add(
+        self, serialized: bytes, date: str, *, person: str = "", by: str = "", reader: int = 0
+    ) -> dict[str, Any]:
         """Stores a ``person``'s document for review, or else that of the producer with the key ``by``. Raises :class:`InvalidData`."""
         check_size(len(serialized))
+        check_date(date)
         document, effects, submissions = DocumentText.from_bytes(serialized), self._effects, self._submissions
         await self._moderation.refuse_beside_older("documents cannot be added")
-        state = await submissions.fresh()
+        state, reader = await submissions.fresh(), max(reader, FIRST_READER)
+        previous = None if person else state.documents.get((False, document.name))
+        # A sender's own former passages are dropped, because no reviewer would see them.
+        document = replace(document, former=await self._former(previous, document, reader))
         id, data = state.text_of(document, person)
         if new := id not in state.by_id:
             if person:
@@ -50,7 +58,18 @@ class StoredDocuments:
             "size_bytes": len(data),
         }
         who = {"by": by, "unix_s": effects.unix_s()}
-        await submissions.log.commit(lambda state: moderation.add_document(state, id, person, summary, who))
+        details = {"reader": reader, "found_date": date}
+
+        def decide(state: Submissions) -> Entry | None:
+            entry = moderation.add_document(state, id, person, summary, who | details)
+            if entry is None:  # Newer readers may have made the same passages.
+                is_newer = reader > state.details[id].reader
+                return moderation.change_details(state, id, details, who) if is_newer else None
+            if document.former and state.documents.get((False, document.name)) is not previous:
+                raise Unavailable(f"{document.name} was replaced or removed meanwhile: add it again")
+            return entry
+
+        await submissions.log.commit(decide)
         added = state.by_id[id]
         # Only the entry knows what was replaced, if another request was faster, or if this one is repeated.
         (entries,) = await submissions.histories([added])
@@ -59,6 +78,23 @@ class StoredDocuments:
         datasets = await submissions.datasets_holding(state.by_id[former] for former in replaced)
         reply = {"id": id, "number": added.number, "new": new, "status": added.status, "approvals": state.approvals}
         return reply | {"replaced": bool(replaced), "datasets": datasets}
+
+    async def _former(self, previous: Submission | None, document: DocumentText, reader: int) -> tuple[Passage, ...]:
+        if previous is None:
+            return ()
+        text, state = await self._submissions.text(previous.id), await self._submissions.log.fresh()
+        if text is None:  # It is lost, or another request has just replaced it.
+            current = state.documents.get((False, document.name))
+            return () if current is previous else await self._former(current, document, reader)
+        same_reader = state.details[previous.id].reader == reader
+        return former_passages(DocumentText.from_bytes(text), document, same_reader=same_reader)
+
+    async def set_date(self, message: m.SetDocumentDate) -> dict[str, Any]:
+        check_date(message.date)
+        log, who = self._submissions.log, {"by": message.by, "unix_s": self._effects.unix_s()}
+        id = moderation.find(await log.fresh(), message.document).id
+        await log.commit(lambda state: moderation.change_details(state, id, {"corrected_date": message.date}, who))
+        return {"id": id, "date": message.date}
 
     async def list(self, message: m.ListDocuments) -> m.DocumentList:
         state = await self._submissions.log.fresh()
@@ -76,7 +112,8 @@ class StoredDocuments:
         later = sorted(
             (one for one in state.documents.values() if one.number > message.after), key=lambda one: one.number
         )
-        return replace(listed, documents=tuple(map(_info, later[:_PAGE])), more=len(later) > _PAGE)
+        documents = tuple(_info(one, state.details[one.id]) for one in later[:_PAGE])
+        return replace(listed, documents=documents, more=len(later) > _PAGE)
 
     async def read(self, message: m.ReadDocuments) -> m.DocumentTexts:
         state, ids = await self._submissions.log.fresh(), message.ids[:READ_DOCUMENTS]
@@ -90,12 +127,14 @@ class StoredDocuments:
         return m.DocumentTexts(texts=tuple(await concurrently(self._effects, text, ids[: max(fitting, 1)])))
 
 
-def _info(submission: Submission) -> m.DocumentInfo:
+def _info(submission: Submission, details: Details) -> m.DocumentInfo:
     assert submission.document is not None
     return m.DocumentInfo(
         id=submission.id,
         number=submission.number,
         unix_s=submission.unix_s,
         uploaded=bool(submission.author),
+        date=details.date,
+        reader=details.reader,
         **submission.document,
     )

@@ -105,10 +105,12 @@ class People:
                 return await self._moderation.search(message)
             case m.ModerateSubmission():
                 return await self._moderation.moderate(message)
-            case m.AddDocument(text=text, by=by):
-                return await self._documents.add(text, by=by)
-            case m.UploadDocument(key=key, text=text):
-                return await self._documents.add(text, person=(await self._person(key)).id)
+            case m.AddDocument(text=text, date=date, by=by, reader=reader):
+                return await self._documents.add(text, date, by=by, reader=reader)
+            case m.UploadDocument(key=key, text=text, date=date):
+                return await self._documents.add(text, date, person=(await self._person(key)).id)
+            case m.SetDocumentDate():
+                return await self._documents.set_date(message)
             case m.ListDocuments():
                 return await self._documents.list(message)
             case m.ReadDocuments():

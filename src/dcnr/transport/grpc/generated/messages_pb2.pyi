@@ -2932,22 +2932,26 @@ class GetProvenance(_message.Message):
     def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...
 
 class AddDocument(_message.Message):
-    __slots__ = ("text", "by", "reader")
+    __slots__ = ("text", "by", "reader", "date")
     TEXT_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
+    DATE_FIELD_NUMBER: _ClassVar[int]
     text: bytes
     by: str
     reader: int
-    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ...) -> None: ...
+    date: str
+    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ..., date: _Optional[str] = ...) -> None: ...
 
 class UploadDocument(_message.Message):
-    __slots__ = ("key", "text")
+    __slots__ = ("key", "text", "date")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
+    DATE_FIELD_NUMBER: _ClassVar[int]
     key: str
     text: bytes
-    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ...) -> None: ...
+    date: str
+    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ...) -> None: ...
 
 class ListDocuments(_message.Message):
     __slots__ = ("revision", "after")

@@ -1,0 +1,54 @@
+"""Decides what a document inherits from the edition that it replaces: former passages, and a corrected date."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from dcnr.people.documents import DocumentText, Passage
+
+FIRST_READER = 1
+_HEADING_SEPARATOR = " › "
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Details:
+    """What can change about a document while its text and id stay."""
+
+    reader: int = FIRST_READER
+    """Version of the readers that have last read the file."""
+    found_date: str = ""
+    corrected_date: str | None = None
+    """A producer's date; '' = it has none, whatever was found."""
+
+    @property
+    def date(self) -> str:
+        return self.found_date if self.corrected_date is None else self.corrected_date
+
+    def after(self, previous: Details, *, same_file: bool) -> Details:
+        """Returns these details with the correction of the previous edition, unless a changed file gives a new date."""
+        if same_file or self.found_date in ("", previous.found_date):
+            return replace(self, corrected_date=previous.corrected_date)
+        return self
+
+
+def former_passages(previous: DocumentText, document: DocumentText, *, same_reader: bool) -> tuple[Passage, ...]:
+    """Returns the passages that other readers have made, and that examples may go on citing when ``document`` replaces ``previous``.
+
+    If the file has changed, only those remain that it still has word for word, so that deleted text is deleted from the store."""
+    current = {one.id for one in document.passages}
+    candidates = previous.former if same_reader else previous.citable
+    former = {one.id: one for one in candidates if one.id not in current}.values()
+    if previous.source_sha256 == document.source_sha256:
+        return tuple(former)
+    labels = {label for one in document.passages for label in _labels(one)}
+    text = _words(" ".join(one.text for one in document.passages))
+    return tuple(one for one in former if _labels(one) <= labels and _words(one.text) in text)
+
+
+def _labels(passage: Passage) -> set[str]:
+    return {passage.title, *passage.heading.split(_HEADING_SEPARATOR)} - {""}
+
+
+def _words(text: str) -> str:
+    """Returns a text with one space around each word."""
+    return f" {' '.join(text.split())} "
