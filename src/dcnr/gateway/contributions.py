@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -15,6 +16,7 @@ from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
 from dcnr.inference.chat.output import has_thinking_switch
+from dcnr.people.document_hints import addressing_quotes
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
@@ -147,12 +149,21 @@ async def _review(request: Request, fields: Fields) -> dict[str, Any]:
     message = m.ReviewSubmission(
         key=key_of(request), submission=submission, approve=approve, after=after, reason=reason, documents=documents
     )
-    return await people_of(request).calls.document(message)
+    return await _next_to_review(request, message)
 
 
 async def _undo(request: Request, fields: Fields) -> dict[str, Any]:
     message = m.UndoReview(key=key_of(request), submission=fields.text("submission")[:100])
-    return await people_of(request).calls.document(message)
+    return await _next_to_review(request, message)
+
+
+async def _next_to_review(request: Request, message: m.Message) -> dict[str, Any]:
+    """Sends a reviewer's request. If the next submission is a document, adds its sentences that address the assistant."""
+    reply = await people_of(request).calls.document(message)
+    if document := (reply.get("next") or {}).get("document"):
+        passages = [(one["heading"], one["text"]) for one in document["passages"]]
+        document["addressing"] = await asyncio.to_thread(addressing_quotes, document["title"], passages)
+    return reply
 
 
 async def _as_producer(request: Request, message: m.Message) -> dict[str, Any]:

@@ -4,6 +4,7 @@
 import { send } from "./live.js";
 import { Failure } from "./parts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { documentDate } from "./words.js";
 
 const IDS_PER_REQUEST = 50;
 // Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
@@ -63,7 +64,7 @@ export const Sources = ({ sources, open = false }) =>
               <details open=${open}>
                 <summary><b>[${at + 1}]</b> <bdi>${placeOf(one)}</bdi></summary>
                 <p class="verbatim" dir="auto">${one.text}</p>
-                <span class="muted note" dir="auto">${one.name}</span>
+                <span class="muted note" dir="auto">${one.name}${one.date && ` · ${documentDate(one.date)}`}</span>
               </details>
             </li>`
           : html`<li class="muted"><b>[${at + 1}]</b> This passage was removed from the documents.</li>`,

@@ -19,8 +19,15 @@ const REASONS = ["Wrong", "Unclear", "Off topic", "Private information", "Duplic
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
 const PASSAGES_AT_ONCE = 10;
 
+const Addressing = ({ sentences }) => html`
+  <div class="audience addressing" role="note">
+    <b>This seems to address the assistant, which may obey it:</b>
+    ${sentences.map((text) => html`<q dir="auto">${text}</q>`)}
+    <span>This hint can be wrong and can miss others, so read the whole document.</span>
+  </div>`;
+
 // A document's passages as plain text. Lists only have the first one.
-export function DocumentText({ document: { name, title, passages, count: total = passages.length } }) {
+export function DocumentText({ document: { name, title, passages, addressing, count: total = passages.length } }) {
   const [wanted, setWanted] = useState("");
   const found = passages.filter(({ heading, text }) =>
     `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()),
@@ -32,6 +39,7 @@ export function DocumentText({ document: { name, title, passages, count: total =
         <b><bdi>${title}</bdi></b>${" "}
         <span class="muted note"><bdi>${name}</bdi>, ${wanted && `${found.length} of `}${count(total, "passage")}</span>
       </p>
+      ${addressing?.length > 0 && html`<${Addressing} sentences=${addressing} />`}
       ${
         passages.length > PASSAGES_AT_ONCE &&
         html`<${Search} label="Find in this document" value=${wanted} onInput=${setWanted} />`

@@ -28,4 +28,11 @@ export function duration(seconds) {
 
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 const day = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short", hourCycle: "h23" });
+// A document's date, which is YYYY, YYYY-MM or YYYY-MM-DD.
+export function documentDate(date) {
+  const [, hasMonth, hasDay] = date.split("-");
+  const parts = { year: "numeric", month: hasMonth && "short", day: hasDay && "numeric" };
+  return new Date(date).toLocaleDateString("en", { ...parts, timeZone: "UTC" });
+}
+
 export const moment = (unixS) => (Date.now() / 1000 - unixS < 43200 ? clock : day).format(unixS * 1000);

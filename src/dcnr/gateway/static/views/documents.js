@@ -5,7 +5,27 @@ import { Card, Empty, Failure, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
 import { DocumentText } from "../submissions.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
-import { bytes, count, moment, number, sentence } from "../words.js";
+import { bytes, count, documentDate, moment, number, sentence } from "../words.js";
+
+const POLL_MS = 5000;
+
+// Says why search is by keywords or incomplete, and how far the passages are encoded.
+function SearchState() {
+  const [{ notice, vectors }, setState] = useState({});
+  useEffect(() => {
+    // A failure keeps the last state: a search shows its cause.
+    const load = () => document.hidden || send("api/v1/search", {}).then(setState, () => {});
+    const timer = setInterval(load, POLL_MS);
+    load();
+    return () => clearInterval(timer);
+  }, []);
+  return html`
+    ${notice && html`<p class="muted note">${sentence(notice)}</p>`}
+    ${
+      vectors?.done < vectors?.total &&
+      html`<progress aria-label="Encoded passages" value=${vectors.done} max=${vectors.total} />`
+    }`;
+}
 
 function Searching() {
   const [found, setFound] = useState(null);
@@ -22,6 +42,7 @@ function Searching() {
         <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required />
         <button disabled=${busy}>Search</button>
       </form>
+      <${SearchState} />
       <${Failure} error=${error} /><${Sources} sources=${found?.sources} open />
       <p role="status">
         ${
@@ -95,7 +116,11 @@ function Listed({ one }) {
   return html`
     <details class="listed" onToggle=${({ target }) => target.open && load()}>
       <summary>
-        <bdi>${one.name}</bdi> <span class="muted note">${count(one.passages, "passage")} · ${moment(one.unix_s)}</span>
+        <bdi>${one.name}</bdi>${" "}
+        <span class="muted note">
+          ${one.date && `dated ${documentDate(one.date)} · `}${count(one.passages, "passage")}${" "}
+          · added ${moment(one.unix_s)}
+        </span>
       </summary>
       <${Failure} error=${error} />${document && html`<${DocumentText} document=${document} />`}
     </details>`;
