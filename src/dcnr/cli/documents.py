@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
+import sys
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import asdict
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import find_network, open_client
+from dcnr.cli.documents_encoder import encoder, offer_encoder
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_result, print_table, size, warn
@@ -23,6 +25,7 @@ from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
+    from dcnr.people.documents import DocumentText
     from dcnr.protocol.messages import DocumentInfo
 
 app = typer.Typer(help="Manage the documents that the model answers from.", no_args_is_help=True)
@@ -32,6 +35,9 @@ app = typer.Typer(help="Manage the documents that the model answers from.", no_a
 def add(
     paths: Annotated[list[Path], typer.Argument(exists=True, help="Text, Markdown, HTML, PDF or DOCX, or folders.")],
     prune: Annotated[bool, typer.Option("--prune", help="Remove the documents whose files have vanished.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Download the encoder for search by meaning without asking.")
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -39,19 +45,20 @@ def add(
     import asyncio
 
     from dcnr.data.documents.folders import Origins
-    from dcnr.data.documents.reader import FORMATS, Reader, read_bytes
+    from dcnr.data.documents.reader import FORMATS, READER_VERSION, Reader, read_bytes
 
     paths, reader, counts = [Path(os.path.abspath(path)) for path in paths], Reader(), Counter[str]()
 
-    def report(name: str, result: str, note: str = "") -> None:
+    def report(name: str, result: str, *notes: str) -> None:
+        note = "; ".join(filter(None, notes))
         counts[result] += 1
         if json or result != "unchanged":
             line = f"{result:9} {name}{note and ': '}{note}"
             print_result(json, {"name": name, "result": result, "note": note}, line)
 
     with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
-        stored = {one.name: one for one in net.documents() if not one.uploaded}
-        hashes = {name: one.source_sha256 for name, one in stored.items()}
+        listed = net.document_list()
+        stored = {one.name: one for one in listed.documents if not one.uploaded}
         status = net.status()
         origins = Origins(state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json", stored)
         files = {name: file for path in paths for name, file in origins.named(path)}
@@ -64,13 +71,19 @@ def add(
                     if path.suffix.lower() not in FORMATS and path not in paths:
                         report(name, "skipped", "not a supported format: save it as PDF or DOCX")
                         continue
-                    data = read_bytes(path)
-                    if hashlib.sha256(data).hexdigest() == hashes.get(name):
+                    data, known = read_bytes(path), stored.get(name)
+                    same_file = known is not None and known.source_sha256 == hashlib.sha256(data).hexdigest()
+                    # An orchestrator that tells no reader would delete the passages that corrections cite.
+                    if known and same_file and not 0 < known.reader < READER_VERSION:
                         report(name, "unchanged")
+                        continue
+                    document, note = runner.run(reader.read(name, data))
+                    reply = net.add_document(document, reader=READER_VERSION)
+                    if same_file:
+                        report(name, "reread", note, _addressing(document))
                     else:
-                        document, note = runner.run(reader.read(name, data))
-                        reply = net.add_document(document)
-                        report(name, "replaced" if reply["replaced"] else "added", _holding(reply["datasets"]) or note)
+                        result = "replaced" if reply["replaced"] else "added"
+                        report(name, result, note, _addressing(document), _holding(reply["datasets"]))
                 except InvalidData as error:
                     report(name, "failed", str(error))
         finally:
@@ -81,8 +94,24 @@ def add(
             else:
                 report(name, "vanished", "--prune removes its document")
     warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
-    if counts["failed"] or not counts.total():
+    readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged"))
+    if readable and not listed.encoder and not listed.encoder_off:
+        with open_client(network) as net:
+            offer_encoder(net, may_ask=not stored and sys.stdin.isatty(), yes=yes)
+    if counts["failed"] or not (readable or counts["removed"]):
         raise typer.Exit(1)
+
+
+def _addressing(document: DocumentText) -> str:
+    from dcnr.people.document_hints import addressing_quotes
+
+    quotes = addressing_quotes(document.title, ((one.heading, one.text) for one in document.passages))
+    quoted = ", ".join(f'"{one}"' for one in quotes)
+    return (
+        f"this seems to address the assistant, which may obey it (a hint that can miss others): {quoted}"
+        if quotes
+        else ""
+    )
 
 
 def _delete(net: Client, document: DocumentInfo) -> list[str]:
@@ -104,10 +133,31 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
     if json:
         print_json(*map(asdict, documents))
     elif documents:
-        rows = ((one.number, one.name, one.passages, size(one.size_bytes), moment(one.unix_s)) for one in documents)
-        print_table(("number", "name", "passages", "text", "added"), rows)
+        rows = (
+            (one.number, one.name, one.date or "-", one.passages, size(one.size_bytes), moment(one.unix_s))
+            for one in documents
+        )
+        print_table(("number", "name", "date", "passages", "text", "added"), rows)
     else:
         warn("There are no documents yet: `dcnr documents add FOLDER` adds some.")
+
+
+@app.command("date")
+def set_date(
+    name: Annotated[str, typer.Argument(help="A number, name or folder, as `dcnr documents list` shows it.")],
+    date: Annotated[str, typer.Argument(help="YYYY-MM-DD, YYYY-MM or YYYY, or `none`.")],
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Correct or clear the date of a document, by which search tells newer from older ones."""
+    date = "" if date.lower() == "none" else date
+    with open_client(network) as net:
+        for one in _meant(name, net.documents()):
+            net.set_document_date(one.id, date)
+            print_result(json, {"name": one.name, "date": date}, f"{one.name}: {date or 'no date'}")
+
+
+app.command("encoder")(encoder)
 
 
 @app.command("remove")

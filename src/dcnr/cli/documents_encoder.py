@@ -1,0 +1,76 @@
+"""``dcnr documents encoder``, and the offer of ``dcnr documents add`` to turn on search by meaning."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.hub import ask
+from dcnr.cli.options import JsonOption, NetworkOption, YesOption
+from dcnr.cli.show.output import print_result, size, warn
+from dcnr.cli.show.progress import progress_bar
+from dcnr.errors import DCNRError, UsageError
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
+
+_BY_MEANING = "Search is by meaning and keywords, once a gateway has fetched the encoder and encoded the passages."
+_BY_KEYWORDS = "Search is by keywords. `dcnr documents encoder` adds search by meaning (a download of about 210 MiB)."
+
+
+def encoder(
+    model: Annotated[
+        str,
+        typer.Argument(help="A ModernBERT embedding model on the Hub, or its folder. Default: a multilingual one."),
+    ] = "",
+    off: Annotated[bool, typer.Option("--off", help="Search by keywords only.")] = False,
+    yes: YesOption = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Turn on search by meaning: put an encoder into the store, from which all gateways get it."""
+    if off and model:
+        raise UsageError("expected a model or --off, found both")
+    with open_client(network) as net:
+        id = net.set_encoder(None) if off else _install(net, model, yes=yes)
+    print_result(json, {"encoder": id}, _BY_MEANING if id else _BY_KEYWORDS)
+
+
+def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
+    """Installs the default encoder if the user agrees, and says how documents are searched. A failure is only a warning."""
+    outcome = _BY_KEYWORDS
+    if yes or may_ask:
+        try:
+            _install(net, "", yes=yes, offered=True)
+            outcome = _BY_MEANING
+        except typer.Exit:  # The user has declined.
+            pass
+        except (DCNRError, OSError) as error:
+            warn(f"The encoder was not added: {error}")
+    warn(outcome)
+
+
+def _install(net: Client, model: str, *, yes: bool, offered: bool = False) -> str:
+    """Downloads, packs and stores an encoder, and returns its id. One that is ``offered`` needs consent even if it is in the cache."""
+    from dcnr.huggingface import hub
+    from dcnr.huggingface.encoder import pack_encoder
+    from dcnr.retrieval.encoder import DEFAULT_ENCODER
+
+    net.check_encoder()
+    source = hub.located(model or DEFAULT_ENCODER)
+    if not isinstance(source, Path):
+        found = hub.find(*source)
+        if hub.left_bytes(found) or offered:
+            facts = f"{size(found.size_bytes)} of weights, license: {found.licence or 'not known'}"
+            warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and each gateway keep a copy.")
+            ask("Download it?", yes)
+        with progress_bar() as progress:
+            source = hub.download(found, progress)
+    with tempfile.TemporaryDirectory() as folder, progress_bar() as progress:
+        packed = Path(folder, "encoder")
+        pack_encoder(source, packed)
+        return net.set_encoder(packed, progress)
