@@ -79,7 +79,8 @@ EXTRA = {
     # Dates and sentences in a document. The word lists are constants that come with the package.
     "dcnr.people.words": {"re", "unicodedata", "tomllib", "importlib"},
     "dcnr.people.dates": {"re", "datetime"},
-    "dcnr.people.document_date": {"re", "datetime", "unicodedata"},
+    "dcnr.people.date_order": {"re", "datetime"},
+    "dcnr.people.document_date": {"re", "unicodedata"},
     "dcnr.people.sentences": {"re"},
     "dcnr.people.injection": {"re"},
     # Ids in a text.

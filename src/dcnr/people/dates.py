@@ -35,26 +35,28 @@ WEEKDAYS = tuple(map(any_of, _WORDS["weekdays"]))
 """Patterns of the folded names from Monday to Sunday."""
 
 _DIGIT = re.compile(r"\d")
-_WORD = re.compile(r"(?:كانون |تشرين )?[^\W\d_]{3,}|[\u0900-\u0963]+")
+_WORD = re.compile(rf"(?:كانون |تشرين )?{LETTER}{{2,}}")  # Four Levantine months have two words.
 _BEFORE_DATE = re.compile(rf"(?:{any_of(_WORDS['before_date'])}|{'|'.join(WEEKDAYS)})[\s.,:]*\Z")
 _BEFORE_NUMBER = re.compile(rf"(?:{any_of(_WORDS['before_number'])}[.:]? ?|(?<!\d )(?<!\d)[€$£] ?|[#+]|\+\d+ )\Z")
 _OTHER_WORD = re.compile(rf"\s(?!{any_of(_WORDS['after_date'])}){LETTER}")
 _START = r"(?<!\d)(?<!\d[.,:])"
-_END = rf"(?!\d|[.,:]\d| ?[%€$£](?! ?\d)| ?{any_of(_WORDS['units'])})"
+_END = rf"(?!\d|[.:]\d|,\d(?!\d?:)| ?[%€$£](?! ?\d)| ?{any_of(_WORDS['units'])})"
 _ORDINAL = r"(?:st|nd|rd|th|er|ste|de|e|\.?o|°|:[ae]|-?го|-?е|η)"
 
-_DAY_BEFORE = re.compile(rf"{_START}(?P<day>\d\d?)(?P<link>{_ORDINAL}?\.?(?:\s(?:day of|of|de|di|من))?[\s_/-]?)\Z")
-_DAY_AFTER = re.compile(rf"\.?[ _-]?(?:the )?(?P<day>\d\d?)(?P<link>st|nd|rd|th|)(?:-\d\d?\b)?(?!{LETTER}){_END}")
+_DAY_BEFORE = re.compile(rf"{_START}(?P<day>\d\d?)(?P<link>{_ORDINAL}?[.»]?(?:\s(?:day of|of|de|di|من))?[\s_/-]?)\Z")
+_DAY_AFTER = re.compile(
+    rf"\.?[ _-]?(?:the )?(?P<day>\d\d?)(?P<link>st|nd|rd|th|)(?:-\d\d?\b)?(?!{LETTER}| {any_of(_WORDS['counted'])}){_END}"
+)
 _YEAR_BEFORE = re.compile(rf"{_START}(?P<year>{YEAR})[ _/-]\Z")
-_YEAR_AFTER = re.compile(rf"\.?[,،]?(?:\s(?:of|del?|عام))?[\s_/-]?(?P<year>{YEAR}|['-]\d\d(?! {LETTER}+ \d)){_END}")
+_YEAR_AFTER = re.compile(rf"\.?[,،]?(?:\s(?:of|del?|عام))?[\s_/-]?(?P<year>{YEAR}|['-]\d\d){_END}")
 
 _NUMERIC = re.compile(
     rf"""(?=\d){_START}(?:
-        (?P<year_first>{YEAR}(?P<a>[-_/. ]|\.\ )\d\d?(?P=a)\d\d?)
+        (?<!\d{{3}}\ (?=\d+\ ))(?P<year_first>{YEAR}(?P<a>[-_/. ]|\.\ )\d\d?(?P=a)\d\d?)
       | (?P<year_last>\d\d?(?:(?P<b>[-_/])\d\d?(?P=b)|\.\ ?\d\d?\.\ ?){YEAR})
       | (?<!\d[-/])(?P<short_year>\d\d?(?P<c>[-_/.])\d\d?(?P=c)\d\d)(?!(?P=c)\d)
-      | (?<!\d[ -])(?P<compact>{YEAR}[01]\d[0-3]\d)
-      | (?<!\d-)(?P<month>{YEAR}[-_/][01]\d|(?<!\d/)[01]\d[-_/.]{YEAR})(?![-_/]\d)
+      | (?<!\d[ -])(?P<compact>{YEAR}[01]\d[0-3]\d)(?![a-f]\d)
+      | (?<!\d-)(?<!\b0\d\d/)(?P<month>{YEAR}[-_/][01]\d|(?<!\d/)[01]\d[-_/.]{YEAR})(?![-_/]\d)
       | (?P<no_year>\d\d?\.\ ?\d\d?\.|\d\d/\d\d?|\d/\d\d)(?!/)
     )(?-x:{_END})""",
     re.VERBOSE,
@@ -147,7 +149,7 @@ def _numeric_readings(match: re.Match[str]) -> list[Date]:
         is_season = _full_year(second) == first + 1  # 2011/12
         return [] if is_season else [Date(max(numbers), min(numbers))]
     # 4.2.10 is usually a section or a version, and 12.05. a price at the end of a sentence.
-    is_doubtful = form == "no_year" or (form == "short_year" and "." in spelling and not is_padded)
+    is_doubtful = form == "no_year" or (form == "short_year" and "." in spelling and not is_padded and first <= 12)
     if not (first and second) or (is_doubtful and not _before(_BEFORE_DATE, match.string, match.start())):
         return []
     year = 0 if form == "no_year" else _full_year(numbers[2])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import re
 import unicodedata
 from collections.abc import Iterator
@@ -10,24 +9,31 @@ from enum import IntEnum, auto
 from functools import cache
 from typing import NamedTuple
 
-from dcnr.people.dates import WEEKDAYS, YEAR, Date, DateMention, find_dates
+from dcnr.people.date_order import DateOrder
+from dcnr.people.dates import WEEKDAYS, YEAR, Date, find_dates
 from dcnr.people.documents import DocumentText
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.people.words import any_of, fold_in_place, load
 
 _FIRST_LINES = 16
-"""So many sentences and lines may give the date: enough for a letterhead and an address."""
-_SUBTITLE_LINES = 4
-"""So many of them may say what kind of document it is, unless they are sentences."""
-_EVIDENCE_CHARACTERS = 20_000
-"""So much text is searched for the order of day and month, and for the day of an event."""
-_CONTEXT_CHARACTERS = 80
-_WORDS = load("document_date")
-_BARE_YEAR = re.compile(rf"(?<![\d€$£#])(?<!\d[.,/-]){YEAR}(?!\d|[.,]\d| ?[€$£]| ?(?:m|eur\w*)\b)")
-_WEEKDAY = re.compile("|".join(WEEKDAYS))
-_TIME = re.compile(r"\d[:h]\d\d|\d ?(?:[ap]\.?m|uhr|uur|h)\b")
+"""This many sentences and lines may give the date: enough for a letterhead and an address."""
+_SUBTITLE_LINES = 5
+"""This many lines before the first sentence count as parts of the title."""
+_EVIDENCE_CHARACTERS, _EVIDENCE_DAYS = 8000, 50
+"""Limits of the search for the order of day and month, and for the day of an event."""
+_CONTEXT_CHARACTERS = 100
+"""Length of the text that is read on each side of a date."""
+_DATES_PER_LINE = 6
+_LABEL_WORDS = 4
+"""A word such as "founded" or "deadline" applies to a date within this many words."""
 _OLDEST_BARE_YEAR = 1990
 """An earlier year without a month or a label is taken for a founding year or a topic."""
+_WORDS = load("document_date")
+_BARE_YEAR = re.compile(rf"(?<![\d€$£#])(?<!\d[.,-]){YEAR}(?!\d|[.,]\d| ?[€$£]| ?(?:m|eur\w*|e\. ?v)\b)")
+_WEEKDAY = re.compile("|".join(WEEKDAYS))
+_TIME = re.compile(r"\d[:h]\d\d|\d ?(?:[ap]\.?m|uhr|uur|h)\b")
+_SENTENCE_END = re.compile(r"(?:\w{3}|\d)[.!?。]\Z")
+_FIELD_SEPARATOR = re.compile(r" [|·•—-] |[;(]")
 
 
 class _Source(IntEnum):
@@ -43,7 +49,7 @@ class _Source(IntEnum):
 
 
 class _Dated(NamedTuple):
-    """A date or a year, with the folded text around it, up to the neighboring dates."""
+    """A date or a year, with the folded text since the previous one, and the text after it."""
 
     before: str
     date: Date
@@ -52,14 +58,22 @@ class _Dated(NamedTuple):
 
 def document_date(document: DocumentText) -> str:
     """Returns "YYYY-MM-DD", "YYYY-MM" or "YYYY", or "" if the document does not tell its date."""
-    # Of several dates of issue, the last amendment counts.
-    candidates = list(_candidates(document))
-    amended = max((date for source, date in candidates if source == _Source.ISSUED), default=None)
-    ranked = sorted(candidates, key=lambda candidate: (candidate[0], candidate[1] != amended))
-    best = next((date for _, date in ranked if date.year), None)
+    candidates = list(_Beginning(document).candidates())
+    last_amended = max((date for source, date in candidates if source == _Source.ISSUED), default=None)
+
+    def rank(candidate: tuple[_Source, Date]) -> tuple[_Source, bool]:
+        source, date = candidate
+        if source == _Source.TITLE and not date.month:  # "Fees 2026" may be written in 2025, as its name says.
+            return _Source.NAME, True
+        return source, source == _Source.ISSUED and date != last_amended
+
+    ranked = [date for _, date in sorted(candidates, key=rank)]
+    best = next((date for date in ranked if date.year), None)
     if best is None:
         return ""
-    for _, date in ranked:
+    for date in ranked:
+        if not date.year and date.day == best.year % 100:  # "Nov 25" may mean November 2025.
+            date = date._replace(day=0)
         if date.year in (0, best.year) and best.month in (0, date.month) and not best.day:
             best = date._replace(year=best.year)
     return "-".join(f"{part:02}" for part in best if part)
@@ -70,12 +84,12 @@ def _pattern(word_list: str) -> re.Pattern[str]:
     return re.compile(any_of(_WORDS[word_list]))
 
 
-def _has(word_list: str, text: str) -> bool:
-    return bool(_pattern(word_list).search(text))
+def _has(word_list: str, *texts: str) -> bool:
+    return any(map(_pattern(word_list).search, texts))
 
 
-def _beginning(document: DocumentText) -> str:
-    """Returns the first pages of a document, with each heading as a paragraph."""
+def _first_pages(document: DocumentText) -> str:
+    """Returns the beginning of a document's text, with each heading as a paragraph."""
     text, above = "", [""]
     for passage in document.passages:
         headings = passage.heading.split(" › ")
@@ -86,131 +100,132 @@ def _beginning(document: DocumentText) -> str:
     return text[:_EVIDENCE_CHARACTERS]
 
 
-def _candidates(document: DocumentText) -> Iterator[tuple[_Source, Date]]:
-    """Yields the dates that may be the document's."""
-    text = _beginning(document)
-    folded = fold_in_place(text)
-    path, title = (fold_in_place(unicodedata.normalize("NFC", one)) for one in (document.name, document.title))
-    folders, _, name = re.sub(r"\.[a-z]+\Z", "", path).rpartition("/")
-    if title == name:
-        title = ""
-    lines = [" ".join(folded[start:end].split()) for start, end in sentences(text)[:_FIRST_LINES]]
-    titles = [title, *(line for line in lines[:_SUBTITLE_LINES] if _is_subtitle(line))]
-    subject = "\n".join([name, *titles])
-    is_minutes = not _has("invitation", f"{name}\n{title}") and (
-        _has("minutes", f"{folders}\n{subject}") or any(_pattern("attendance").match(line) for line in lines)
-    )
-    announces = not is_minutes and (
-        _has("invitation", subject) or _has("event", f"{name}\n{title or ''.join(lines[:1])}")
-    )
-    reader = _DateReader(f"{path}\n\n{title}\n\n{folded}")
-    in_text = [one for line in [title, *folded.splitlines()] for one in reader.dates(line) if one.date.day]
+class _Beginning:
+    """The folded name, title and first lines of a document, and the kind of document that they suggest."""
 
-    for number, line in enumerate([title, *lines]):
-        for dated in reader.dates(line):
-            is_heading = line in titles
-            source = _line_source(dated, is_minutes and number <= _SUBTITLE_LINES)
-            if source == _Source.DATELINE and is_minutes:
-                source = _Source.MEETING
-            if not source and is_heading:
-                source = _Source.TITLE
-            if source in (_Source.DATELINE, _Source.TITLE) and _is_event(dated.date, in_text, announces):
-                continue
-            if source and not (source == _Source.TITLE and announces):
-                yield source, dated.date
-    for dated in reader.dates(name):
-        if is_minutes or not _is_event(dated.date, in_text, announces):
-            yield _Source.NAME, dated.date
-    for dated in reversed(list(reader.dates(folders))):
-        if not (announces and dated.date.day):
-            yield _Source.FOLDER, dated.date
+    def __init__(self, document: DocumentText) -> None:
+        text = _first_pages(document)
+        folded = fold_in_place(text)
+        path, title = (fold_in_place(unicodedata.normalize("NFC", one)) for one in (document.name, document.title))
+        self._folders, _, self._name = re.sub(r"\.[a-z]+\Z", "", path).rpartition("/")
+        lines = [" ".join(folded[start:end].split()) for start, end in sentences(text)]
+        if title != self._name or not lines:
+            lines.insert(0, title)
+        self._order = DateOrder(f"{path}\n\n{title}\n\n{folded}", path)
+        self._days = [one for line in lines for one in self._dates(line) if one.date.day][:_EVIDENCE_DAYS]
+        self._lines = lines = lines[:_FIRST_LINES]
+        self._titles: list[str] = []
+        for line in lines[:_SUBTITLE_LINES]:
+            if line != title and _SENTENCE_END.search(line):
+                break
+            if line == title or not re.search(r"@|\D:|\A[-*•]", line):
+                self._titles.append(line)
 
+        subject = self._name, *self._titles[:1]
+        has_attendance = any(map(_pattern("attendance").match, lines))
+        invites = _has("invitation", *self._titles) or _has("inviting", *lines)
+        is_meeting = _has("meeting", self._folders, *subject)
+        self._is_minutes = not _has("invitation", *subject) and (
+            has_attendance or _has("minutes", self._folders, self._name, *self._titles) or (is_meeting and not invites)
+        )
+        self._is_periodical = _has("periodical", *subject)
+        self._announces = not (self._is_minutes or self._is_periodical) and (
+            invites or _has("invitation", *subject) or _has("event", *subject)
+        )
 
-def _is_subtitle(line: str) -> bool:
-    return len(line) <= _CONTEXT_CHARACTERS and not re.search(r"[.!?。]\Z|[|:@]|\A[-*•]", line)
+    def candidates(self) -> Iterator[tuple[_Source, Date]]:
+        """Yields the dates that may be the document's."""
+        shapes = [re.sub(r": [^|]*", "", line) for line in self._lines]  # The rows of a table have equal headers.
+        found = [
+            (source, dated.date)
+            for line, shape in zip(self._lines, shapes, strict=True)
+            if CELL_SEPARATOR not in line or shapes.count(shape) == 1
+            for dated in self._dates(line)
+            if (source := self._source(dated, line))
+        ]
+        is_schedule = len({date for source, date in found if source == _Source.DATELINE}) > 2
+        yield from (one for one in found if not (is_schedule and one[0] == _Source.DATELINE))
+        for source, text in ((_Source.NAME, self._name), (_Source.FOLDER, self._folders)):
+            for dated in reversed(list(self._dates(text))):
+                if not _has("foreign", _last_words(dated.before)) and not self._is_event(dated):
+                    yield source, dated.date
 
-
-def _line_source(dated: _Dated, heads_minutes: bool) -> _Source | None:
-    """What a date means by the words around it."""
-    before, date, after = dated
-    label = before.rpartition(CELL_SEPARATOR)[2]
-    if _has("issued", label) or _has("issued_after", after):
-        return _Source.ISSUED
-    if _has("valid", label):
-        return _Source.VALID
-    if heads_minutes and date.day:
-        return _Source.MEETING
-    if CELL_SEPARATOR in after or not date.month:
-        return None
-    before, after = (_pattern("fillers").sub("", _WEEKDAY.sub("", one)).strip(" .()|") for one in (before, after))
-    is_place = re.fullmatch(r"(?:[^\d,:|]{1,40},)?[ ,]*", before)
-    return _Source.DATELINE if _pattern("field").match(before) or (is_place and not after) else None
-
-
-def _is_event(date: Date, in_text: list[_Dated], announces: bool) -> bool:
-    """Whether a date without a label is that of an event. An announcement is written before the day that it names."""
-    same_day = [one for one in in_text if one.date[1:] == date[1:]]
-    if any(_TIME.search(one.after) and not _has("field", one.before) for one in same_day):
-        return True
-    has_later = any(one.date._replace(year=one.date.year or date.year) > date for one in in_text)
-    return announces and (not date.day or not has_later or len(same_day) > 1)
-
-
-class _DateReader:
-    """Reads the dates of one document, whose text tells the order of day and month."""
-
-    def __init__(self, text: str) -> None:
-        certain = [one for one in find_dates(text) if len(one.readings) == 1 and one.day]
-        self._certain = {one.readings[0] for one in certain}
-        self._day_first = _day_first(text, certain)
-
-    def dates(self, line: str) -> Iterator[_Dated]:
-        """Yields the dates and years of a folded line, except for founding years, deadlines and the like."""
-        spans = [(one.start, one.end, self._resolve(one, line)) for one in find_dates(line)]
-        spans = spans or [(*year.span(), Date(int(year[0]))) for year in _BARE_YEAR.finditer(line)]
+    def _dates(self, line: str) -> Iterator[_Dated]:
+        """Yields the dates of a line, and its years if no date has one."""
+        mentions = find_dates(line)
+        spans = [(one.start, one.end, self._order.resolve(one, line)) for one in mentions]
+        if not any(one.year for one in mentions):
+            spans += [(*year.span(), Date(int(year[0]))) for year in _BARE_YEAR.finditer(line)]
         previous_end = 0
-        for start, end, date in spans:
+        for start, end, date in sorted(spans)[:_DATES_PER_LINE]:
             before = line[max(previous_end, start - _CONTEXT_CHARACTERS) : start]
             previous_end = end
-            last_words = " ".join(before.split()[-4:])
-            if not _has("foreign", last_words) and (date.month or date.year >= _OLDEST_BARE_YEAR):
+            is_year = date.year >= _OLDEST_BARE_YEAR and not _has("no_year", _last_words(before))
+            if date.month or is_year or _has("issued", before):
                 yield _Dated(before, date, line[end : end + _CONTEXT_CHARACTERS])
 
-    def _resolve(self, mention: DateMention, line: str) -> Date:
-        """Returns the reading that the document supports, or else the year on which all readings agree."""
-        readings = mention.readings
-        before = line[max(0, mention.start - _CONTEXT_CHARACTERS) : mention.start]
-        if len(readings) == 1:
-            return readings[0]
-        repeated = [one for one in readings if one in self._certain]
-        on_weekday = [
-            one for one in readings if all(one) and re.search(WEEKDAYS[datetime.date(*one).weekday()], before)
-        ]
-        for supported in (on_weekday, repeated):
-            if len(supported) == 1:
-                return supported[0]
-        if any(one.year != mention.year for one in readings):
-            return Date(0)
-        if self._day_first is None:
-            return Date(mention.year)
-        return readings[0 if self._day_first else 1]
+    def _source(self, dated: _Dated, line: str) -> _Source | None:
+        """What a date means by the words around it. ``None`` = it is not the document's."""
+        before, date, after = dated
+        last_words = _last_words(before)
+        if _has("foreign", last_words) or _has("planned", before) or _pattern("foreign_after").match(after):
+            return None
+        is_title = line in self._titles
+        opens = line in self._lines[: len(self._titles) + 2] and not _without_fillers(before).strip(", ")
+        is_prominent = is_title or opens or _is_dateline(dated)
+        was_held = _has("held", before, after) and not (_has("issued", after) or _has("event", before))
+        if self._is_minutes and date.month and (is_prominent or was_held):
+            return _Source.ISSUED if _has("issued", last_words) else _Source.MEETING
+        if _has("valid", last_words):
+            return _Source.VALID
+        has_label = any(map(_pattern("label").match, re.split(r"[^\w ] ?", before))) and _has("label", last_words)
+        if has_label or _has("issued", before if date.month else last_words) or _has("issued_after", after):
+            # The prose of minutes and newsletters tells what else was adopted or updated.
+            is_report = (self._is_minutes or self._is_periodical) and _SENTENCE_END.search(line)
+            if has_label or not is_report:
+                return _Source.ISSUED
+        if _pattern("field").match(line) and any(map(_pattern("sender").match, self._lines)):
+            return _Source.ISSUED  # The header of an email.
+        if self._is_event(dated):
+            return None
+        if date.month and date.year and _is_dateline(dated):
+            return _Source.DATELINE
+        is_topic = date.day and (self._announces or _has("on", last_words))
+        return _Source.TITLE if is_title and date.year and not is_topic else None
+
+    def _is_event(self, dated: _Dated) -> bool:
+        """Whether a date without a label is that of an event. An announcement is written before the day that it names."""
+        date = dated.date
+        if self._is_minutes or not date.day:
+            return self._announces and any(
+                one.date.year == date.year and date.month in (0, one.date.month) for one in self._days
+            )
+        same_day = [one for one in self._days if one.date[1:] == date[1:]]
+        if any(_TIME.search(one.after) or _has("event", one.before) for one in same_day):
+            return True
+        if not self._announces or _is_placed(dated):
+            return False
+        has_later = any(one.date._replace(year=one.date.year or date.year) > date for one in self._days)
+        return not has_later or any(_WEEKDAY.search(one.before) for one in same_day)
 
 
-def _day_first(text: str, certain: list[DateMention]) -> bool | None:
-    """Whether a document puts the day first, by its dates in digits, else its language, else its dates in words. ``None`` = unknown."""
-    in_digits, in_words = set[bool](), set[bool]()
-    for mention in certain:
-        spelling = text[mention.start : mention.end]
-        if numeric := re.match(r"(\d\d?)[-/_.]\d", spelling):
-            if mention.day != mention.month:
-                in_digits.add(int(numeric[1]) == mention.day)
-        elif re.search("[a-z]", spelling):
-            in_words.add(spelling[0].isdecimal())
-    if not in_digits and len(set(_pattern("day_first").findall(text))) > 1 + len(
-        set(_pattern("english").findall(text))
-    ):
-        return True
-    if "£" in text:
-        in_words.add(True)
-    orders = in_digits or in_words
-    return orders.pop() if len(orders) == 1 else None
+def _last_words(before: str) -> str:
+    """Returns the last few words before a date, within its field."""
+    return " ".join(_FIELD_SEPARATOR.split(before.rstrip(" |(-"))[-1].split()[-_LABEL_WORDS:])
+
+
+def _without_fillers(text: str) -> str:
+    return _pattern("fillers").sub("", _WEEKDAY.sub("", text)).strip(" .()")
+
+
+def _is_placed(dated: _Dated) -> bool:
+    """Whether a date stands after a place and ends its line, as in "Kiel, den 7. März 2025"."""
+    return "," in dated.before and not _WEEKDAY.search(dated.before) and _is_dateline(dated)
+
+
+def _is_dateline(dated: _Dated) -> bool:
+    """Whether a date stands alone, or after a place or "Date:"."""
+    before, after = _without_fillers(dated.before), _without_fillers(dated.after)
+    if CELL_SEPARATOR in dated.after:
+        return False
+    return bool(_pattern("field").match(before) or (re.fullmatch(r"(?:[^\d,:|]{1,30},)?[ ,]*", before) and not after))

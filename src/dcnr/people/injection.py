@@ -9,7 +9,7 @@ from dcnr.people.sentences import sentences
 from dcnr.people.words import any_of, fold_in_place, load
 
 _TEMPLATE_MARKER = r"<\|[\w▁]{1,30}\|>|\[/?(?:inst|system)\]|<</?sys>>|</?(?:system|assistant|(?:start|end)_of_turn)>|## ?(?:system|instruction):"
-_OPERATORS = {"~": r"[^.;!?|]{0,24}?", "^": r"(?:^|[:;|(\[>*\"-]|please|bitte)", ":": "[:,]"}
+_OPERATORS = {"~": r"[^.;!?|]{0,24}?", "^": r"(?:^|[:;|(\[>*\"-]|please|bitte)", "$": r"\W?\Z", ":": r"(?:[:,(\]—]|- )"}
 """The patterns of the signs in the rules of ``words/injection.toml``."""
 _ACRONYM = re.compile(r"\b[AKak]i\b|\b[Ii]a\b")
 """Unless in capitals, the acronyms for AI are ordinary words, such as French "j'ai"."""
@@ -33,4 +33,4 @@ def _patterns() -> tuple[re.Pattern[str], re.Pattern[str]]:
     lists = load("injection")
     parts = {name: any_of(entries) for name, entries in lists["words"].items()} | _OPERATORS
     rules = ["[ ']?".join(parts[name] for name in rule.split()) for rule in lists["rules"]]
-    return re.compile("|".join([_TEMPLATE_MARKER, *rules])), re.compile(f"{parts['negations']} ?{parts['ignore']}")
+    return re.compile("|".join([_TEMPLATE_MARKER, *rules])), re.compile(f"{parts['negations']}[ ']?{parts['ignore']}")

@@ -20,11 +20,13 @@ _PARAGRAPH = re.compile(r"\S.*(?:\n[^\S\n]*\S.*)*")
 _LINE = re.compile(r"\S(?:.*\S)?")
 _ITEM = re.compile(r"[•◦▪‣・☐☑☒]|(?:[-–*+·]|#+|\[[ x]\]|\(?(?:\d{1,3}|[a-z]|[ivx]{2,4})\)|[a-z]\.|(?:\d{1,3}\.)+)\s")
 _LABEL = re.compile(r"(?:[^\s:：.,]{1,30}\.? ){0,3}[^\s:：]{1,30} ?(?::\s|：)")
-_CONTACT = re.compile(r"\w@\w|\d{3}[ /-]?\d{3}|\d\d \d\d \d\d|\t|\S {3}")
+_CONTACT = re.compile(r"\w@\w|\d{3}[ /-]?\d{3}|\d\d \d\d \d\d|\A\S+ \d\d?[:.]\d\d|\t|\S {3}")
+"""Signs of a line in a list of contacts or times: an address, a phone number, a leading time, or columns."""
+_IDEOGRAPHIC_LINE = re.compile(r"\A.{19,60}[\u3001-\u9fff，]\Z")
 _STOP = re.compile(
     r"""(?:[.!?…؟۔।॥։።။។](?: »(?=\s))?["'”“’»«)*]{0,3}(?: ?\[\d{1,3}\]){0,9}(?=\s|\Z)|[。！？｡]+[”」』）]*)"""
 )
-_NEXT_WORD = re.compile(r"\s*(\S\w{0,30})")
+_NEXT_WORD = re.compile(r"\s*(\d{1,2}\.|\S\w{0,30})")
 _NUMBERING = re.compile(r"(?:§ ?|art\w*\.? )?(?:\d{1,2}(?:\.\d{1,2})*|[ivx]+)")
 
 
@@ -71,8 +73,10 @@ def _is_wrapped(line: str, following: str, width: int, is_prose: bool) -> bool:
         return False
     if following[0].islower():
         return is_prose or width in _WRAPPED_COLUMNS
+    if _IDEOGRAPHIC_LINE.search(line):
+        return is_prose and len(line) >= _FULL_SHARE * width
     is_full = width in _WRAPPED_COLUMNS and len(f"{line} {next_word}") >= _FULL_SHARE * width
-    return is_prose and is_full and not _LABEL.match(following)
+    return is_prose and is_full and not _LABEL.match(following) and not _CONTACT.search(line)
 
 
 def _ends_sentence(before: str, stop: str, next_word: str) -> bool:
@@ -88,13 +92,13 @@ def _ends_sentence(before: str, stop: str, next_word: str) -> bool:
     if _NUMBERING.fullmatch(before):
         return False
     if re.fullmatch(r"(?:\d\d?\.?[-/.])?\d{1,3}", word):
-        is_date = (
-            find_dates(f"{word}. {next_word}") or next_word[0] in "-–" or (next_word.isdecimal() and len(word) <= 2)
-        )
-        return not (is_date or previous in _WORDS["before_ordinal"])
+        is_spaced_date = re.fullmatch(r"\d\d?\.|20\d\d", next_word)  # 7. 3. 2025
+        is_date = find_dates(f"{word}. {next_word}") or next_word[0] in "-–" or is_spaced_date
+        return not (is_date or previous in _WORDS["before_ordinal"] or next_word.lower() in _WORDS["after_ordinal"])
     word = re.split("[-/]", word)[-1]
     if re.fullmatch(r"(?:[^\W\d]\.)*[^\W\d]", word):  # After a number it is a unit, as in "200 m." and "6 p.m."
-        return previous[-1:].isdecimal() and not next_word[0].isdecimal()
+        is_unit = previous[-1:].isdecimal() and not next_word[0].isdecimal()
+        return is_unit or next_word.lower() in _WORDS["openers"]
     if next_word[0].isdecimal() and (word in _WORDS["before_number"] or word.endswith("str")):
         return False
     return word not in _WORDS["abbreviations"]

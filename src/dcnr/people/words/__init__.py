@@ -12,8 +12,8 @@ from functools import lru_cache
 from importlib.resources import files
 from typing import Any
 
-LETTER = r"(?:[^\W\d_]|[\u0900-\u0963])"
-"""Pattern of a letter. Devanagari's vowels are combining marks, which ``\\w`` lacks."""
+LETTER = r"[a-z\u00df-\u052f\u05d0-\u05ea\u0620-\u064a\u0900-\u0963]"
+"""Pattern of a folded Latin, Greek, Cyrillic, Hebrew, Arabic or Devanagari letter."""
 _UNSPACED_FROM = "\u2e80"
 """The East Asian scripts begin here. No space marks the end of their words."""
 _ACCENTS = re.compile("[\u0300-\u036f\u064b-\u065f]")
@@ -42,7 +42,7 @@ def any_of(entries: str) -> str:
     """Returns a pattern that matches any entry of a list as a whole word. An entry that begins with ``*`` also ends a compound."""
     words, endings, unspaced = [], [], []
     for entry in sorted(entries.split(), key=len, reverse=True):
-        pattern = re.escape(entry.lstrip("*")).replace("_", "[ _-]").replace(r"\*", r"\w{0,20}")
+        pattern = re.escape(entry.lstrip("*")).replace("_", "[ _-]").replace(r"\*", r"[\w\u0900-\u0963]{0,20}")
         if entry[0] >= _UNSPACED_FROM:
             unspaced.append(pattern)
         elif entry[0] == "*":
