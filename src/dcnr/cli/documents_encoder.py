@@ -57,7 +57,7 @@ def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
 def _install(net: Client, model: str, *, yes: bool, offered: bool = False) -> str:
     """Downloads, packs and stores an encoder, and returns its id. One that is ``offered`` needs consent even if it is in the cache."""
     from dcnr.huggingface import hub
-    from dcnr.huggingface.encoder import pack_encoder
+    from dcnr.huggingface.encoder import pack_encoder, read_encoder_config
     from dcnr.retrieval.encoder import DEFAULT_ENCODER
 
     net.check_encoder()
@@ -68,6 +68,7 @@ def _install(net: Client, model: str, *, yes: bool, offered: bool = False) -> st
             facts = f"{size(found.size_bytes)} of weights, license: {found.licence or 'not known'}"
             warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and each gateway keep a copy.")
             ask("Download it?", yes)
+        read_encoder_config(hub.describe(found))  # The weights of an unsupported model need not be downloaded.
         with progress_bar() as progress:
             source = hub.download(found, progress)
     with tempfile.TemporaryDirectory() as folder, progress_bar() as progress:

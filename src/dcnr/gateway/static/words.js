@@ -32,7 +32,7 @@ const day = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle:
 export function documentDate(date) {
   const [, hasMonth, hasDay] = date.split("-");
   const parts = { year: "numeric", month: hasMonth && "short", day: hasDay && "numeric" };
-  return new Date(date).toLocaleDateString("en", { ...parts, timeZone: "UTC" });
+  return new Date(date).toLocaleDateString(undefined, { ...parts, timeZone: "UTC" });
 }
 
 export const moment = (unixS) => (Date.now() / 1000 - unixS < 43200 ? clock : day).format(unixS * 1000);
