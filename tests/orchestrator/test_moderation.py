@@ -274,7 +274,10 @@ def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
     assert all(isinstance(orchestrator.ask(request), dict) for request in requests)
 
 
-@pytest.mark.parametrize("call", ["AddDocument", "SearchSubmissions", "ModerateSubmission"])
+@pytest.mark.parametrize(
+    "call",
+    ["AddDocument", "SearchSubmissions", "ModerateSubmission", "SetDocumentDate", "AddEncoderPiece", "SetEncoder"],
+)
 def test_a_mere_member_does_not_moderate(call):
     with pytest.raises(Refused):
         community(CHARTER).check_call(Caller(peer="a" * 32, key=bytes(32), roles=frozenset({MEMBER})), call)
