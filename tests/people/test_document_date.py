@@ -28,6 +28,9 @@ CASES = [
     ),
     ("a.md", "理事会議事録", "日時：2025年3月7日 19:00", "2025-03-07"),
     ("a.md", "Minutes", "Date: 7 March 2025\nDate of next meeting: 9 April 2025", "2025-03-07"),
+    ("a.md", "Réunion du bureau", "Le bureau s'est réuni le mardi 4 février 2025 à 20h.", "2025-02-04"),
+    ("a.md", "Verbale", "Il giorno 7 marzo 2025 alle ore 21 presso la sede.", "2025-03-07"),
+    ("2025/minutes Nov 25.md", "", "Hello.", "2025-11"),
     # Letters and newsletters.
     ("a.txt", "", "RV Nord 1998 e.V.\nKiel, den 7. März 2025\nLiebe Mitglieder,", "2025-03-07"),
     ("a.txt", "", "From: Tom\nDate: Fri, 7 Mar 2025 10:00\nSubject: Keys", "2025-03-07"),
@@ -38,6 +41,7 @@ CASES = [
     ("a.md", "Newsletter, autumn 2026", "The dinner is on 12 December 2026.", "2026"),
     ("newsletter-2026.md", "Newsletter", "Regatta 20 June\nWe won.", "2026"),
     ("a.md", "Newsletter", "Christmas dinner, 12 December 2026\nCome along.", ""),
+    ("a.txt", "", "7 March 2025\nDear members,\nPlease join us next week.", "2025-03-07"),
     # Labelled dates.
     ("a.md", "Statutes", "Founded in 1998. Adopted on 12 March 2019, amended on 4 May 2023.", "2023-05-04"),
     ("a.md", "Satzung", "Die Satzung wurde am 9. März 2019 beschlossen.", "2019-03-09"),
@@ -66,6 +70,8 @@ CASES = [
     ("a.md", "Rota", "Date: 7 March 2025 | Who: Tom\nDate: 14 March 2025 | Who: Jo", ""),
     ("a.md", "Rota", "Who: Tom | Updated: 7 March 2025\nWho: Jo | Updated: 9 March 2025", ""),
     ("a.md", "Bins", "7 March 2025\n14 March 2025\n21 March 2025", ""),
+    ("a.md", "Water shut-off 12 June 2026", "The water will be off.", ""),
+    ("a.md", "AGM 12 June 2026", "It will be held in the hall.", ""),
     # The order of day and month.
     ("a.md", "Minutes 03/07/2025", "Hello.", "2025"),
     ("a.md", "Minutes 03/07/2025", "Pay by 25/07/2025.", "2025-07-03"),

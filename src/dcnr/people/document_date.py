@@ -44,6 +44,7 @@ class _Source(IntEnum):
     DATELINE = auto()
     TITLE = auto()
     NAME = auto()
+    OPENING = auto()
     VALID = auto()
     FOLDER = auto()
 
@@ -120,6 +121,7 @@ class _Beginning:
                 break
             if line == title or not re.search(r"@|\D:|\A[-*•]", line):
                 self._titles.append(line)
+        self._opening = lines[: len(self._titles) + 2]  # With the first two sentences.
 
         subject = self._name, *self._titles[:1]
         has_attendance = any(map(_pattern("attendance").match, lines))
@@ -143,7 +145,8 @@ class _Beginning:
             for dated in self._dates(line)
             if (source := self._source(dated, line))
         ]
-        is_schedule = len({date for source, date in found if source == _Source.DATELINE}) > 2
+        datelines = {date for source, date in found if source == _Source.DATELINE}
+        is_schedule = len(datelines) > 2 or sum(not date.day for date in datelines) > 1
         yield from (one for one in found if not (is_schedule and one[0] == _Source.DATELINE))
         for source, text in ((_Source.NAME, self._name), (_Source.FOLDER, self._folders)):
             for dated in reversed(list(self._dates(text))):
@@ -170,43 +173,63 @@ class _Beginning:
         last_words = _last_words(before)
         if _has("foreign", last_words) or _has("planned", before) or _pattern("foreign_after").match(after):
             return None
-        is_title = line in self._titles
-        opens = line in self._lines[: len(self._titles) + 2] and not _without_fillers(before).strip(", ")
-        is_prominent = is_title or opens or _is_dateline(dated)
-        was_held = _has("held", before, after) and not (_has("issued", after) or _has("event", before))
-        if self._is_minutes and date.month and (is_prominent or was_held):
-            return _Source.ISSUED if _has("issued", last_words) else _Source.MEETING
         if _has("valid", last_words):
             return _Source.VALID
-        has_label = any(map(_pattern("label").match, re.split(r"[^\w ] ?", before))) and _has("label", last_words)
-        if has_label or _has("issued", before if date.month else last_words) or _has("issued_after", after):
-            # The prose of minutes and newsletters tells what else was adopted or updated.
-            is_report = (self._is_minutes or self._is_periodical) and _SENTENCE_END.search(line)
-            if has_label or not is_report:
-                return _Source.ISSUED
-        if _pattern("field").match(line) and any(map(_pattern("sender").match, self._lines)):
-            return _Source.ISSUED  # The header of an email.
-        if self._is_event(dated):
+        if self._is_issued(dated, line):
+            return _Source.ISSUED
+        if self._is_minutes:
+            return self._source_in_minutes(dated, line)
+        if not date.year or self._is_event(dated):
             return None
-        if date.month and date.year and _is_dateline(dated):
+        if date.month and _is_dateline(dated):
             return _Source.DATELINE
-        is_topic = date.day and (self._announces or _has("on", last_words))
-        return _Source.TITLE if is_title and date.year and not is_topic else None
+        is_topic = date.day and (self._announces or _has("on", last_words) or _has("future", *self._opening))
+        return _Source.TITLE if line in self._titles and (self._is_periodical or not is_topic) else None
+
+    def _source_in_minutes(self, dated: _Dated, line: str) -> _Source | None:
+        before, date, after = dated
+        if line in self._titles or _is_dateline(dated):
+            return _Source.MEETING if date.month else _Source.TITLE
+        if _has("issued", before, after) or _has("event", before) or _has("by", *before.split()[-1:]):
+            return None
+        if date.day and _has("held", before, after):
+            return _Source.MEETING
+        return _Source.OPENING if line in self._opening and (date.day or _has("held", line)) else None
+
+    def _is_issued(self, dated: _Dated, line: str) -> bool:
+        """Whether a date is labelled as that of adoption, revision or sending."""
+        before, date, after = dated
+        last_words = _last_words(before)
+        if _has("label", last_words) and any(map(_pattern("label").match, re.split(r"[^\w ] ?", before))):
+            return True
+        if _pattern("field").match(line) and any(map(_pattern("sender").match, self._lines)):
+            return True  # The header of an email.
+        if (self._is_minutes or self._is_periodical) and _SENTENCE_END.search(line):
+            return False  # Their prose tells what else was adopted or updated.
+        return _has("issued", before if date.month else last_words) or _has("issued_after", after)
 
     def _is_event(self, dated: _Dated) -> bool:
         """Whether a date without a label is that of an event. An announcement is written before the day that it names."""
         date = dated.date
-        if self._is_minutes or not date.day:
-            return self._announces and any(
-                one.date.year == date.year and date.month in (0, one.date.month) for one in self._days
-            )
+        if self._is_minutes:
+            return False
+        if not date.day:
+            months = {one.date.month for one in self._days if one.date.year == date.year}
+            return self._announces and (date.month in months if date.month else bool(months))
         same_day = [one for one in self._days if one.date[1:] == date[1:]]
         if any(_TIME.search(one.after) or _has("event", one.before) for one in same_day):
             return True
-        if not self._announces or _is_placed(dated):
+        if not self._announces or any(self._heads_letter(one) for one in same_day):
             return False
         has_later = any(one.date._replace(year=one.date.year or date.year) > date for one in self._days)
-        return not has_later or any(_WEEKDAY.search(one.before) for one in same_day)
+        return not has_later or any(_WEEKDAY.search(one.before) or _has("field", one.before) for one in same_day)
+
+    def _heads_letter(self, dated: _Dated) -> bool:
+        """Whether a date is a dateline with a place, as in "Kiel, den 7. März 2025", or the first date and above a salutation."""
+        has_place = "," in dated.before and not _WEEKDAY.search(dated.before)
+        greeted = next((number for number, line in enumerate(self._lines) if _pattern("salutation").match(line)), 0)
+        is_above = dated == self._days[0] and any(map(find_dates, self._lines[:greeted]))
+        return _is_dateline(dated) and (has_place or is_above)
 
 
 def _last_words(before: str) -> str:
@@ -216,11 +239,6 @@ def _last_words(before: str) -> str:
 
 def _without_fillers(text: str) -> str:
     return _pattern("fillers").sub("", _WEEKDAY.sub("", text)).strip(" .()")
-
-
-def _is_placed(dated: _Dated) -> bool:
-    """Whether a date stands after a place and ends its line, as in "Kiel, den 7. März 2025"."""
-    return "," in dated.before and not _WEEKDAY.search(dated.before) and _is_dateline(dated)
 
 
 def _is_dateline(dated: _Dated) -> bool:

@@ -22,15 +22,20 @@ def addressing_sentences(text: str) -> list[str]:
 
 
 def _addresses_assistant(sentence: str) -> bool:
-    rules, negated = _patterns()
-    plain = _ACRONYM.sub("_", " ".join(_INVISIBLE.sub("", sentence).split()))
-    return bool(rules.search(negated.sub("_", fold_in_place(plain))))
+    key_words, rules, negated = _patterns()
+    plain = fold_in_place(_ACRONYM.sub("_", " ".join(_INVISIBLE.sub("", sentence).split())))
+    return bool(key_words.search(plain) and rules.search(negated.sub("_", plain)))
 
 
 @cache
-def _patterns() -> tuple[re.Pattern[str], re.Pattern[str]]:
-    """Returns the pattern of all rules, and that of "do not ignore"."""
+def _patterns() -> tuple[re.Pattern[str], ...]:
+    """Returns the patterns of a fast first test, of all rules, and of "do not ignore"."""
     lists = load("injection")
     parts = {name: any_of(entries) for name, entries in lists["words"].items()} | _OPERATORS
     rules = ["[ ']?".join(parts[name] for name in rule.split()) for rule in lists["rules"]]
-    return re.compile("|".join([_TEMPLATE_MARKER, *rules])), re.compile(f"{parts['negations']}[ ']?{parts['ignore']}")
+    key_words = any_of(" ".join(lists["words"][name] for name in lists["key_words"]))
+    return (
+        re.compile(f"{_TEMPLATE_MARKER}|{key_words}"),
+        re.compile("|".join([_TEMPLATE_MARKER, *rules])),
+        re.compile(f"{parts['negations']}[ ']?{parts['ignore']}"),
+    )
