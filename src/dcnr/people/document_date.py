@@ -194,7 +194,7 @@ class _Beginning:
             return None
         if date.day and _has("held", before, after):
             return _Source.MEETING
-        return _Source.OPENING if line in self._opening and (date.day or _has("held", line)) else None
+        return _Source.OPENING if line in self._opening and (dated in self._days[:1] or _has("held", line)) else None
 
     def _is_issued(self, dated: _Dated, line: str) -> bool:
         """Whether a date is labelled as that of adoption, revision or sending."""
