@@ -69,7 +69,7 @@ def test_html_has_the_text_that_a_reader_sees():
     assert document.title == "Club"
     assert [(one.heading, one.text) for one in document.passages] == [
         ("", "Before all"),
-        ("Fees", "Who | Fee\n\nВзнос | 60 <b>\n\nOne line\ntwo lines\n\na\nb"),
+        ("Fees", "Who: Взнос | Fee: 60 <b>\n\nOne line\ntwo lines\n\na\nb"),
     ]
 
 

@@ -11,7 +11,7 @@ import json
 import sys
 from pathlib import PurePosixPath
 
-from dcnr.data.documents import markup, pdf
+from dcnr.data.documents import markup, odt, pdf, slides, word
 from dcnr.data.documents.passages import HEADING_CHARACTERS, clean, cut
 from dcnr.data.documents.reader import FORMATS
 from dcnr.errors import InvalidData
@@ -22,7 +22,10 @@ _READERS = {
     "text": markup.read_text,
     "markdown": markup.read_markdown,
     "html": markup.read_html,
-    "docx": markup.read_docx,
+    "rst": markup.read_rst,
+    "docx": word.read_docx,
+    "odt": odt.read_odt,
+    "pptx": slides.read_pptx,
     "pdf": pdf.read_pdf,
 }
 """The reader of each format in :data:`FORMATS`."""
@@ -35,7 +38,7 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     blocks, title, note = _READERS[kind](data)
     check_size(sum(len(one.text.strip()) for one in blocks))
     if (first := next((one for one in blocks if clean(one.text)), None)) is None:
-        raise InvalidData("it has no text")
+        raise InvalidData(f"it has no text ({note})" if note else "it has no text")
     # Metadata are often left over from a template, so a first heading that stands above all others is preferred.
     if [one for one in blocks if 0 < one.level <= first.level and one.text.strip()] == [first]:
         title = first.text

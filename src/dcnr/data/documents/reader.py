@@ -16,15 +16,15 @@ from dcnr.people.documents import DOCUMENT_BYTES, DocumentText
 from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"
-_LIBRARIES = "pypdfium2", "docx", "lxml", "markdown_it", "charset_normalizer"
+_LIBRARIES = "pypdfium2", "lxml", "cssselect2", "docutils", "markdown_it", "charset_normalizer"
 READER_VERSION = 2
 """Increment it when a file can give other passages or another date: ``dcnr documents add`` then reads unchanged files again."""
 FILE_BYTES = 128 << 20
 FORMATS = {
-    **dict.fromkeys((".txt", ".text", ".rst"), "text"),
+    **dict.fromkeys((".txt", ".text"), "text"),
     **dict.fromkeys((".md", ".markdown"), "markdown"),
     **dict.fromkeys((".html", ".htm", ".xhtml"), "html"),
-    **{".pdf": "pdf", ".docx": "docx"},
+    **{".pdf": "pdf", ".docx": "docx", ".odt": "odt", ".pptx": "pptx", ".rst": "rst"},
 }
 """The format by file extension."""
 
@@ -41,7 +41,9 @@ class Reader:
     async def read(self, name: str, data: bytes) -> tuple[DocumentText, str]:
         """Returns a file's document, and a note on doubts. Raises :class:`InvalidData` with the cause, but without the name."""
         if PurePosixPath(name).suffix.lower() not in FORMATS:
-            raise InvalidData("expected text, Markdown, HTML, PDF or DOCX, with its usual extension")
+            raise InvalidData(
+                "expected text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS, with its usual extension"
+            )
         if missing := [module for module in _LIBRARIES if find_spec(module) is None]:
             raise UsageError(f"reading documents needs {', '.join(missing)}: install DCNR with its dependencies")
         process = self._process = self._process or await children.start_async(

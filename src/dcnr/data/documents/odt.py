@@ -1,0 +1,194 @@
+"""Reads OpenDocument text files by translating them into HTML, with tracked changes accepted."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from html import escape
+
+from lxml.etree import _Element as Element
+
+from dcnr.data.documents.equations import linear
+from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.passages import Extracted
+from dcnr.data.documents.rendering import render
+from dcnr.data.documents.tables import check_slots
+from dcnr.data.documents.typography import TICKED, UNTICKED, advance, bullet, in_font, integer, numeral
+
+Properties = dict[str, str]
+_FIXED = {
+    **UNREAD,
+    **{"s": " ", "tab": " ", "line-break": "<br/>"},
+    **dict.fromkeys(("tracked-changes", "forms", "note-citation", "number", "placeholder", "script"), ""),
+    **dict.fromkeys(("covered-table-cell", "index-title-template", "desc", "binary-data"), ""),
+}
+"""Translations that do not depend on an element's content."""
+_TAGS = {"table": "table", "table-header-rows": "thead", "note-body": "x-footnote", "ruby-text": "rt"}
+_TAGS |= dict.fromkeys(("text-box", "custom-shape", "rect", "ellipse"), "x-box")
+_FAMILIES = {"p": "paragraph", "h": "paragraph", "span": "text", "a": "text"}
+_RISES = {"super": 1, "sub": -1}
+
+
+def read_odt(data: bytes) -> Extracted:
+    package = Package(data, "ODT")
+    content, styles = package.part("content.xml", expected="body/text"), package.part("styles.xml")
+    translator = _Translator(package, styles, content)
+    body = translator.html(content.find("body/text"), {})
+    used = translator.master_pages or {"Standard"}
+    used |= {one.get("next-style-name") for one in styles.iter("master-page") if one.get("name") in used}
+    margins = [part for one in styles.iter("master-page") if one.get("name") in used for part in one]
+    translator = _Translator(package, styles)  # The names of automatic styles are only valid in their own part.
+    headers = tuple(translator.html(one, {}) for one in margins if one.tag.startswith("header"))
+    footers = tuple(translator.html(one, {}) for one in margins if one.tag.startswith("footer"))
+    return render([(0, tree(body, headers, footers))], package.title())
+
+
+class _Translator:
+    def __init__(self, package: Package, *parts: Element) -> None:
+        self.master_pages: set[str] = set()
+        """Names of the page styles that the translated paragraphs use."""
+        self._package = package
+        self._definitions = {
+            (one.get("family", one.tag), one.get("name")): one
+            for part in parts
+            for one in part.iter("style", "list-style", "font-face")
+        }
+        self._outline = parts[0].find("styles/outline-style")
+        self._controls = {one.get("id"): one for one in parts[-1].iterfind("body/text/forms//*[@id]")}
+        self._counts: dict[object, dict[int, int]] = defaultdict(dict)
+        """The counters of each list by its element, its id and its style; None has those of the headings."""
+
+    def html(self, element: Element, style: Properties) -> str:
+        tag = element.tag
+        if tag == "control" and element.get("control") in self._controls:
+            return f" {escape(_control_value(self._controls[element.get('control')]))} "
+        if tag in _FIXED:
+            return _FIXED[tag]
+        if tag.endswith("-source") or (tag == "title" and element.getparent().tag not in _FAMILIES):
+            return ""  # The template of an index, or the alternative text of a shape.
+        if tag in _FAMILIES:
+            style = style | self._style(_FAMILIES[tag], element.get("style-name", ""))
+        elif tag in ("note-body", "text-box"):
+            style = {name: setting for name, setting in style.items() if name in ("display", "text-line-through-style")}
+        if tag in ("p", "h") and (style.get("master-page-name") or not self.master_pages):
+            self.master_pages.add(style.get("master-page-name") or "Standard")
+        content = self._text(element.text, style)
+        content += "".join([self.html(child, style) + self._text(child.tail, style) for child in element])
+        if _is_hidden(element):
+            return f'<span hidden="">{content}</span>'
+        match tag:
+            case "p" | "h":
+                level = 1 + integer(element.get("outline-level"), 1) if tag == "h" else int("is-title" in style)
+                return paragraph(content, level, self._label(element, style))
+            case "table-row":
+                return _repeated(
+                    f"<tr>{content}</tr>", element.get("number-rows-repeated") if value(element, ".") else ""
+                )
+            case "table-cell":
+                rows, columns = (integer(element.get(f"number-{one}-spanned"), 1) for one in ("rows", "columns"))
+                return _repeated(cell(content, rows, columns), element.get("number-columns-repeated"))
+            case "object":
+                embedded = self._package.part(f"{element.get('href')}/content.xml")
+                return escape(linear(embedded)) if embedded.tag == "math" else UNREAD["object-ole"]
+            case "fieldmark" | "fieldmark-start":
+                return escape(_form_value(element))
+            case "page-number":
+                return PAGE_NUMBER + content
+        return f"<{_TAGS[tag]}>{content}</{_TAGS[tag]}>" if tag in _TAGS else content
+
+    def _style(self, family: str, name: str) -> Properties:
+        """Returns the attributes and text properties of a style, with those that it inherits."""
+        style: Properties = {}
+        seen = set()
+        while name not in seen and (family, name) in self._definitions:
+            seen.add(name)
+            for one in self._definitions[family, name].iter("style", "text-properties"):
+                style = dict(one.attrib) | style
+            name = self._definitions[family, name].get("parent-style-name", "")
+        return style | {"is-title": ""} if "Title" in seen else style
+
+    def _font(self, style: Properties) -> str:
+        face = self._definitions.get(("font-face", style.get("font-name")), style)
+        return str(face.get("font-family", style.get("font-name", "")))
+
+    def _text(self, text: str | None, style: Properties) -> str:
+        if not text:
+            return ""
+        position = style.get("text-position", "").partition(" ")[0]
+        return formatted(
+            escape(in_font(text, self._font(style))),
+            hidden=style.get("display") == "none",
+            struck=style.get("text-line-through-style", "none") != "none",
+            bold=style.get("font-weight") == "bold",
+            rise=_RISES.get(position, integer(position)),
+        )
+
+    def _label(self, element: Element, style: Properties) -> str:
+        """Counts a heading or the first paragraph of a list's item, and returns its number."""
+        item = element.getparent()
+        if item.tag == "list-item" and not element.xpath("preceding-sibling::p|preceding-sibling::h"):
+            lists = [item.getparent()]
+            while lists[-1].getparent().tag in ("list-item", "list-header"):
+                lists.append(lists[-1].getparent().getparent())
+            name = next(filter(None, (one.get("style-name") for one in lists)), style.get("list-style-name"))
+            definition = self._definitions.get(("list-style", item.get("style-override", name)), self._outline)
+            return self._number(definition, len(lists), self._list_counts(lists[-1]), item)
+        if element.tag == "h" and element.get("is-list-header") != "true" and style.get("list-style-name") != "":
+            return self._number(self._outline, integer(element.get("outline-level"), 1), self._counts[None], element)
+        return ""
+
+    def _list_counts(self, outermost: Element) -> dict[int, int]:
+        if outermost not in self._counts:
+            style = "style", outermost.get("style-name")
+            continued = outermost.get(
+                "continue-list", style if outermost.get("continue-numbering") == "true" else outermost
+            )
+            self._counts.update(dict.fromkeys((outermost, outermost.get("id", ""), style), self._counts[continued]))
+        return self._counts[outermost]
+
+    def _number(self, definition: Element | None, depth: int, counts: dict[int, int], item: Element) -> str:
+        levels = {} if definition is None else {integer(one.get("level")): one for one in definition}
+        if depth not in levels:
+            return ""
+        level = levels[depth]
+        advance(counts, depth, integer(level.get("start-value"), 1))
+        counts[depth] = integer(item.get("start-value"), counts[depth])
+        if "bullet-char" in level.attrib:
+            return bullet(level.get("bullet-char"), self._font({k: v for one in level for k, v in one.items()}))
+        numbers = (
+            numeral(
+                counts.setdefault(index, integer(one.get("start-value"), 1)), one.get("num-format", "").split(",")[0]
+            )
+            for index, one in levels.items()
+            if depth - integer(level.get("display-levels"), 1) < index <= depth
+        )
+        return f"{level.get('num-prefix', '')}{'.'.join(filter(None, numbers))}{level.get('num-suffix', '')}"
+
+
+def _is_hidden(element: Element) -> bool:
+    if element.tag in ("p", "h"):
+        return any(one.get("is-hidden") == "true" for one in element.iter("hidden-paragraph"))
+    flags = element.get("is-hidden"), element.get("showing-place-holder")
+    return element.get("display") in ("none", "false") or "true" in flags
+
+
+def _repeated(content: str, attribute: str | None) -> str:
+    count = integer(attribute, 1)
+    check_slots(count * content.count("<td"))
+    return content * count
+
+
+def _control_value(control: Element) -> str:
+    if control.tag in ("checkbox", "radio"):
+        is_ticked = control.get("current-state") == "checked" or control.get("current-selected") == "true"
+        return f"{TICKED if is_ticked else UNTICKED} {control.get('label', '')}"
+    if control.tag == "password":
+        return ""
+    return value(control, "@current-value|option[@current-selected='true']/@label") or value(control, "@value|@label")
+
+
+def _form_value(field: Element) -> str:
+    """Returns the state of a check box or drop-down list that came from one of Word's legacy forms."""
+    if field.get("type", "").endswith("FORMCHECKBOX"):
+        return TICKED if value(field, "param[@name='Checkbox_Checked']/@value") == "true" else UNTICKED
+    chosen = integer(value(field, "param[@name='Dropdown_Selected']/@value"))
+    return value(field, f"param[@name='Dropdown_ListEntry'][{chosen + 1}]/@value")

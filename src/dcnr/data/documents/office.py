@@ -1,0 +1,104 @@
+"""What the readers of DOCX, PPTX and ODT share: the XML parts of an archive, and the HTML into which they are translated."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from html import escape
+from urllib.parse import unquote
+
+from lxml import etree
+from lxml.etree import _Element as Element
+
+from dcnr.data.documents.archives import open_archive
+from dcnr.errors import InvalidData
+
+OFF = "0", "false", "off"
+_PARSER = etree.XMLParser(remove_comments=True, remove_pis=True, resolve_entities=False, huge_tree=True)
+_UNREAD_TAGS = {
+    **dict.fromkeys(("blip", "imagedata", "image", "contentPart"), "pictures"),
+    **dict.fromkeys(
+        ("OLEObject", "oleObj", "altChunk", "subDoc", "object-ole", "plugin", "videoFile"), "embedded files"
+    ),
+    **{"chart": "charts", "relIds": "SmartArt", "control": "form controls"},
+    **dict.fromkeys(("commentReference", "annotation"), "comments"),
+}
+UNREAD = {name: f"<x-unread>{kind}</x-unread>" for name, kind in _UNREAD_TAGS.items()}
+"""The translation of the elements whose content is not read."""
+PAGE_NUMBER = "<x-page/>"
+"""Marks a paragraph that has the number of its page."""
+_PAGE_LINE = re.compile(r"\W*(\w{1,8}\W+)?\d*(\W+\w{0,3}\W*\d+)?\W*")
+"""A line such as "- 3 -" or "Page 3 of 12"."""
+
+
+class Package:
+    """The XML parts of a file. Their names lose the namespaces, in which alone Strict Open XML differs for text."""
+
+    def __init__(self, data: bytes, format_name: str) -> None:
+        self._archive = open_archive(data, format_name)
+        self._names = {unquote(name).replace("\\", "/").lower(): name for name in self._archive.namelist()}
+
+    def part(self, path: str, expected: str = "") -> Element:
+        """Returns a part's root, which is empty if it is missing. Raises :class:`InvalidData` unless it has ``expected``."""
+        name = self._names.get(posixpath.normpath(unquote(path)).lstrip("/").lower())
+        root = etree.fromstring((name and self._archive.read(name)) or b"<missing/>", _PARSER)
+        etree.strip_tags(root, etree.Entity)
+        for element in root.iter():
+            element.tag = element.tag.rpartition("}")[2]
+            for key, value in element.items():
+                if key.startswith("{"):
+                    del element.attrib[key]
+                    element.set(key.rpartition("}")[2], value)
+        if expected and root.find(expected) is None:
+            raise InvalidData("it is damaged, or not what its extension says")
+        return root
+
+    def related(self, path: str) -> dict[str, str]:
+        """Returns the paths of the parts to which an Open XML part refers, by id and also by type, such as "styles"."""
+        folder, name = posixpath.split(path)
+        return {
+            key: posixpath.join(folder, one.get("Target", ""))
+            for one in self.part(f"{folder}/_rels/{name}.rels")
+            for key in (one.get("Id"), posixpath.basename(one.get("Type", "")))
+        }
+
+    def title(self) -> str:
+        return str(self.part(self.related("").get("core-properties", "meta.xml")).findtext(".//title", ""))
+
+
+def value(element: Element, path: str) -> str:
+    """Returns the text of the first match of an XPath, or ''."""
+    return str(element.xpath(f"string({path})"))
+
+
+def paragraph(content: str, level: int = 0, label: str = "") -> str:
+    """Returns the HTML of a paragraph, or with a ``level`` from 1 of a heading. ``label``: its automatic number."""
+    tag = f"h{min(level, 10)}" if level > 0 else "p"
+    return f'<{tag} x-label="{escape(label)}">{content}</{tag}>'
+
+
+def formatted(content: str, *, hidden: bool = False, struck: bool, bold: bool, rise: int) -> str:
+    """Returns the HTML of a run of text. ``rise`` is positive above the baseline."""
+    for tag, applies in {"b": bold, "sup": rise > 0, "sub": rise < 0, "s": struck}.items():
+        if applies and content:
+            content = f"<{tag}>{content}</{tag}>"
+    return f'<span hidden="">{content}</span>' if hidden else content
+
+
+def cell(content: str, rows: int, columns: int, is_header: bool = False) -> str:
+    tag = "th" if is_header else "td"
+    return f'<{tag} rowspan="{rows}" colspan="{columns}">{content}</{tag}>'
+
+
+def tree(body: str, headers: tuple[str, ...] = (), footers: tuple[str, ...] = ()) -> Element:
+    """Parses translated HTML. Each distinct page header and footer is added once, without the lines that count pages."""
+    header, footer = ("".join(dict.fromkeys(margins)) for margins in (headers, footers))
+    page = f"<body><header>{header}</header>{body}<footer>{footer}</footer></body>"
+    root = etree.fromstring(re.sub(r"</(su[bp])><\1>", "", page), _PARSER)  # Editors divide runs anywhere.
+    for line in root.xpath("(header|footer)//x-page/ancestor::p[1]"):
+        if _PAGE_LINE.fullmatch(value(line, "normalize-space()")):
+            line.clear()
+    first = next((one for one in root[1:] if value(one, "normalize-space()")), root)
+    if re.fullmatch(r"h\d", first.tag):  # Only the first text can become the title.
+        first.addnext(root[0])
+    return root

@@ -1,0 +1,249 @@
+"""Turns an HTML tree into the blocks that a browser shows. The readers of other formats translate their files into HTML.
+
+They may use three more tags: ``x-footnote`` and ``x-box``, whose content follows the paragraph in which they stand, and
+``x-unread``, whose text names something that is not read. The attribute ``x-label`` is a paragraph's automatic number.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from lxml import etree
+from lxml.etree import _Element as Element
+
+from dcnr.data.documents.css import Style, computed_styles
+from dcnr.data.documents.equations import linear
+from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
+from dcnr.data.documents.tables import Cell, table_blocks
+from dcnr.data.documents.typography import BOXES, TICKED, UNKNOWN, UNTICKED, in_font, integer, numeral, script
+
+_HEADINGS = {f"h{level}": level for level in range(1, 11)}
+_NO_CONTENT = {"title", "script", "style", "template", "noscript", "nav", "datalist", "rp"}
+_UNREAD = {
+    **dict.fromkeys(("img", "svg", "canvas"), "pictures"),
+    **dict.fromkeys(("iframe", "frame", "object", "video", "audio"), "embedded files"),
+}
+_SCRIPTS = {"super": "^", "sub": "_"}
+_NUMERALS = {
+    **{"decimal": "1", "decimal-leading-zero": "01", "lower-roman": "i", "upper-roman": "I", "lower-greek": "α"},
+    **{"lower-alpha": "a", "lower-latin": "a", "upper-alpha": "A", "upper-latin": "A"},
+    **{first: first for first in "1aAiI"},
+}
+_ZERO = re.compile(r"[0.]+[a-z%]*")
+_BOLD = re.compile(r"bold|[6-9]00")
+_UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
+
+
+@dataclass(slots=True)
+class _Flow:
+    """The text of a document, a cell or a footnote while it is collected."""
+
+    blocks: list[Block] = field(default_factory=list)
+    line: str = ""
+    level: int = 0
+    label: str = ""
+    """The number of a list's item, which waits for the item's first text."""
+    floats: list[Block] = field(default_factory=list)
+    """Footnotes and text boxes that follow the current paragraph."""
+    is_bold: bool = True
+
+    def end_paragraph(self) -> None:
+        if self.line.strip():
+            self.blocks.append(Block(f"{self.label} {self.line}".translate(BOXES).strip(), self.level))
+            self.label = ""
+        self.blocks += self.floats
+        self.line, self.floats = "", []
+
+
+def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = "") -> Extracted:
+    """Returns the text of trees, each of which comes with its page number. Adds to ``note`` what was left out."""
+    renderer = _Renderer()
+    blocks = []
+    for page, root in pages:
+        renderer.styles = computed_styles(root)
+        blocks += [one._replace(page=page) for one in renderer.flow(root).blocks]
+    if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
+        renderer.left_out.add("unknown symbols")
+    omissions = f"left out: {', '.join(sorted(renderer.left_out))}" if renderer.left_out else ""
+    return Extracted(blocks, title, "; ".join(filter(None, (note, omissions))))
+
+
+class _Renderer:
+    def __init__(self) -> None:
+        self.styles: dict[Element, Style] = {}
+        self.left_out: set[str] = set()
+        self._next_numbers: dict[Element, int] = {}
+        self._footnote_count = 0
+
+    def flow(self, root: Element) -> _Flow:
+        """Collects the text of an element. It does not recurse, because unclosed tags nest deeply."""
+        flow = _Flow()
+        opened: dict[Element, int] = {}  # The length of the line at which each shown element began.
+        walk = etree.iterwalk(root, events=("start", "end"))
+        for event, element in walk:
+            if event == "end":
+                if element in opened:
+                    self._close(element, flow, opened.pop(element))
+                if element is not root:
+                    self._write(element.tail, element.getparent(), flow)
+                continue
+            label = self._label(element)  # A struck item keeps its number from the next one.
+            if not self._is_valid(element):
+                walk.skip_subtree()
+                continue
+            self._separate(element, flow)
+            opened[element] = len(flow.line)
+            flow.level = _HEADINGS.get(element.tag, flow.level)
+            flow.label = f"{flow.label} {label}".strip()
+            flow.line += self._generated(element, "before")
+            if element is not root and self._replace(element, flow):
+                walk.skip_subtree()
+            else:
+                self._write(element.text, element, flow)
+        flow.end_paragraph()
+        return flow
+
+    def _close(self, element: Element, flow: _Flow, start: int) -> None:
+        flow.line += self._generated(element, "after")
+        if sign := _SCRIPTS.get(self.styles[element].get("vertical-align", "")):
+            flow.line = flow.line[:start] + script(flow.line[start:], sign)
+        self._separate(element, flow)
+        if element.tag in _HEADINGS:
+            flow.level = 0
+        if element.tag == "li" or element.get("x-label"):
+            flow.label = ""
+
+    def _separate(self, element: Element, flow: _Flow) -> None:
+        display = self.styles[element].get("display", "inline")
+        around = self.styles.get(element.getparent(), {}).get("display", "")
+        if element.tag in _HEADINGS or not display.startswith(("inline", "contents", "table-cell")):
+            flow.end_paragraph()
+        elif display != "inline" or around.endswith(("flex", "grid")) or element.tag == "li":
+            flow.line += " "
+
+    def _is_valid(self, element: Element) -> bool:
+        """Returns whether an element is shown and not struck through, and notes the text of any other."""
+        style = self.styles[element]
+        if element.tag in _NO_CONTENT:
+            return False
+        is_hidden = style.get("display") == "none" or _ZERO.fullmatch(style.get("opacity", ""))
+        if not is_hidden and "line-through" not in style.get("text-decoration", ""):
+            return True
+        if any(map(str.strip, element.itertext())):
+            self.left_out.add("hidden text" if is_hidden else "struck text")
+        return False
+
+    def _write(self, text: str | None, container: Element, flow: _Flow) -> None:
+        if not text:
+            return
+        style = self.styles[container]
+        if text.strip():
+            if style.get("visibility") in ("hidden", "collapse") or _ZERO.fullmatch(style.get("font-size", "")):
+                self.left_out.add("hidden text")
+                text = " "
+            elif not _BOLD.match(style.get("font-weight", "")):
+                flow.is_bold = False
+        if not style.get("white-space", "").startswith("pre"):
+            text = re.sub(r"\s", " ", text)
+        flow.line += in_font(text, style.get("font-family", "").partition(",")[0])
+
+    def _generated(self, element: Element, side: str) -> str:
+        content = self.styles[element].get(f"{side}:content", "")
+        if re.search(r"(counters?|attr)\(", content):
+            self.left_out.add("numbers or labels from a style sheet")
+        literal = re.fullmatch(r'"((?:[^"\\]|\\")*)"', content)
+        return literal[1].replace("\\", "") if literal else ""
+
+    def _label(self, element: Element) -> str:
+        """Counts an item of a list, and returns its number, such as "3."."""
+        style, parent = self.styles[element], element.getparent()
+        if style.get("display") != "list-item":
+            return str(element.get("x-label", ""))
+        step = -1 if "reversed" in parent.attrib else 1
+        if parent not in self._next_numbers:
+            self._next_numbers[parent] = integer(parent.get("start"), 1 if step > 0 else len(parent.findall("li")))
+        number = integer(element.get("value"), self._next_numbers[parent])
+        self._next_numbers[parent] = number + step
+        firsts = [_NUMERALS[word] for word in style.get("list-style", "").split() if word in _NUMERALS]
+        return f"{numeral(number, firsts[0])}." if firsts else ""
+
+    def _replace(self, element: Element, flow: _Flow) -> bool:
+        """Writes an element that shows something else than its content in line. Returns False for any other."""
+        match element.tag:
+            case "br":
+                flow.line += "\n"
+            case "input" | "select":
+                flow.line += f" {_control_value(element)} "
+            case "math":
+                flow.line += linear(element)
+            case "table" if not _is_layout(element):
+                flow.blocks += self._table(element)
+            case "x-box":
+                flow.floats += self.flow(element).blocks
+            case "x-footnote":
+                self._footnote_count += 1
+                mark = f"[^{self._footnote_count}]"
+                flow.line += mark
+                flow.floats.append(Block(f"{mark}: {_joined(self.flow(element))}"))
+            case "x-unread":
+                self.left_out.add(element.text)
+            case tag if tag in _UNREAD:
+                self.left_out.add(_UNREAD[tag])
+                if element.xpath("ancestor::td[1][not(normalize-space())]"):  # An icon that is a cell's value.
+                    flow.line += f" {element.get('alt', '')} "
+            case _:
+                return False
+        return True
+
+    def _table(self, table: Element) -> list[Block]:
+        rows = []
+        sections = [one for one in table if self._is_valid(one)]
+        captions = [table.text or "", *(one.tail or "" for one in table)]  # Browsers show stray text above the table.
+        for section in sorted(sections, key=lambda one: (one.tag != "thead", one.tag == "tfoot")):
+            own_rows = section.xpath("self::tr|tr")
+            if not own_rows:
+                captions.append(_joined(self.flow(section)))
+            for row in own_rows:
+                cells = [one for one in row if self._is_valid(one) or self.styles[one].get("display") != "none"]
+                if self._is_valid(row):
+                    rows.append([self._cell(one) for one in cells if one.tag not in _NO_CONTENT])
+                else:
+                    rows.append([])  # It counts for the cells that span it.
+        return table_blocks(rows, clean("\n".join(captions)))
+
+    def _cell(self, cell: Element) -> Cell:
+        flow, section = self.flow(cell), cell.getparent().getparent()
+        is_header = cell.tag == "th" or section.tag == "thead" or bool(flow.blocks and flow.is_bold)
+        rows = integer(cell.get("rowspan"), 1) or 1 + len(cell.xpath("../following-sibling::tr"))
+        return Cell(_joined(flow), rows, integer(cell.get("colspan"), 1), is_header)
+
+
+def _joined(flow: _Flow) -> str:
+    """Returns a flow as one paragraph. The rows of an inner table stand in parentheses."""
+    text = "\n".join(f"({one.text.replace(' | ', ', ')})" if one.row else one.text for one in flow.blocks)
+    return re.sub(r"(?<=\d)\n(?=\d)", "; ", clean(text))
+
+
+def _is_layout(table: Element) -> bool:
+    """Returns whether a table only arranges a page, so that its cells are read one after the other."""
+    rows = table.xpath("tr|*/tr")
+    if table.get("role") in ("presentation", "none") or all(len(row) <= 1 for row in rows):
+        return True
+    labels = [text for cell in rows[0] if (text := cell.xpath("normalize-space()"))]
+    has_prose = any(len(text) > HEADING_CHARACTERS for text in labels)
+    if table.xpath("thead|tr/th|*/tr/th") or (len(rows) > 1 and len(labels) > 1 and not has_prose):
+        return False
+    has_sections = any(one.getnext() is not None for one in table.iterdescendants(*_HEADINGS))
+    return has_sections or table.find(".//table") is not None or (has_prose and len(rows) == 1)
+
+
+def _control_value(control: Element) -> str:
+    if control.tag == "select":
+        chosen = control.xpath(".//option[@selected]") or control.xpath("(self::*[not(@multiple)]//option)[1]")
+        return ", ".join(one.get("label") or one.xpath("normalize-space()") for one in chosen)
+    kind = control.get("type", "").lower()
+    if kind in ("checkbox", "radio"):
+        return TICKED if "checked" in control.attrib else UNTICKED
+    return "" if kind in ("hidden", "password") else str(control.get("value", ""))

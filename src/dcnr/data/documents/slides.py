@@ -1,0 +1,193 @@
+"""Reads PPTX files by translating each slide into HTML. A slide is a page, and its title is a heading."""
+
+from __future__ import annotations
+
+from functools import cache
+from html import escape
+
+from lxml.etree import _Element as Element
+
+from dcnr.data.documents.equations import linear
+from dcnr.data.documents.office import OFF, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.passages import Block, Extracted
+from dcnr.data.documents.rendering import render
+from dcnr.data.documents.typography import advance, bullet, in_font, integer, numeral
+
+_TITLES = "title", "ctrTitle"
+_SLIDE_LEVEL = 2
+_SHAPES = "(.|AlternateContent/Choice[1])/*[*/cNvPr]"
+_NUMERALS = {"alphaLc": "a", "alphaUc": "A", "romanLc": "i", "romanUc": "I", "circleNum": "①"}
+_PUNCTUATION = {"ParenBoth": "({})", "ParenR": "{})", "Plain": "{}"}
+_X, _Y = "x", "y"
+
+
+def read_pptx(data: bytes) -> Extracted:
+    package = Package(data, "PPTX")
+    path = package.related("").get("officeDocument", "")
+    presentation, slides = package.part(path, expected="notesSz"), package.related(path)
+    template = cache(package.part)
+    size = {axis: integer(value(presentation, f"sldSz/@c{axis}")) for axis in (_X, _Y)}
+    pages = []
+    seen: set[Element] = set()
+    for number, entry in enumerate(presentation.iterfind("sldIdLst/sldId"), 1):
+        path = slides[entry.get("id")]
+        root, related = package.part(path, expected="cSld/spTree"), package.related(path)
+        if root.get("show") in OFF:
+            pages.append((number, tree("<x-unread>hidden slides</x-unread>")))
+            continue
+        layout = related.get("slideLayout", "")
+        templates = template(layout), template(package.related(layout).get("slideMaster", ""))
+        slide = _Slide(*templates, size, number)
+        body = slide.shapes(root.find("cSld/spTree").xpath(_SHAPES))
+        for front, back in zip((root, templates[0]), templates, strict=True):  # Their own text counts once.
+            if front.get("showMasterSp") in OFF or back in seen:
+                break
+            seen.add(back)
+            body += slide.shapes(back.xpath("cSld/spTree/sp[not(*/nvPr/ph)]"))
+        if package.part(related.get("notesSlide", "")).xpath("//sp[*/nvPr/ph/@type='body']//t[normalize-space()]"):
+            body += "<x-unread>speaker notes</x-unread>"
+        pages.append((number, tree(body)))
+    extracted = render(pages, package.title())
+    blocks: list[Block] = []
+    for block in extracted.blocks:
+        if blocks and block.page != blocks[-1].page and not block.level:  # It does not belong under the last title.
+            blocks.append(Block(f"Slide {block.page}", _SLIDE_LEVEL, block.page))
+        blocks.append(block)
+    return extracted._replace(blocks=blocks)
+
+
+class _Slide:
+    def __init__(self, layout: Element, master: Element, size: dict[str, int], number: int) -> None:
+        self._layout, self._master, self._size, self._number = layout, master, size, number
+
+    def shapes(self, shapes: list[Element]) -> str:
+        """Translates the shapes of a slide or group: the title first, and the others in reading order."""
+        titles = [one for one in shapes if _role(one) in _TITLES]
+        texts = [one for one in shapes if one not in titles and value(one, ".//t")]
+        ordered = _reading_order({one: self._extents(one) for one in texts})
+        return "".join(map(self._shape, dict.fromkeys([*titles, *ordered, *shapes])))
+
+    def _lineage(self, shape: Element) -> list[Element]:
+        """Returns a shape, and the placeholders of the layout and the master from which it inherits."""
+        if not (role := _role(shape)):
+            return [shape]
+        in_layout = self._layout.xpath(
+            "//sp[*/nvPr/ph[sum(@idx)=$index]]", index=integer(value(shape, "*/nvPr/ph/@idx"))
+        )
+        return [shape, *in_layout, *self._master.xpath("//sp[*/nvPr/ph/@type=$role]", role=role)]
+
+    def _extents(self, shape: Element) -> dict[str, range]:
+        frames = (frame for one in self._lineage(shape) for frame in one.xpath("(.|spPr|grpSpPr)/xfrm"))
+        frame = next(frames, shape)
+        starts = {axis: integer(value(frame, f"off/@{axis}")) for axis in (_X, _Y)}
+        return {axis: range(start, start + integer(value(frame, f"ext/@c{axis}"))) for axis, start in starts.items()}
+
+    def _shape(self, shape: Element) -> str:
+        is_outside = shape.getparent().tag == "spTree" and any(
+            extent.stop < 0 or extent.start > self._size[axis] > 0 for axis, extent in self._extents(shape).items()
+        )
+        if is_outside or _is_set(shape, "*/cNvPr/@hidden"):
+            return f'<span hidden="">{escape(value(shape, ".//t"))}</span>'
+        if shape.tag == "grpSp":
+            return self.shapes(shape.xpath(_SHAPES))
+        role, lineage = _role(shape), self._lineage(shape)
+        styles = [style for one in lineage for style in one.iterfind("txBody/lstStyle")]
+        if role == "body":
+            styles += self._master.findall("txStyles/bodyStyle")
+        lines = _paragraphs(shape, styles) if role != "sldNum" else []
+        if role in _TITLES:
+            is_cover = self._number == 1 and role == "ctrTitle"
+            text = paragraph(" ".join(content for _, content in lines), 1 if is_cover else _SLIDE_LEVEL)
+        else:
+            text = _joined(lines) + "".join(map(_table, shape.iter("tbl")))
+        return text + "".join(UNREAD[one.tag] for one in shape.iter(*UNREAD))
+
+
+def _role(shape: Element) -> str:
+    """Returns the type of a placeholder, and '' for another shape."""
+    placeholder = shape.find("*/nvPr/ph")
+    return "" if placeholder is None else str(placeholder.get("type", "body"))
+
+
+def _is_set(element: Element, path: str) -> bool:
+    return value(element, path) in ("1", "true")
+
+
+def _reading_order(boxes: dict[Element, dict[str, range]]) -> list[Element]:
+    """Orders shapes by recursive XY-cut: columns of paragraphs from the left, but single lines row by row."""
+    are_lines = all(len(one.findall(".//p")) == 1 and _role(one) != "body" for one in boxes)
+    for axis in (_Y, _X) if are_lines else (_X, _Y):
+        ordered = sorted(boxes, key=lambda one: boxes[one][axis].start)
+        for index in range(1, len(ordered)):
+            if max(boxes[one][axis].stop for one in ordered[:index]) <= boxes[ordered[index]][axis].start:
+                halves = ({one: boxes[one] for one in half} for half in (ordered[:index], ordered[index:]))
+                return [one for half in halves for one in _reading_order(half)]
+    return sorted(boxes, key=lambda one: (boxes[one][_Y].start, boxes[one][_X].start))
+
+
+def _table(table: Element) -> str:
+    rows = []
+    for number, row in enumerate(table.iterfind("tr")):
+        is_header = number == 0 and _is_set(table, "tblPr/@firstRow")
+        cells = (
+            cell(
+                _joined(_paragraphs(one, [])),
+                integer(one.get("rowSpan"), 1),
+                integer(one.get("gridSpan"), 1),
+                is_header,
+            )
+            for one in row.iterfind("tc")
+            if not _is_set(one, "@hMerge") and not _is_set(one, "@vMerge")
+        )
+        rows.append(f"<tr>{''.join(cells)}</tr>")
+    return f"<table>{''.join(rows)}</table>"
+
+
+def _joined(lines: list[tuple[str, str]]) -> str:
+    return "".join(paragraph(content, label=label) for label, content in lines)
+
+
+def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, str]]:
+    """Returns label and HTML of the paragraphs of a shape or cell. ``list_styles`` begin with the one that prevails."""
+    lines = []
+    counts: dict[int, int] = {}
+    sequences: dict[int, tuple[str, int]] = {}
+    for one in shape.xpath("txBody/p[.//t[text()]]"):
+        depth = integer(value(one, "pPr/@lvl"))
+        levels = [
+            *one.iterfind("pPr"),
+            *(level for style in list_styles for level in style.iterfind(f"lvl{depth + 1}pPr")),
+        ]
+        marker = next((mark for level in levels for mark in level.iter("buNone", "buChar", "buBlip", "buAutoNum")), one)
+        scheme, start = marker.get("type", ""), integer(marker.get("startAt"), 1)
+        if sequences.get(depth) != (scheme, start):
+            counts.pop(depth, None)
+        sequences[depth] = scheme, start
+        advance(counts, depth, start)
+        if scheme:
+            first = next((first for name, first in _NUMERALS.items() if scheme.startswith(name)), "1")
+            pattern = next((pattern for name, pattern in _PUNCTUATION.items() if scheme.endswith(name)), "{}.")
+            label = pattern.format(numeral(counts[depth], first))
+        else:
+            label = bullet(marker.get("char", ""), value(marker, "../buFont/@typeface"))
+        defaults = [default for level in reversed(levels) for default in level.iterfind("defRPr")]
+        lines.append((label, "".join(_run(run, defaults) for run in one)))
+    return lines
+
+
+def _run(run: Element, defaults: list[Element]) -> str:
+    if run.tag == "br":
+        return "<br/>"
+    if run.tag not in ("r", "fld"):
+        return escape(" ".join(map(linear, run.iter("oMath"))))
+    style = {name: setting for one in (*defaults, *run.iterfind("rPr")) for name, setting in one.items()}
+    symbols = value(run, "rPr/sym/@typeface")  # This font only applies to private code points.
+    text = "".join(
+        one if one.isprintable() or one.isspace() else in_font(one, symbols) for one in run.findtext("t", "")
+    )
+    return formatted(
+        escape(in_font(text, value(run, "rPr/latin/@typeface"))),
+        struck=style.get("strike", "noStrike") != "noStrike",
+        bold=style.get("b", "0") not in OFF,
+        rise=integer(style.get("baseline")),
+    )

@@ -1,0 +1,215 @@
+"""Reads DOCX files by translating them into HTML, with tracked changes accepted."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from html import escape
+
+from lxml.etree import _Element as Element
+
+from dcnr.data.documents.equations import linear
+from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.passages import Extracted
+from dcnr.data.documents.rendering import render
+from dcnr.data.documents.typography import TICKED, UNTICKED, in_font, integer
+from dcnr.data.documents.word_styles import Numbering, Properties, is_on, properties, resolved_styles
+
+_FIXED = {
+    **UNREAD,
+    **{"tab": " ", "ptab": " ", "noBreakHyphen": "-", "br": "<br/>", "cr": "<br/>"},
+    **dict.fromkeys(("pPr", "rPr", "tcPr", "sdtPr", "del", "moveFrom", "Fallback"), ""),
+}
+"""Translations that do not depend on an element's content. A ``Fallback`` is a copy for older programs."""
+_BODY_TEXT_LEVEL = 9
+_TITLE_LEVEL = -1
+_RISES = {"superscript": 1, "subscript": -1}
+_SCRIPT_HALF_POINTS = 6
+"""Shift from the baseline from which a number counts as raised or lowered."""
+
+
+def read_docx(data: bytes) -> Extracted:
+    package = Package(data, "DOCX")
+    path = package.related("").get("officeDocument", "")
+    document, related = package.part(path, expected="body"), package.related(path)
+    translator = _Translator(package, related)
+    body = translator.html(document, {})
+    has_even_pages = is_on(properties(package.part(related.get("settings", "")), "*"), "evenAndOddHeaders")
+    has_first_page = any(is_on(properties(one, "*"), "titlePg") for one in document.iter("sectPr"))
+    shown = {"even": has_even_pages, "first": has_first_page}
+
+    def margins(tag: str) -> tuple[str, ...]:
+        paths = (related.get(one.get("id"), "") for one in document.iter(tag) if shown.get(one.get("type"), True))
+        return tuple(translator.html(package.part(one), {}) for one in dict.fromkeys(paths))
+
+    root = tree(body, margins("headerReference"), margins("footerReference"))
+    note = "" if translator.numbering.is_exact else "some list numbers were written as plain digits"
+    return render([(0, root)], package.title(), note)
+
+
+class _Translator:
+    def __init__(self, package: Package, related: dict[str, str]) -> None:
+        self.numbering = Numbering(package.part(related.get("numbering", "")))
+        self._unfinished = ""
+        """Text before a deleted or hidden paragraph mark, which the next paragraph continues."""
+        self._styles = resolved_styles(package.part(related.get("styles", "")))
+        self._notes = {
+            (f"{one.tag}Reference", one.get("id")): one
+            for kind in ("footnotes", "endnotes")
+            for one in package.part(related.get(kind, ""))
+        }
+        self._fields: list[str | None] = []
+        """The code of each open field, or None once its result has begun."""
+
+    def html(self, element: Element, style: Properties) -> str:
+        match element.tag:
+            case tag if tag in _FIXED:
+                return _FIXED[tag]
+            case "p":
+                return self._paragraph(element)
+            case "r":
+                return self._run(element, style)
+            case "t":
+                return "" if any(self._fields) else escape(in_font(element.text or "", style.get("rFonts", "")))
+            case "sym":
+                return escape(in_font(chr(int(element.get("char", "20"), 16)), element.get("font", "")))
+            case "fldChar" | "instrText":
+                return self._field(element)
+            case "fldSimple":
+                return _field_text(element.get("instr", ""), len(element) > 0) + self._content(element, style)
+            case "sdt" if is_on(properties(element, "sdtPr/*"), "showingPlcHdr"):
+                return ""
+            case "sdt" if element.find("sdtPr/checkbox") is not None and len(value(element, "sdtContent").strip()) <= 1:
+                return TICKED if is_on(properties(element, "sdtPr/checkbox/*"), "checked") else UNTICKED
+            case "tbl":
+                return self._table(element)
+            case "oMath":
+                return f" {escape(linear(element))} "
+            case "ruby":
+                return escape(f"{value(element, 'rubyBase')}({value(element, 'rt')})")
+            case "anchor" | "inline" if element.xpath("docPr[@hidden='1' or @hidden='true']"):
+                return f'<span hidden="">{self._content(element, style)}</span>'
+            case "txbxContent" | "txBody" | "textpath":  # The last is WordArt, such as a watermark.
+                return f"<x-box>{escape(element.get('string', ''))}{self._content(element, {})}</x-box>"
+            case tag if (tag, element.get("id")) in self._notes:
+                return f"<x-footnote>{self._content(self._notes.pop((tag, element.get('id'))), {})}</x-footnote>"
+        return self._content(element, style)
+
+    def _content(self, element: Element, style: Properties) -> str:
+        return "".join([self.html(child, style) for child in element])
+
+    def _paragraph(self, element: Element) -> str:
+        own = properties(element, "pPr/*", "pPr/numPr/*")
+        style = self._styles.get(own.get("pStyle", ""), {}) | own
+        mark = style | properties(element, "pPr/rPr/*")
+        is_removed = any(is_on(mark, one) for one in ("del", "moveFrom", "vanish")) and not is_on(mark, "specVanish")
+        label = "" if is_removed else self.numbering.label(style)
+        content, self._unfinished = self._unfinished, ""
+        content += self._content(element, style)
+        if is_removed and element.xpath("following-sibling::*[1][self::p]"):
+            self._unfinished = content
+            return ""
+        outline = integer(style.get("outlineLvl"), _BODY_TEXT_LEVEL)
+        return paragraph(content, 1 + outline - _TITLE_LEVEL if outline < _BODY_TEXT_LEVEL else 0, label)
+
+    def _run(self, run: Element, inherited: Properties) -> str:
+        own = properties(run, "rPr/*")
+        named = self._styles.get(own["rStyle"], {}) if "rStyle" in own else {}
+        # A character style toggles these properties of the paragraph's style.
+        toggled = {name: "off" for name in ("vanish", "strike") if is_on(named, name) and is_on(inherited, name)}
+        style = inherited | named | toggled | own
+        content = self._content(run, style)
+        shift = int(integer(style.get("position")) / _SCRIPT_HALF_POINTS) if content.isdecimal() else 0
+        return formatted(
+            content,
+            hidden=is_on(style, "vanish"),
+            struck=is_on(style, "strike") or is_on(style, "dstrike"),
+            bold=is_on(style, "b"),
+            rise=_RISES.get(style.get("vertAlign", ""), shift),
+        )
+
+    def _field(self, element: Element) -> str:
+        kind = element.get("fldCharType")
+        if kind == "begin":
+            self._fields.append("")
+            return _form_value(element)
+        if not self._fields:
+            return ""
+        code = self._fields.pop()
+        if element.tag == "instrText":
+            self._fields.append(None if code is None else code + (element.text or ""))
+            return ""
+        if kind == "separate":
+            self._fields.append(None)
+        return _field_text(code, kind == "separate") if code and not any(self._fields) else ""
+
+    def _table(self, table: Element) -> str:
+        rows: list[list[tuple[Element, str, int, bool]]] = []
+        heights: dict[Element, int] = {}
+        above: dict[int, Element] = {}
+        for row in _children(table, "tr"):
+            row_style = properties(row, "trPr/*")
+            if "del" in row_style:
+                continue
+            column, current = integer(row_style.get("gridBefore")), {}
+            cells = [(row, "", column, False)] if column else []
+            for one in _children(row, "tc"):
+                style = properties(one, "tcPr/*")
+                width = integer(style.get("gridSpan"), 1)
+                if style.get("vMerge", "restart") != "restart" and column in above:
+                    current[column] = above[column]
+                    heights[above[column]] += 1
+                elif style.get("hMerge", "restart") == "restart":
+                    current[column], heights[one] = one, 1
+                    is_placeholder = one.getparent().tag == "sdtContent" and one.xpath("../../sdtPr/showingPlcHdr")
+                    content = "" if is_placeholder else self._content(one, {})
+                    cells.append((one, content, width, is_on(row_style, "tblHeader")))
+                elif cells:
+                    left, content, left_width, is_header = cells.pop()
+                    cells.append((left, content, left_width + width, is_header))
+                column += width
+            rows.append(cells)
+            above = current
+        lines = (
+            "".join(cell(text, heights.get(one, 1), width, head) for one, text, width, head in row) for row in rows
+        )
+        return f"<table><tr>{'</tr><tr>'.join(lines)}</tr></table>"
+
+
+def _children(parent: Element, tag: str) -> Iterator[Element]:
+    """Yields a table's rows or a row's cells, which content controls may wrap."""
+    for child in parent:
+        if child.tag == tag:
+            yield child
+        else:
+            yield from _children(child, tag)
+
+
+def _form_value(field: Element) -> str:
+    """Returns the state of a check box or drop-down list of Word's legacy forms."""
+    if field.find("ffData/checkBox") is not None:
+        box = properties(field, "ffData/checkBox/*")
+        return TICKED if is_on(box, "checked" if "checked" in box else "default") else UNTICKED
+    menu = properties(field, "ffData/ddList/*")
+    chosen = integer(menu.get("result", menu.get("default")))
+    return escape(value(field, f"ffData/ddList/listEntry[{chosen + 1}]/@val"))
+
+
+def _field_text(code: str, has_result: bool) -> str:
+    """Returns what a field shows beside the result that Word has saved."""
+    match code.split():
+        case ["PAGE", *_]:
+            return PAGE_NUMBER
+        case _ if has_result:
+            return ""
+        case ["MACROBUTTON" | "GOTOBUTTON", _, *words]:
+            return escape(" ".join(words))
+        case ["SYMBOL", number, *_] if number.isdecimal():
+            font = re.search(r'\\f\s*"([^"]*)', code)
+            return escape(in_font(chr(int(number)), font[1] if font else ""))
+        case [] | [
+            "FORMCHECKBOX" | "FORMDROPDOWN" | "FORMTEXT" | "XE" | "TC" | "TA" | "SET" | "ADDIN" | "NUMPAGES",
+            *_,
+        ]:
+            return ""
+    return "<x-unread>fields without a saved value</x-unread>"
