@@ -11,7 +11,7 @@ import json
 import sys
 from pathlib import PurePosixPath
 
-from dcnr.data.documents import markup, odt, pdf, slides, word
+from dcnr.data.documents import csv_reader, markup, ods, odt, pdf, slides, word, xlsx
 from dcnr.data.documents.passages import HEADING_CHARACTERS, clean, cut
 from dcnr.data.documents.reader import FORMATS
 from dcnr.errors import InvalidData
@@ -26,6 +26,9 @@ _READERS = {
     "docx": word.read_docx,
     "odt": odt.read_odt,
     "pptx": slides.read_pptx,
+    "csv": csv_reader.read_csv,
+    "xlsx": xlsx.read_xlsx,
+    "ods": ods.read_ods,
     "pdf": pdf.read_pdf,
 }
 """The reader of each format in :data:`FORMATS`."""

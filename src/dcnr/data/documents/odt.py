@@ -31,18 +31,18 @@ _RISES = {"super": 1, "sub": -1}
 def read_odt(data: bytes) -> Extracted:
     package = Package(data, "ODT")
     content, styles = package.part("content.xml", expected="body/text"), package.part("styles.xml")
-    translator = _Translator(package, styles, content)
+    translator = Translator(package, styles, content)
     body = translator.html(content.find("body/text"), {})
     used = translator.master_pages or {"Standard"}
     used |= {one.get("next-style-name") for one in styles.iter("master-page") if one.get("name") in used}
     margins = [part for one in styles.iter("master-page") if one.get("name") in used for part in one]
-    translator = _Translator(package, styles)  # The names of automatic styles are only valid in their own part.
+    translator = Translator(package, styles)  # The names of automatic styles are only valid in their own part.
     headers = tuple(translator.html(one, {}) for one in margins if one.tag.startswith("header"))
     footers = tuple(translator.html(one, {}) for one in margins if one.tag.startswith("footer"))
     return render([(0, tree(body, headers, footers))], package.title())
 
 
-class _Translator:
+class Translator:
     def __init__(self, package: Package, *parts: Element) -> None:
         self.master_pages: set[str] = set()
         """Names of the page styles that the translated paragraphs use."""
@@ -66,7 +66,7 @@ class _Translator:
         if tag.endswith("-source") or (tag == "title" and element.getparent().tag not in _FAMILIES):
             return ""  # The template of an index, or the alternative text of a shape.
         if tag in _FAMILIES:
-            style = style | self._style(_FAMILIES[tag], element.get("style-name", ""))
+            style = style | self.style(_FAMILIES[tag], element.get("style-name", ""))
         elif tag in ("note-body", "text-box"):
             style = {name: setting for name, setting in style.items() if name in ("display", "text-line-through-style")}
         if tag in ("p", "h") and (style.get("master-page-name") or not self.master_pages):
@@ -95,7 +95,7 @@ class _Translator:
                 return PAGE_NUMBER + content
         return f"<{_TAGS[tag]}>{content}</{_TAGS[tag]}>" if tag in _TAGS else content
 
-    def _style(self, family: str, name: str) -> Properties:
+    def style(self, family: str, name: str) -> Properties:
         """Returns the attributes and text properties of a style, with those that it inherits."""
         style: Properties = {}
         seen = set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from html import escape
+from typing import IO
 from urllib.parse import unquote
 
 from lxml import etree
@@ -40,7 +41,7 @@ class Package:
 
     def part(self, path: str, expected: str = "") -> Element:
         """Returns a part's root, which is empty if it is missing. Raises :class:`InvalidData` unless it has ``expected``."""
-        name = self._names.get(posixpath.normpath(unquote(path)).lstrip("/").lower())
+        name = self._name(path)
         root = etree.fromstring((name and self._archive.read(name)) or b"<missing/>", _PARSER)
         etree.strip_tags(root, etree.Entity)
         for element in root.iter():
@@ -52,6 +53,13 @@ class Package:
         if expected and root.find(expected) is None:
             raise InvalidData("it is damaged, or not what its extension says")
         return root
+
+    def open(self, path: str) -> IO[bytes]:
+        """Opens a part that may be too large for a tree."""
+        return self._archive.open(self._name(path) or path)
+
+    def _name(self, path: str) -> str | None:
+        return self._names.get(posixpath.normpath(unquote(path)).lstrip("/").lower())
 
     def related(self, path: str) -> dict[str, str]:
         """Returns the paths of the parts to which an Open XML part refers, by id and also by type, such as "styles"."""

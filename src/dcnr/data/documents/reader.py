@@ -16,7 +16,7 @@ from dcnr.people.documents import DOCUMENT_BYTES, DocumentText
 from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"
-_LIBRARIES = "pypdfium2", "lxml", "cssselect2", "docutils", "markdown_it", "charset_normalizer"
+_LIBRARIES = "pypdfium2", "lxml", "cssselect2", "docutils", "markdown_it", "charset_normalizer", "openpyxl"
 READER_VERSION = 2
 """Increment it when a file can give other passages or another date: ``dcnr documents add`` then reads unchanged files again."""
 FILE_BYTES = 128 << 20
@@ -25,6 +25,7 @@ FORMATS = {
     **dict.fromkeys((".md", ".markdown"), "markdown"),
     **dict.fromkeys((".html", ".htm", ".xhtml"), "html"),
     **{".pdf": "pdf", ".docx": "docx", ".odt": "odt", ".pptx": "pptx", ".rst": "rst"},
+    **{".csv": "csv", ".tsv": "csv", ".xlsx": "xlsx", ".xlsm": "xlsx", ".ods": "ods"},
 }
 """The format by file extension."""
 

@@ -93,21 +93,24 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
         return False
     if len(row) != 2 or _COLUMN_WORD.fullmatch(row[1].text):
         return True
+    values = texts(filled([other[1] for other in below]))
+    if row[1].text not in values and len(set(values)) <= len(values) / 2:
+        return bool(values)
     # The values of a key-value list are of several kinds, and those below a header are of one.
-    columns = ([_kind(slot.text) for slot in column if slot.text] for column in zip(*below, strict=True))
+    columns = ([value_kind(slot.text) for slot in column if slot.text] for column in zip(*below, strict=True))
     return any(kinds.count(kind) > len(kinds) / 2 for kinds in columns for kind in kinds if kind)
 
 
 def _has_data(row: Row, below: list[Row]) -> bool:
     """Whether a row has a number, date or address of the same kind as most cells below it."""
     for column, slot in enumerate(row):
-        kinds = [_kind(other[column].text) for other in below if other[column].text and other[column] is not slot]
-        if (kind := _kind(slot.text)) and kinds.count(kind) > len(kinds) / 2:
+        kinds = [value_kind(other[column].text) for other in below if other[column].text and other[column] is not slot]
+        if (kind := value_kind(slot.text)) and kinds.count(kind) > len(kinds) / 2:
             return True
     return False
 
 
-def _kind(text: str) -> str:
+def value_kind(text: str) -> str:
     """Returns a pattern that values of one kind share, such as "9:9" for times; '' for words."""
     if "@" in text:
         return "address"

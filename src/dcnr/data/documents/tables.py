@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from itertools import groupby
@@ -14,6 +15,10 @@ from dcnr.people.documents import check_size
 
 SLOTS_MOST = 2_000_000
 """Limit of a table's rows times its columns."""
+_NOTE = re.compile(
+    r"[*†(¹²³].+|\w+: .+|(\S+ ){2,}\S+\.|.+ (in|en) (?i:[€$£]|eur(os?)?|usd|gbp|chf|pounds|dollars)(\W.*)?"
+)
+"""A footnote, a labelled remark, a sentence or a unit."""
 _SECTION_CHARACTERS = 80
 """Length limit of a section's name, which each of its rows repeats."""
 
@@ -39,7 +44,7 @@ def table_blocks(rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 
     if start and _is_header_beside_corner(grid[start - 1]):
         start -= 1
     end = len(grid)
-    while end > start + 1 and _spans_table(grid[end - 1]):
+    while end > start + 1 and _is_note(grid[end - 1]):
         end -= 1
     caption = clean("\n".join([caption, *(filled(row)[0].text for row in grid[:start])]))
     blocks, size = [Block(caption, page=page)], 0
@@ -66,7 +71,7 @@ def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:
         for cell in cells:
             while column in slots:
                 column = slots[column].right
-            text = clean(cell.text).replace("\n", " ")
+            text = re.sub(r"(?<=\d)\n(?=\d)", "; ", clean(cell.text)).replace("\n", " ")
             slots[column] = Slot(text, cell.header, column, column + max(1, cell.columns), number + max(1, cell.rows))
         above = list(slots.values())
         check_slots(len(placed) * len(above))
@@ -90,6 +95,27 @@ def _spans_table(row: Row) -> bool:
     return len(row) > 1 and row[0] is row[-1] is not EMPTY
 
 
+def _has_only_key(row: Row) -> bool:
+    return len(row) > 1 and filled(row) == row[:1]
+
+
+def _is_note(row: Row) -> bool:
+    return _spans_table(row) or (_has_only_key(row) and bool(_NOTE.fullmatch(row[0].text)))
+
+
+def _dividers(body: list[Row]) -> list[bool]:
+    """Returns for each row whether it is a section's name or a remark, as opposed to a row that may lack its values."""
+    keys = [row[0] for row in body if not _has_only_key(row)]
+    lone = [row[0].text for row in body if _has_only_key(row)]
+    keys_are_marked = all(key.header for key in keys)
+    # Keys that repeat are only told apart by their sections.
+    needs_sections = len(set(texts(keys))) < len(keys) and _has_only_key(body[0]) and set(lone).isdisjoint(texts(keys))
+    return [
+        _spans_table(row) or (_has_only_key(row) and (needs_sections or (row[0].header and not keys_are_marked)))
+        for row in body
+    ]
+
+
 def _lines(grid: list[Row]) -> Iterator[str]:
     """Yields the lines of a table that begins with its header, if it has one."""
     depth = header_depth(grid)
@@ -98,11 +124,7 @@ def _lines(grid: list[Row]) -> Iterator[str]:
     body = [row for row in grid[depth:] if texts(row) not in header]
     if any(name and not any(row[column].text for row in body) for column, name in enumerate(names)):
         yield CELL_SEPARATOR.join(filter(None, names))  # No row would name the empty column.
-    marked_keys = all(row[0].header for row in body)
-    is_divider = [
-        _spans_table(row) or (len(row) > 1 and filled(row) == row[:1] and row[0].header and not marked_keys)
-        for row in body
-    ]
+    is_divider = _dividers(body)
     section: list[str] = []
     for row, divides, next_divides in zip(body, is_divider, [*is_divider[1:], True], strict=False):
         if not divides:

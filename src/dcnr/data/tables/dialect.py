@@ -39,7 +39,7 @@ _OTHER_KINDS = {
 """Magic numbers of non-csv files (textual ones in lower case), each with a description and advice."""
 UNQUOTED = ("\t", "|")
 """Separators that text rarely contains, so that programs write it without quotation marks around it."""
-_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
+SEPARATOR_LINE = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
 """Matches the first line ``sep=;`` that tells spreadsheets the separator."""
 
 
@@ -117,7 +117,7 @@ def dialect_in(path: Path, encoding: str, is_header: Callable[[Sequence[str]], b
         while size < LINE_CHARACTERS_MOST and len(lines) < LINES and (line := next(file, "")):
             lines.append(line)
             size += len(line)
-    declared = _SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
+    declared = SEPARATOR_LINE.fullmatch(lines[0]) if lines else None
     separators = declared[1] if declared else "\t,;|" if path.suffix.lower() == ".tsv" else ",;\t|"
     skipped = 1 if declared else 0
     tried = {separator: _rows(lines[skipped:], separator) for separator in separators}
@@ -186,6 +186,12 @@ def _rows(lines: Sequence[str], separator: str) -> list[Row]:
     except csv.Error:
         pass  # The reader of the complete file reports it with its line.
     return rows
+
+
+def likely_separator(lines: Sequence[str], separators: str) -> str:
+    """Returns the first of the ``separators`` that give the most rows of one width. Titles and notes do not count."""
+    widths = {one: Counter(len(cells) for _, cells in _rows(lines, one) if len(cells) > 1) for one in separators}
+    return max(separators, key=lambda one: max(widths[one].values(), default=0))
 
 
 def _consistency(rows: Sequence[Row]) -> float:

@@ -1,0 +1,96 @@
+"""Reads OpenDocument spreadsheets, which store each cell's text as it is shown."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from functools import cache
+
+from lxml.etree import _Element as Element
+
+from dcnr.data.documents import sheets
+from dcnr.data.documents.odt import Properties, Translator
+from dcnr.data.documents.office import Package, tree, value
+from dcnr.data.documents.passages import Extracted
+from dcnr.data.documents.rendering import render
+from dcnr.data.documents.tables import Cell
+from dcnr.data.documents.typography import integer
+
+_PLAIN = re.compile(r"<p[^>]*>(?:<b>)?([^<&]*)(?:</b>)?</p>")
+_LIMITS = {"rows": 1 << 24, "columns": sheets.COLUMNS_MOST}
+"""Size of LibreOffice's largest sheets."""
+
+
+def read_ods(data: bytes) -> Extracted:
+    return _Spreadsheet(data).read()
+
+
+def _positions(elements: Iterable[Element], axis: str) -> Iterator[tuple[Element, range]]:
+    """Yields each element with the "rows" or "columns" in which it is repeated."""
+    end = 0
+    for element in elements:
+        start, end = end, end + max(1, integer(element.get(f"number-{axis}-repeated")))
+        yield element, range(start, max(start + 1, min(end, _LIMITS[axis])))
+
+
+class _Spreadsheet:
+    def __init__(self, data: bytes) -> None:
+        package = Package(data, "ODS")
+        self._content = package.part("content.xml", expected="body/spreadsheet")
+        self._translator = Translator(package, package.part("styles.xml"), self._content)
+        self._style = cache(lambda name: self._translator.style("table-cell", name))
+        self._doubts: set[str] = set()
+
+    def read(self) -> Extracted:
+        hidden = self._content.xpath("automatic-styles/style[table-properties/@display='false']/@name")
+        tables = self._content.findall("body/spreadsheet/table")
+        visible = [self._sheet(table) for table in tables if table.get("style-name") not in hidden]
+        if len(visible) < len(tables):
+            self._doubts.add(sheets.HIDDEN)
+        conditional = map(self._style, self._content.xpath("automatic-styles/style/map/@apply-style-name"))
+        if any(style.get("text-line-through-style", "none") != "none" for style in conditional):
+            self._doubts.add(sheets.CONDITIONAL)
+        return sheets.extracted(visible, self._doubts)
+
+    def _sheet(self, table: Element) -> sheets.Sheet:
+        sheet = sheets.Sheet(name=table.get("name", ""))
+        for one in table.iter("annotation", "frame", "custom-shape", "rect", "control"):
+            self._doubts.add(sheets.COMMENTS if one.tag == "annotation" else sheets.DRAWINGS)
+        column_styles: dict[int, str] = {}
+        for element, columns in _positions(table.iter("table-column"), "columns"):
+            column_styles |= dict.fromkeys(columns, element.get("default-cell-style-name"))
+            if element.get("visibility", "visible") != "visible":
+                sheet.hidden_columns += columns
+        for line, rows in _positions(table.iter("table-row"), "rows"):
+            if line.get("visibility", "visible") != "visible":
+                sheet.hidden_rows += rows
+            for element, columns in _positions(line, "columns"):
+                if element.tag != "table-cell" or not (len(element) or {"value-type", "formula"} & {*element.attrib}):
+                    continue
+                name = element.get("style-name", line.get("default-cell-style-name"))
+                for column in columns:
+                    cell = self._cell(element, self._style(name or column_styles.get(column)))
+                    for row in rows if cell.text.strip() else ():
+                        sheet.add(row, column, cell)
+        return sheet
+
+    def _cell(self, element: Element, style: Properties) -> Cell:
+        paragraphs = [self._translator.html(one, style) for one in element.iterchildren("p", "h", "list")]
+        text = self._text("".join(paragraphs))
+        if element.get("value-type") == "error":
+            self._doubts.add(sheets.ERRORS)
+        if not paragraphs:  # Some libraries only write the value.
+            text = value(element, "@value|@date-value|@time-value|@boolean-value|@string-value")
+            if text and "data-style-name" in style:
+                self._doubts.add(sheets.UNFORMATTED)
+            elif not text and element.get("formula"):
+                self._doubts.add(sheets.UNCOMPUTED)
+        rows, columns = (max(1, integer(element.get(f"number-{axis}-spanned"))) for axis in _LIMITS)
+        return Cell(text, rows, columns, header=style.get("font-weight") == "bold")
+
+    def _text(self, html: str) -> str:
+        if plain := _PLAIN.fullmatch(html):  # Rendering every cell would take many times as long.
+            return plain[1]
+        blocks, _, note = render([(0, tree(html))])
+        self._doubts.add(note)
+        return "\n".join(block.text for block in blocks)

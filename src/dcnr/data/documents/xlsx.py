@@ -1,0 +1,171 @@
+"""Reads XLSX files, Transitional and Strict, which differ in their namespaces.
+
+lxml streams the sheets, and openpyxl decodes references, dates and escapes. Its loaders do not fit: the streaming one knows neither
+merged cells nor hidden rows, and the other creates an object for every empty cell that is merged or has a style.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import NamedTuple
+
+from lxml import etree
+from lxml.etree import _Element as Element
+from openpyxl.styles.numbers import BUILTIN_FORMATS
+from openpyxl.utils.cell import coordinate_to_tuple
+from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH, from_ISO8601, to_excel
+from openpyxl.utils.escape import unescape
+
+from dcnr.data.documents import sheets
+from dcnr.data.documents.number_formats import shown
+from dcnr.data.documents.office import Package
+from dcnr.data.documents.passages import Extracted
+from dcnr.data.documents.tables import Cell
+from dcnr.data.documents.typography import in_font, script
+
+_TRUE = "1", "true"
+_FORMATS = {
+    **BUILTIN_FORMATS,
+    **dict.fromkeys((5, 6, 42), "#,##0"),
+    **dict.fromkeys((7, 8, 44), "#,##0.00"),
+    **dict.fromkeys((14, *range(27, 32), 36, 50, 51, 54, 57, 58), "yyyy-mm-dd"),
+    22: "yyyy-mm-dd h:mm",
+    47: "mm:ss.0",
+}
+"""The built-in number formats by id. Those that follow the reader's country have no currency, and an unambiguous date."""
+_UNREAD = {"drawing": sheets.DRAWINGS, "ctrlProp": sheets.DRAWINGS, "comments": sheets.COMMENTS}
+"""The doubt for each type of a sheet's related parts."""
+
+
+class _Style(NamedTuple):
+    code: str | None = "General"
+    bold: bool = False
+    struck: bool = False
+    font: str = ""
+
+
+def read_xlsx(data: bytes) -> Extracted:
+    return _Workbook(data).read()
+
+
+def _font(font: Element) -> tuple[bool, bool, str]:
+    """Returns whether a font is bold, whether it is struck, and its name."""
+    values = {etree.QName(one).localname: one.get("val", "1") for one in font.iterchildren("{*}*")}
+    return values.get("b") in _TRUE, values.get("strike") in _TRUE, values.get("name", values.get("rFont", ""))
+
+
+class _Workbook:
+    def __init__(self, data: bytes) -> None:
+        self._package = package = Package(data, "XLSX")
+        self._doubts: set[str] = set()
+        path = package.related("").get("officeDocument", "")
+        self._root, self._parts = package.part(path, expected="sheets"), package.related(path)
+        self._strings = package.part(self._parts.get("sharedStrings", "")).findall("si")
+        self._styles = self._read_styles(package.part(self._parts.get("styles", "")))
+        settings = {name for one in self._root for name, value in one.items() if value in _TRUE}
+        self._epoch = MAC_EPOCH if "date1904" in settings else WINDOWS_EPOCH
+        # Libraries that cannot compute formulas save 0 as their result, and ask for a calculation.
+        self._zero_is_placeholder = "fullCalcOnLoad" in settings
+
+    def read(self) -> Extracted:
+        visible = []
+        for entry in self._root.iterfind("sheets/sheet"):
+            if entry.get("state", "visible") != "visible":
+                self._doubts.add(sheets.HIDDEN)
+                continue
+            path = self._parts[entry.get("id")]
+            visible.append(self._sheet(entry.get("name"), path))
+            for kind, part in self._package.related(path).items():
+                if kind in _UNREAD and (kind != "drawing" or len(self._package.part(part))):
+                    self._doubts.add(_UNREAD[kind])
+        return sheets.extracted(visible, self._doubts)
+
+    def _read_styles(self, root: Element) -> dict[int, _Style]:
+        own = {int(one.get("numFmtId")): one.get("formatCode") for one in root.iterfind("numFmts/numFmt")}
+        codes = _FORMATS | own
+        fonts = dict(enumerate(map(_font, root.iterfind("fonts/*"))))
+        if any(struck for _, struck, _ in map(_font, root.iterfind("dxfs/dxf/font"))):
+            self._doubts.add(sheets.CONDITIONAL)
+        return {
+            number: _Style(codes.get(int(one.get("numFmtId", 0))), *fonts.get(int(one.get("fontId", 0)), ()))
+            for number, one in enumerate(root.iterfind("cellXfs/*"))
+        }
+
+    def _sheet(self, name: str, path: str) -> sheets.Sheet:
+        sheet, row = sheets.Sheet(name=name), 0
+        for _, element in etree.iterparse(self._package.open(path), tag=("{*}row", "{*}col", "{*}mergeCell")):
+            is_hidden = element.get("hidden") in _TRUE or element.get("ht", element.get("width")) == "0"
+            if element.tag.endswith("row"):
+                row = int(element.get("r", row + 1))
+                if is_hidden:
+                    sheet.hidden_rows.append(row)
+                if next(element.iter("{*}v", "{*}is", "{*}f"), None) is not None:
+                    self._read_row(element, row, sheet)
+            elif is_hidden:
+                sheet.hidden_columns += range(
+                    int(element.get("min")), min(int(element.get("max")), sheets.COLUMNS_MOST) + 1
+                )
+            elif merged := re.fullmatch(r"([A-Z]+\d+):([A-Z]+\d+)", element.get("ref", "")):
+                (top, left), (bottom, right) = map(coordinate_to_tuple, merged.groups())
+                if cell := sheet.cells.get((top, left)):
+                    sheet.cells[top, left] = cell._replace(rows=bottom - top + 1, columns=right - left + 1)
+            element.clear()
+            if element.getprevious() is not None:
+                del element.getparent()[0]
+        return sheet
+
+    def _read_row(self, element: Element, row: int, sheet: sheets.Sheet) -> None:
+        column = 0
+        for cell in element.iterchildren("{*}c"):
+            column = coordinate_to_tuple(cell.get("r"))[1] if cell.get("r") else column + 1
+            if len(cell):
+                style = self._styles.get(int(cell.get("s", 0)), _Style())
+                sheet.add(row, column, Cell(self._text(cell, style), header=style.bold))
+
+    def _text(self, cell: Element, style: _Style) -> str:
+        kind, value, item = cell.get("t", "n"), cell.findtext("{*}v", ""), cell.find("{*}is")
+        if kind == "s" and value:
+            item = self._strings[int(value)]
+        if item is not None:
+            return self._shown(self._string(item, style), style.code or "")
+        is_missing = cell.find("{*}v") is None if kind == "str" else not value
+        if (is_missing or (value == "0" and self._zero_is_placeholder)) and cell.find("{*}f") is not None:
+            self._doubts.add(sheets.UNCOMPUTED)
+            return ""
+        if not self._valid(value, style.struck):
+            return ""
+        match kind:
+            case "b":
+                return "TRUE" if value in _TRUE else "FALSE"
+            case "d":
+                return self._shown(to_excel(from_ISO8601(value), self._epoch), style.code)
+            case "n":
+                return self._shown(float(value), style.code)
+            case "e":
+                self._doubts.add(sheets.ERRORS)
+        return self._shown(in_font(unescape(value), style.font), style.code or "")
+
+    def _string(self, item: Element, style: _Style) -> str:
+        """Returns a string without its struck runs and phonetic guides. A run's font replaces that of the cell."""
+        text = ""
+        for run in (item, *item.iterchildren("{*}r")):
+            font, piece = run.find("{*}rPr"), unescape(run.findtext("{*}t", ""))
+            own = style if font is None else _Style(style.code, *_font(font))
+            if font is not None and font.find("{*}vertAlign[@val='superscript']") is not None:
+                piece = script(piece, "^")
+            text += self._valid(in_font(piece, own.font), own.struck)
+        return text
+
+    def _valid(self, text: str, is_struck: bool) -> str:
+        if is_struck and text.strip():
+            self._doubts.add(sheets.STRUCK)
+            return ""
+        return text
+
+    def _shown(self, value: float | str, code: str | None) -> str:
+        if code is not None:
+            with suppress(ValueError, ArithmeticError):
+                return shown(value, code, self._epoch)
+        self._doubts.add(sheets.UNFORMATTED)
+        return shown(value, "General", self._epoch)
