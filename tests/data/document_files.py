@@ -6,18 +6,18 @@ import zipfile
 import docx
 
 
-def pdf(*pages, objects=(), resources="", catalog="", trailer=""):
+def pdf(*pages, objects=(), resources="", catalog="", trailer="", page="", font=""):
     """A PDF whose pages have these content streams. Further ``objects`` are numbered from 4, and the pages' follow."""
     first = 4 + len(objects)
     kids = " ".join(f"{first + 2 * n} 0 R" for n in range(len(pages)))
     bodies = [
         f"<</Type/Catalog/Pages 2 0 R{catalog}>>",
         f"<</Type/Pages/Kids[{kids}]/Count {len(pages)}/MediaBox[0 0 595 842]/Resources<</Font<</F 3 0 R>>{resources}>>>>",
-        "<</Type/Font/Subtype/Type1/BaseFont/Helvetica>>",
+        f"<</Type/Font/Subtype/Type1/BaseFont/Helvetica{font}>>",
         *objects,
     ]
     for n, content in enumerate(pages):
-        bodies += [f"<</Type/Page/Parent 2 0 R/Contents {first + 2 * n + 1} 0 R>>", stream(content)]
+        bodies += [f"<</Type/Page/Parent 2 0 R/Contents {first + 2 * n + 1} 0 R{page}>>", stream(content)]
     text, table = "%PDF-1.4\n", ""
     for number, body in enumerate(bodies, 1):
         table += f"{len(text):010} 00000 n \n"

@@ -1,0 +1,51 @@
+"""Finds the running headers and footers of pages."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from dcnr.data.documents.pdf.layout import (
+    Line,
+    Page,
+    height,
+    text_line,
+)
+
+_RUNNING_SHARE = 0.1
+"""Share of a page's height at its top and bottom in which headers and footers stand."""
+_MARGIN_GAP_EM = 2.5
+"""Distance from the text at which a line with columns is a running line, and no row of a table."""
+_LETTER_PAGES = 3
+"""A document up to this long keeps the header of its first page, which may be all that names its sender or date."""
+
+
+def drop_running_lines(pages: list[Page], body: int) -> None:
+    """Removes headers, footers and page numbers."""
+    margins = [list(_margins(page, number)) for number, page in enumerate(pages, 1)]
+    counts = Counter(key for page in margins for key in {key for key, _ in page})
+    for number, (page, candidates) in enumerate(zip(pages, margins, strict=True), 1):
+        running = [
+            line for key, line in candidates if counts[key] > max(1, len(pages) / 2) and text_line(line).size <= body
+        ]
+        if number == 1 and len(pages) <= _LETTER_PAGES:
+            running = [line for line in running if height(line, page) < _RUNNING_SHARE]
+        page.lines = [line for line in page.lines if line not in running] or page.lines
+
+
+def _margins(page: Page, number: int) -> Iterator[tuple[str, Line]]:
+    """Yields a page's highest and lowest line, each with what a running line has in common on all pages."""
+    lines = sorted(page.lines, key=lambda line: line[0].baseline)
+    for ordered in (lines, lines[::-1]):
+        outer = [line for line in ordered if abs(line[0].baseline - ordered[0][0].baseline) < line[0].size / 2]
+        inner = ordered[len(outer) : len(outer) + 1]
+        for line in outer:
+            y = line[0].center[1]
+            is_ruled = sum(rule.start < y < rule.end for rule in page.vertical) > 2
+            is_inside = _RUNNING_SHARE < height(line, page) < 1 - _RUNNING_SHARE and not line[0].text.isdecimal()
+            is_close = any(abs(one[0].baseline - line[0].baseline) < _MARGIN_GAP_EM * line[0].size for one in inner)
+            if not is_ruled and not (
+                is_close and (is_inside or sum(map(len, outer)) > 1)
+            ):  # A table repeats its header.
+                text = text_line(line).text
+                yield "" if text.isdecimal() else text.replace(str(number), "", 1), line

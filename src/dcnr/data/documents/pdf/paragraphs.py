@@ -1,0 +1,78 @@
+"""Recovers paragraphs from the lengths of lines and the gaps between them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import pairwise
+
+from dcnr.data.documents.passages import Block
+from dcnr.data.documents.pdf.hyphenation import Hyphenation, is_broken
+from dcnr.data.documents.pdf.layout import (
+    Table,
+    TextLine,
+)
+
+_LEAST_LEADING_EM = 0.9
+"""A distance between baselines up to this is not the line spacing, but comes from columns or superscripts."""
+_PARAGRAPH_GAP = 1.25
+"""Distance between baselines from which a paragraph ends, as a multiple of the line spacing."""
+_CHARACTER_EM = 0.7
+"""Generous estimate of the width of a character."""
+_WORD_SLACK_CHARACTERS = 2
+"""Room that a word needs at the end of a line beyond its own characters."""
+_MARGIN_LINES = 3
+"""Number of lines before and after a line from which its right margin is estimated."""
+_BULLETS = tuple("•◦▪●")
+_MENDING_BLOCKS = 5
+"""Number of blocks in which the rest of a divided word is looked for."""
+
+
+def with_paragraphs(items: list[TextLine | Table]) -> Iterator[TextLine | Table]:
+    lines: list[TextLine] = []
+    for item in items:
+        if isinstance(item, Table):
+            yield from _paragraphs(lines)
+            yield item
+            lines = []
+        else:
+            lines.append(item)
+    yield from _paragraphs(lines)
+
+
+def _paragraphs(lines: list[TextLine]) -> Iterator[TextLine]:
+    """Joins lines into paragraphs. One ends where the size changes, a gap follows, or the next word would have fit."""
+    gaps = [(one.baseline - following.baseline) / (one.size or 1) for one, following in pairwise(lines)]
+    leading = min((gap for gap in gaps if gap > _LEAST_LEADING_EM), default=0)
+    start = 0
+    for index, line in enumerate(lines):
+        if index < len(gaps) and lines[index + 1].size == line.size:
+            next_word = re.split(r"[\s\u2e80-\uffff]", lines[index + 1].text)[0]
+            if is_broken(line.text) and next_word[:1].islower():
+                continue
+            word_width = _CHARACTER_EM * (len(next_word) + _WORD_SLACK_CHARACTERS) * line.size
+            before, after = lines[max(index - _MARGIN_LINES, 0) : index], lines[index : index + _MARGIN_LINES + 1]
+            neighbors = [one for one in before if one.baseline > line.baseline]  # Others are in another column.
+            neighbors += [one for one in after if one.baseline <= line.baseline]
+            room = max(one.right for one in neighbors) - line.right
+            if (
+                gaps[index] < _PARAGRAPH_GAP * leading
+                and room < word_width
+                and not lines[index + 1].text.startswith(_BULLETS)
+            ):
+                continue
+        yield line._replace(text="\n".join(one.text for one in lines[start : index + 1]))
+        start = index + 1
+
+
+def mend_words(blocks: list[Block], hyphenation: Hyphenation) -> None:
+    """Completes the words that the end of a page or column divides. Footnotes or a caption may stand between the parts."""
+    for index, block in enumerate(blocks):
+        if block.row or not is_broken(block.text):
+            continue
+        for at, following in enumerate(blocks[index + 1 : index + _MENDING_BLOCKS + 1], index + 1):
+            if following.text[:1].islower() and not following.row:
+                tail, _, rest = following.text.partition(" ")
+                blocks[index] = block._replace(text=hyphenation.unwrap(f"{block.text}\n{tail}"))
+                blocks[at] = following._replace(text=rest)
+                break

@@ -1,0 +1,138 @@
+"""Turns the pages of a PDF into headings, paragraphs and the rows of tables, and names what could not be read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pypdfium2
+from pypdfium2 import raw
+
+from dcnr.data.documents.passages import BREAK, Block, Extracted
+from dcnr.data.documents.pdf.annotations import read_annotations
+from dcnr.data.documents.pdf.contents import UNCERTAIN, continuation, page_contents
+from dcnr.data.documents.pdf.graphics import Graphics, area
+from dcnr.data.documents.pdf.hyphenation import Hyphenation
+from dcnr.data.documents.pdf.layout import (
+    PAGE_BREAK_SHARE,
+    Page,
+    Table,
+    TextLine,
+    height,
+    text_line,
+)
+from dcnr.data.documents.pdf.lines import page_lines
+from dcnr.data.documents.pdf.margins import drop_running_lines
+from dcnr.data.documents.pdf.paragraphs import mend_words, with_paragraphs
+from dcnr.data.documents.pdf.words import Words, upright_text
+from dcnr.data.documents.tables import Cell, table_blocks
+from dcnr.data.documents.typography import BOXES
+from dcnr.errors import InvalidData
+
+PAGES = 2000
+"""Most pages of a file."""
+_CHARACTERS_PER_VOTE = 20
+"""The body's font size is the median over all lines, each counted once more for this many characters."""
+_PICTURE_SHARE = 0.25
+"""Pictures that cover this share of a page, and have hardly any text on them, may be scans."""
+_SCAN_CHARACTERS = 40
+_PAGES_NAMED = 5
+_UNMAPPED = "a font does not name its characters, so text may be wrong or missing"
+_PICTURES = "text in pictures is not read"
+
+
+def read_pdf(data: bytes) -> Extracted:
+    with closing(_open(data)) as document:
+        pages = [_read_page(page) for page in document]
+        outline = {one.get_title().strip(): one.level + 1 for one in document.get_toc()}
+        title, has_xfa = document.get_metadata_value("Title"), document.get_formtype() == raw.FORMTYPE_XFA_FULL
+        attachments = document.count_attachments()
+    if not any(page.lines for page in pages):
+        raise InvalidData("it has no text, like a scan: run text recognition (OCR) on it first")
+    blocks = _blocks(pages, outline)
+    notes = list(_notes(pages))
+    if has_xfa:
+        notes.append("its XFA form is not read: print it to a new PDF")
+    if attachments:
+        notes.append("its attached files are not read")
+    return Extracted(blocks, title, "; ".join(notes))
+
+
+def _open(data: bytes) -> pypdfium2.PdfDocument:
+    try:
+        document = pypdfium2.PdfDocument(data)
+    except pypdfium2.PdfiumError as error:
+        if error.err_code in (raw.FPDF_ERR_PASSWORD, raw.FPDF_ERR_SECURITY):
+            raise InvalidData("it is encrypted: save it without a password") from error
+        raise
+    if len(document) > PAGES:
+        raise InvalidData(f"it has {len(document):,} pages, expected at most {PAGES:,}: divide it")
+    document.init_forms()
+    return document
+
+
+def _read_page(page: pypdfium2.PdfPage) -> Page:
+    with closing(page):  # It closes its text, too.
+        text = upright_text(page)
+        graphics = Graphics(page)
+        fields, struck = read_annotations(page, graphics.upright)
+        words = Words(text, graphics, struck)
+        lines = page_lines(words, fields, graphics)
+        doubts = {_UNMAPPED} if words.are_unmapped() else set()
+    if lines and sum(map(area, graphics.pictures)) > _PICTURE_SHARE * area(graphics.box):
+        on_top = (one for line in lines for one in line if any(box.contains(*one.center) for box in graphics.pictures))
+        if sum(len(one.text) for one in on_top) < _SCAN_CHARACTERS:
+            doubts.add(_PICTURES)
+    return Page(lines, graphics.horizontal, graphics.vertical, graphics.box, doubts)
+
+
+def _notes(pages: list[Page]) -> Iterator[str]:
+    if empty := sum(not page.lines for page in pages):
+        yield f"{empty} of its {len(pages)} pages have no text"
+    for doubt in (_UNMAPPED, _PICTURES, UNCERTAIN):
+        if numbers := [str(number) for number, page in enumerate(pages, 1) if doubt in page.doubts]:
+            more = f" and {len(numbers) - _PAGES_NAMED} more" if len(numbers) > _PAGES_NAMED else ""
+            yield f"{doubt} ({'pages' if len(numbers) > 1 else 'page'} {', '.join(numbers[:_PAGES_NAMED])}{more})"
+
+
+def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
+    drop_running_lines(pages, _body_size([text_line(line) for page in pages for line in page.lines]))
+    lines = [text_line(line) for page in pages for line in page.lines]
+    contents = list(page_contents(pages))
+    prose = [one for items in contents for one in items if isinstance(one, TextLine) and one.text.endswith(".")]
+    body, sizes = max(_body_size(lines), _body_size(prose)), {line.size for line in lines}  # Tables have smaller type.
+    hyphenation = Hyphenation("\n".join(line.text for line in lines))
+    blocks: list[Block] = []
+    rows: list[list[Cell]] = []
+    for number, (page, items) in enumerate(zip(pages, contents, strict=True), 1):
+        for item in with_paragraphs(items):
+            if isinstance(item, Table):
+                own = [[one._replace(text=hyphenation.unwrap(one.text)) for one in row] for row in item.rows]
+                if item.is_continued:
+                    blocks += continuation(rows, own, blocks[-1], number)
+                else:
+                    rows = own
+                    blocks += table_blocks(rows, page=number)
+                continue
+            text = hyphenation.unwrap(item.text).lstrip("•◦▪ ")
+            size_rank = 1 + sum(other > item.size for other in sizes)
+            if item.size > body:
+                level = size_rank
+            elif text in outline:
+                level = size_rank + outline[text]
+            else:
+                level = 0
+            blocks.append(Block(text, level, number))
+        if _ends_early(page):
+            blocks.append(BREAK)
+    mend_words(blocks, hyphenation)
+    return [block._replace(text=block.text.translate(BOXES)) for block in blocks]
+
+
+def _body_size(lines: list[TextLine]) -> int:
+    votes = [size for line in lines for size in [line.size] * (1 + len(line.text) // _CHARACTERS_PER_VOTE)]
+    return sorted(votes)[len(votes) // 2] if votes else 0
+
+
+def _ends_early(page: Page) -> bool:
+    return all(height(line, page) > PAGE_BREAK_SHARE for line in page.lines)

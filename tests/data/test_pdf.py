@@ -1,0 +1,199 @@
+"""A PDF gives what its pages show."""
+
+import re
+
+import pytest
+
+from dcnr.data.documents.pdf import read_pdf
+from tests.data.document_files import lines, pdf, stream
+
+pytestmark = pytest.mark.portable
+
+ROTA = [("Shift", "Monday", "Tuesday"), ("Early", "", "Ann"), ("Late", "Bob and\nhis crew", ""), ("Night", "Cy", "Dan")]
+ROTA_LINES = [
+    "Shift: Early | Tuesday: Ann",
+    "Shift: Late | Monday: Bob and his crew",
+    "Shift: Night | Monday: Cy | Tuesday: Dan",
+]
+PICTURE = "q 500 0 0 700 40 100 cm BI /W 1 /H 1 /BPC 8 /CS /G ID x EI Q\n"
+
+
+def at(x, y, text, size=10, state=""):
+    return f"q BT /F {size} Tf {state} {x} {y} Td ({text}) Tj ET Q\n"
+
+
+def rule(left, bottom, right, top):
+    return f"{left} {bottom} m {right} {top} l S\n"
+
+
+def table(rows, rules="", top=700):
+    """Cells of 100 by 30 points. ``rules`` has "-" for horizontal ones and "|" for vertical ones."""
+    content, width = "", len(rows[0])
+    for number, row in enumerate(rows):
+        for column, text in enumerate(row):
+            for line, part in enumerate(text.splitlines()):
+                content += at(65 + 100 * column, top - 30 * number - 12 * (line + 1), part)
+    if "-" in rules:
+        content += "".join(rule(60, top - 30 * n, 60 + 100 * width, top - 30 * n) for n in range(len(rows) + 1))
+    if "|" in rules:
+        content += "".join(rule(60 + 100 * n, top, 60 + 100 * n, top - 30 * len(rows)) for n in range(width + 1))
+    return content
+
+
+def texts(*pages, **options):
+    extracted = read_pdf(pdf(*pages, **options))
+    assert not extracted.note
+    return [block.text for block in extracted.blocks if block.text.strip()]
+
+
+@pytest.mark.parametrize("rules", ["", "-", "|", "-|"])
+def test_empty_and_wrapped_cells_keep_their_columns(rules):
+    assert texts(at(65, 720, "Duties") + table(ROTA, rules) + at(65, 550, "Thanks.")) == [
+        "Duties",
+        *ROTA_LINES,
+        "Thanks.",
+    ]
+
+
+@pytest.mark.parametrize("turn", ["0 1 -1 0 595 0", "-1 0 0 -1 595 842", "0 -1 1 0 0 842", "1 0 0 1 0 0"])
+@pytest.mark.parametrize("rotation", [0, 90])
+def test_rotated_pages(turn, rotation):
+    struck = at(60, 100, "40 55") + rule(60, 103, 71, 103)
+    assert texts(f"{turn} cm {table(ROTA, '-|', top=400)}{struck}", page=f"/Rotate {rotation}") == [*ROTA_LINES, "55"]
+
+
+def test_a_missing_rule_merges_cells():
+    content = table([ROTA[0], ("Early", "Ann", "Bob"), ("Late", "closed", "")], "-")
+    content += rule(160, 700, 160, 610) + rule(260, 700, 260, 640)
+    assert texts(content)[-1] == "Shift: Late | Monday: closed | Tuesday: closed"
+
+
+@pytest.mark.parametrize("rules", ["", "-|"])
+@pytest.mark.parametrize("repeated", [[], ROTA[:1]])
+def test_a_table_keeps_its_header_on_later_pages(rules, repeated):
+    pages = [table(rows, rules, top=200) for rows in (ROTA[:2], [*repeated, ROTA[2]], [*repeated, ROTA[3]])]
+    blocks = [block for block in read_pdf(pdf(*pages)).blocks if ":" in block.text]
+    assert [(block.page, block.text) for block in blocks] == list(enumerate(ROTA_LINES, 1))
+
+
+@pytest.mark.parametrize("count", [3, 12])
+@pytest.mark.parametrize("is_drawn_across", [False, True])
+def test_two_columns_of_prose_are_no_table(count, is_drawn_across):
+    parts = [
+        (x, 700 - 12 * n, f"and the {what} are checked in week {n}")
+        for x, what in ((60, "boats"), (300, "oars"))
+        for n in range(count)
+    ]
+    drawn = sorted(parts, key=lambda part: -part[1]) if is_drawn_across else parts
+    assert " ".join(texts("".join(at(*part) for part in drawn))) == " ".join(part[2] for part in parts)
+
+
+def test_a_numbered_list_is_no_table():
+    assert " ".join(texts(table([("1.", "Welcome"), ("2.", "Fees"), ("3.", "Boats")]))) == "1. Welcome 2. Fees 3. Boats"
+
+
+def test_words_are_whole_across_gaps_and_pages():
+    first = at(60, 130, "The committee sets all of the fees for pre-") + at(60, 118, "and post-season accord-")
+    second = at(60, 780, "mittee likes.")
+    found = " ".join(texts(first + at(60, 90, "ing to what the com-"), second))
+    assert found == "The committee sets all of the fees for pre- and post-season according to what the committee likes."
+
+
+def test_arabic_has_its_ligatures_and_numbers_in_order():
+    sentence = "رسوم الاشتراك 120 للأطفال"
+    glyphs = re.findall("ل[اأ]|.", sentence.replace("120", "021"))[::-1]
+    codes = {glyph: 32 if glyph == " " else 65 + n for n, glyph in enumerate(dict.fromkeys(glyphs))}
+    pairs = "".join(f"<{code:02X}> <{glyph.encode('utf-16-be').hex()}>\n" for glyph, code in codes.items())
+    mapping = stream(f"begincmap {len(codes)} beginbfchar\n{pairs}endbfchar endcmap")
+    content = at(300, 700, "".join(chr(codes[glyph]) for glyph in glyphs))
+    assert texts(content, objects=[mapping], font="/ToUnicode 4 0 R") == [sentence]
+
+
+@pytest.mark.parametrize(
+    ("shape", "annotation", "shown"),
+    [
+        (rule(60, 703, 71, 703), "", "55 euros"),
+        ("60 702.5 11 0.6 re f", "", "55 euros"),
+        ("", "/StrikeOut", "55 euros"),
+        ("", "/Underline", "4055 euros"),
+        (rule(60, 699, 71, 699), "", "4055 euros"),
+        (rule(10, 703, 500, 703), "", "4055 euros"),
+    ],
+)
+def test_only_struck_text_is_left_out(shape, annotation, shown):
+    page = (
+        annotation and f"/Annots[<</Subtype{annotation}/Rect[60 698 200 710]/QuadPoints[60 710 71 710 60 698 71 698]>>]"
+    )
+    assert texts(at(60, 700, "4055 euros") + shape, page=page) == [shown]
+
+
+@pytest.mark.parametrize(
+    "hidden",
+    [
+        at(60, 600, "Secret", state="3 Tr"),
+        at(60, 600, "Secret", state="1 g"),
+        at(60, 600, "Secret", size=0.5),
+        at(60, 900, "Secret"),
+        at(60, 600, "Secret") + "55 595 90 20 re f",
+        "55 595 90 20 re f " + at(60, 600, "Secret"),
+        f"/OC /L BDC {at(60, 600, 'Secret')} EMC",
+    ],
+)
+def test_invisible_text_is_left_out(hidden):
+    layer = {"objects": ["<</Type/OCG/Name(Draft)>>"], "resources": "/Properties<</L 4 0 R>>"}
+    assert texts(at(60, 700, "Open") + hidden, catalog="/OCProperties<</OCGs[4 0 R]/D<</OFF[4 0 R]>>>>", **layer) == [
+        "Open"
+    ]
+
+
+@pytest.mark.parametrize(("background", "state"), [(PICTURE, "3 Tr"), (PICTURE, "1 g"), ("55 595 400 20 re f ", "1 g")])
+def test_recognized_text_and_white_text_on_a_background_are_kept(background, state):
+    sentence = "The boats are kept in the shed behind the old mill."
+    assert texts(background + at(60, 600, sentence, state=state)) == [sentence]
+
+
+def test_a_footnote_mark_is_no_digit_of_a_number():
+    assert texts("BT /F 10 Tf 60 700 Td (It is 50) Tj /F 6 Tf 4 Ts (1) Tj /F 10 Tf 0 Ts (, or more) Tj ET") == [
+        "It is 50¹, or more"
+    ]
+
+
+def test_form_fields_and_drawn_boxes_stand_beside_their_labels():
+    fields = [
+        "/FT/Tx/T(a)/V(Ann)/Rect[93 696 200 712]",
+        "/FT/Ch/Ff 131072/T(b)/V(s)/Opt[[(a)(Adult)][(s)(Student)]]/Rect[93 676 200 692]",
+        "/FT/Btn/T(c)/V/Yes/AS/Yes/Rect[46 658 56 668]",
+        "/FT/Btn/T(d)/V/Off/AS/Off/Rect[46 638 56 648]",
+        "/FT/Tx/T(e)/V(Secret)/F 2/Rect[93 500 200 512]",
+    ]
+    labels = "".join(
+        at(60, 700 - 20 * n, text) for n, text in enumerate(["Name:", "Class:", "Key", "Rack", "Gym", "Bar"])
+    )
+    boxes = "46 618 10 10 re 46 598 10 10 re S " + rule(47, 619, 55, 627)
+    references = " ".join(f"{4 + n} 0 R" for n in range(len(fields)))
+    form = {"page": f"/Annots[{references}]", "catalog": f"/AcroForm<</Fields[{references}]>>"}
+    found = texts(labels + boxes, objects=[f"<</Subtype/Widget{one}>>" for one in fields], **form)
+    assert " ".join(found) == "Name: Ann Class: Student [x] Key [ ] Rack [x] Gym [ ] Bar"
+
+
+@pytest.mark.parametrize(
+    ("content", "doubt"),
+    [
+        (PICTURE + at(60, 50, "Scanned by the office"), "text in pictures"),
+        (lines(r"\001\003\004\005"), "a font does not name"),
+        (table([("Class", "Fee"), ("Adult\nChild", "40\n20")], "-|"), "values of a table"),
+    ],
+)
+def test_doubts_name_their_page(content, doubt):
+    assert re.fullmatch(rf"{doubt}.* \(page 2\)", read_pdf(pdf(lines("Fine."), content)).note)
+
+
+def test_one_string_may_be_spread_over_several_cells():
+    content = table([ROTA[0], ("Early", "", "")], "-|") + at(165, 658, "12", state="95 Tc")
+    assert texts(content) == ["Shift: Early | Monday: 1 | Tuesday: 2"]
+
+
+def test_a_table_goes_on_past_a_footnote_and_a_header_of_two_lines():
+    header = at(60, 810, "Rowing club") + at(60, 798, "Duties")
+    first = header + table(ROTA[:2], "-|", top=200) + at(60, 100, "Swaps are allowed.", size=7)
+    assert texts(first, header + table(ROTA[2:], "-|"))[-2:] == ROTA_LINES[1:]
