@@ -33,7 +33,10 @@ app = typer.Typer(help="Manage the documents that the model answers from.", no_a
 
 @app.command("add")
 def add(
-    paths: Annotated[list[Path], typer.Argument(exists=True, help="Text, Markdown, HTML, PDF or DOCX, or folders.")],
+    paths: Annotated[
+        list[Path],
+        typer.Argument(exists=True, help="Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS, or folders."),
+    ],
     prune: Annotated[bool, typer.Option("--prune", help="Remove the documents whose files have vanished.")] = False,
     yes: Annotated[
         bool, typer.Option("--yes", help="Download the encoder for search by meaning without asking.")
@@ -69,7 +72,7 @@ def add(
                     progress("Reading", done, len(files))
                 try:
                     if path.suffix.lower() not in FORMATS and path not in paths:
-                        report(name, "skipped", "not a supported format: save it as PDF or DOCX")
+                        report(name, "skipped", "not a supported format: save it as PDF, DOCX or XLSX")
                         continue
                     data, known = read_bytes(path), stored.get(name)
                     same_file = known is not None and known.source_sha256 == hashlib.sha256(data).hexdigest()

@@ -100,7 +100,7 @@ function Upload({ me, list, onUploaded }) {
       <${Audience} trustedOnly=${list.trusted_only} />
       <form class="column" onSubmit=${submit}>
         <label class="field">
-          Text, Markdown, HTML, PDF or DOCX of up to ${bytes(list.upload_bytes)}
+          Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS of up to ${bytes(list.upload_bytes)}
           <input name="file" type="file" required />
         </label>
         <button class="start" disabled=${busy}>${busy ? "Uploading…" : action}</button>
