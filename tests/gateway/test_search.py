@@ -19,7 +19,7 @@ async def test_a_person_searches_and_looks_up_passages(monkeypatch):
     monkeypatch.setattr("dcnr.retrieval.library._PATIENCE_S", 60)
     store = Store(**CLUB)
     source = {"id": POOL.id, "document": store.documents["pool"][1], "name": "pool"}
-    source |= {"title": "", "heading": "", "page": 0, "text": POOL.text}
+    source |= {"title": "", "heading": "", "page": 0, "date": "", "text": POOL.text}
     turns = {"system": "You know the library.", "user": "Where is the pool?", "assistant": "Near the library."}
     messages = [{"role": role, "content": text} for role, text in (*turns.items(), ("user", "When does it close?"))]
     async with gateway(orchestrator=Orchestrator(store=store)) as call:
@@ -27,7 +27,10 @@ async def test_a_person_searches_and_looks_up_passages(monkeypatch):
         async def reply(path, body=None):
             return json.loads((await call(f"/api/v1/{path}", body))[1])
 
-        assert await reply("search", {}) == {"sources": [], "documents": 3, "trusted_only": False, "indexing": False}
+        state = await reply("search", {})
+        assert "by keywords only" in state.pop("notice")
+        assert (state.pop("search"), state.pop("vectors")) == ("keywords", {"done": 0, "total": 0})
+        assert state == {"sources": [], "documents": 3, "trusted_only": False, "indexing": False}
         assert (await reply("search", {"query": "swimming"}))["sources"] == [source | {"number": 1}]
         assert (await reply("search", {"messages": messages, "limit": 1}))["sources"] == [source | {"number": 1}]
         assert (await reply(f"passages?ids=17,{POOL.id}"))["sources"] == [None, source]

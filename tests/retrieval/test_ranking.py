@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from dcnr.retrieval.index import FORMAT, Index
+from dcnr.retrieval.query import read_query
 from dcnr.retrieval.question import read_question
 from dcnr.retrieval.ranking import rank
 from dcnr.retrieval.terms import terms
@@ -50,11 +51,11 @@ def searcher(store: Store, folder: Path) -> Search:
     index = Index(folder, "")
     index.documents()
     index.add((id, text) for _, id, text in store.documents.values())
-    approved = index.documents()
+    approved = {id: store.dates.get(id, "") for id in index.documents()}
 
     def search(*questions: str) -> list[str]:
         with index.connect() as db:
-            return [source.name for source in rank(db, questions, approved, 3)]
+            return [source.name for source in rank(db, read_query(db, questions), approved, 3)]
 
     return search
 
@@ -81,7 +82,7 @@ def test_the_names_of_files_and_folders_are_found_and_a_request_to_write_is_no_t
 
 def test_other_terms_need_another_format() -> None:
     digest = hashlib.sha256(str([terms(" ".join(pair)) for pair in SCRIPTS.values()]).encode()).hexdigest()[:8]
-    assert (FORMAT.split()[0], digest) == ("4", "887cdb6b")
+    assert (FORMAT.split()[0], digest) == ("5", "8006929c")
 
 
 @pytest.mark.parametrize(
@@ -181,6 +182,6 @@ def test_titles_and_headings_are_searched_and_equal_passages_appear_once(tmp_pat
 
 
 def test_common_words_alone_find_passages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dcnr.retrieval.ranking._POSTINGS", 1)
+    monkeypatch.setattr("dcnr.retrieval.keywords._POSTINGS", 1)
     search = searcher(Store(**CLUB), tmp_path)
     assert (search("closes"), search("pool closes")[0]) == (["library", "pool"], "pool")

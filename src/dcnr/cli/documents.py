@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import aclosing
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -27,6 +28,10 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.people.documents import DocumentText
     from dcnr.protocol.messages import DocumentInfo
+
+_ENCODING_S = 30.0
+"""Time for which `dcnr documents search` computes missing vectors. The next search goes on with the rest."""
+_PROGRESS_S = 0.1
 
 app = typer.Typer(help="Manage the documents that the model answers from.", no_args_is_help=True)
 
@@ -119,7 +124,9 @@ def _addressing(document: DocumentText) -> str:
 
 def _delete(net: Client, document: DocumentInfo) -> list[str]:
     """Deletes a document, and the index of `dcnr documents search`. Returns the frozen datasets that hold its text."""
-    shutil.rmtree(state_folder() / "search", ignore_errors=True)
+    from dcnr.retrieval.index import Index
+
+    Index(state_folder() / "search", "").delete()
     return list(net.moderate(document.id, "delete")["datasets"])
 
 
@@ -197,6 +204,7 @@ def _meant(given: str, documents: tuple[DocumentInfo, ...]) -> list[DocumentInfo
 def search(
     words: Annotated[list[str], typer.Argument(help="A question, or some words.")],
     limit: Annotated[int, typer.Option("--limit", min=1, help="The most passages to show.")] = 3,
+    wait: Annotated[bool, typer.Option("--wait", help="Encode all passages first, however long it takes.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -207,13 +215,26 @@ def search(
     from dcnr.roles.client import connect_async
 
     async def show() -> None:
-        async with connect_async(find_network(network)) as client:
-            count, library = len(await client.documents()), Library(client, state_folder() / "search")
+        async with (
+            connect_async(find_network(network)) as client,
+            aclosing(Library(client, state_folder() / "search")) as library,
+        ):
+            count = len(await client.documents())
             await library.refresh(wait=True)
+            deadline = time.monotonic() + _ENCODING_S
+            with progress_bar(in_bytes=False) as progress:
+                while library.encoding and (wait or time.monotonic() < deadline):
+                    if progress:
+                        progress("Encoding", *library.progress)
+                    await asyncio.sleep(_PROGRESS_S)
             sources = await library.search(" ".join(words), limit)
+            if library.notice:
+                warn(f"{library.notice}; --wait completes that" if library.encoding else library.notice)
         for number, source in enumerate(sources, 1):
             one = source.passage
-            place = ", ".join(filter(None, (source.name, one.heading, f"page {one.page}" if one.page else "")))
+            place = ", ".join(
+                filter(None, (source.name, source.date, one.heading, f"page {one.page}" if one.page else ""))
+            )
             print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{one.text}\n")
         if not sources:
             warn(f"No passage of the {count:,} documents fits.")

@@ -20,11 +20,16 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
     asked = messages or fields.text("query")
     if not asked:
         await library.refresh()
+    sources = await library.search(asked, limit) if asked else []
+    done, total = library.progress
     return {
-        "sources": numbered(await library.search(asked, limit)) if asked else [],
+        "sources": numbered(sources),
         "documents": library.count,
         "trusted_only": library.trusted_only,
-        "indexing": library.indexing,
+        "indexing": library.indexing or library.encoding,
+        "search": "hybrid" if library.hybrid else "keywords",
+        "vectors": {"done": done, "total": total},
+        "notice": library.notice,
     }
 
 

@@ -1,1 +1,1 @@
-"""Keyword search in a network's documents. The layers, from the top: ``library``, ``ranking``, ``index`` and ``question``, ``terms``."""
+"""Hybrid search in a network's documents, by keywords and by meaning. Start reading at ``library`` and ``ranking``."""

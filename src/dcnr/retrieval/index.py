@@ -1,21 +1,23 @@
-"""The FTS5 index of the passages, in one SQLite file. Each operation has its own connection, so threads and processes can share it."""
+"""The FTS5 index of the passages, in one SQLite file."""
 
 from __future__ import annotations
 
 import sqlite3
 import unicodedata
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from dcnr.errors import CorruptObject, InvalidData, Unavailable
+from dcnr.errors import CorruptObject, InvalidData
 from dcnr.people.documents import DocumentText, Passage
-from dcnr.platform import files
-from dcnr.retrieval.terms import terms
+from dcnr.retrieval import lexicon
+from dcnr.retrieval.database import delete_database, transaction
+from dcnr.retrieval.terms import Analyzed, analyze
 
-FORMAT = f"4 {unicodedata.unidata_version}"
+FORMAT = f"5 {unicodedata.unidata_version}"
 """Version of the tables and of the terms. FTS5 can only delete a row if it is given the terms that were inserted."""
 _SCHEMA = """PRAGMA journal_mode = WAL; BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS about (format, network);
@@ -23,36 +25,54 @@ CREATE TABLE IF NOT EXISTS documents (id TEXT PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS passages (row INTEGER PRIMARY KEY, id TEXT, document TEXT, name, title, heading, page, text);
 CREATE INDEX IF NOT EXISTS by_id ON passages (id);
 CREATE INDEX IF NOT EXISTS by_document ON passages (document);
+CREATE TABLE IF NOT EXISTS former (row INTEGER PRIMARY KEY, id TEXT, document TEXT, name, title, heading, page, text);
+CREATE INDEX IF NOT EXISTS former_by_id ON former (id);
 CREATE VIRTUAL TABLE IF NOT EXISTS postings USING fts5 (terms, content='', tokenize=ascii);
 CREATE VIRTUAL TABLE IF NOT EXISTS vocabulary USING fts5vocab (postings, row);"""
 _RARE_MERGES = "INSERT INTO postings (postings, rank) VALUES ('automerge', 16), ('crisismerge', 32)"
 """Makes FTS5 merge segments less often. With its defaults, the time of indexing grows faster than the number of passages."""
-_NOT_DAMAGE = "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_READONLY", "SQLITE_BUSY"
-"""Prefixes of the SQLite errors after which the file is still intact."""
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """A passage with the id and the name of its document."""
+    """A passage with the id, the name and the date of its document."""
 
     document: str
     name: str
     passage: Passage
+    date: str = ""
+    """The index leaves the date empty, because a producer can change it."""
 
     def to_json(self) -> dict[str, Any]:
-        return {"id": self.passage.id, "document": self.document, "name": self.name} | asdict(self.passage)
+        about = {"id": self.passage.id, "document": self.document, "name": self.name, "date": self.date}
+        return about | asdict(self.passage)
 
 
-def terms_of(source: Source) -> list[str]:
+def analyze_source(source: Source) -> Analyzed:
     passage, name = source.passage, source.name.rpartition(".")[0]
-    return terms(f"{name}\n{passage.title}\n{passage.heading}\n{passage.text}")
+    return analyze(f"{name}\n{passage.title}\n{passage.heading}\n{passage.text}")
 
 
-def select(db: sqlite3.Connection, column: str, value: str | int) -> Iterator[tuple[int, Source]]:
-    """Yields the row numbers and the passages that have this ``row``, ``id`` or ``document``."""
-    query = f"SELECT row, document, name, title, heading, page, text FROM passages WHERE {column} = ?"
+def select(
+    db: sqlite3.Connection, column: str, value: str | int, table: str = "passages"
+) -> Iterator[tuple[int, Source]]:
+    """Yields the row numbers and the passages that have this ``row``, ``id`` or ``document``. The table ``former`` has the passages of
+    earlier readers, which are only cited."""
+    query = f"SELECT row, document, name, title, heading, page, text FROM {table} WHERE {column} = ?"
     for row, document, name, title, heading, page, text in db.execute(query, (value,)).fetchall():
         yield row, Source(document, name, Passage(title=title, heading=heading, page=page, text=text))
+
+
+def opening(db: sqlite3.Connection, document: str) -> Source | None:
+    """Returns the first passage of a document, if that is indexed."""
+    (row,) = db.execute("SELECT min(row) FROM passages WHERE document = ?", (document,)).fetchone()
+    return next((source for _, source in select(db, "row", row)), None)
+
+
+def _insert(db: sqlite3.Connection, table: str, source: Source) -> int | None:
+    one = source.passage
+    values = one.id, source.document, source.name, one.title, one.heading, one.page, one.text
+    return db.execute(f"INSERT INTO {table} VALUES (NULL, ?, ?, ?, ?, ?, ?, ?)", values).lastrowid
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,24 +82,17 @@ class Index:
     folder: Path
     network: str
 
-    @contextmanager
-    def connect(self) -> Iterator[sqlite3.Connection]:
-        """Opens the file for one transaction. Raises :class:`Unavailable` if the disk fails or is full."""
-        try:
-            files.make_private_folder(self.folder)
-            with closing(sqlite3.connect(self.folder / "index.sqlite", timeout=60)) as db, db:
-                db.executescript("PRAGMA synchronous = NORMAL; PRAGMA secure_delete = OFF; PRAGMA cache_size = -32000")
-                yield db
-        except (OSError, sqlite3.Error) as error:
-            message = f"the search index in {self.folder} cannot be used: {error}"
-            if isinstance(error, OSError) or getattr(error, "sqlite_errorname", "").startswith(_NOT_DAMAGE):
-                raise Unavailable(message) from error
-            raise CorruptObject(message) from error
+    @property
+    def file(self) -> Path:
+        return self.folder / "index.sqlite"
+
+    def connect(self) -> AbstractContextManager[sqlite3.Connection]:
+        return transaction(self.file)
 
     def documents(self) -> frozenset[str]:
         """Creates the index if it is missing, and returns the ids of its documents."""
         with self.connect() as db:
-            db.executescript(_SCHEMA)
+            db.executescript(_SCHEMA + lexicon.SCHEMA)
             if not db.execute("SELECT * FROM about").fetchone():
                 db.execute("INSERT INTO about VALUES (?, ?)", (FORMAT, self.network))
                 db.execute(_RARE_MERGES)
@@ -87,32 +100,50 @@ class Index:
                 raise CorruptObject(f"the search index in {self.folder} is of another version or network")
             return frozenset(id for (id,) in db.execute("SELECT id FROM documents"))
 
+    def passage_ids(self) -> list[str]:
+        """Returns the ids of the passages, the most recently indexed first."""
+        with self.connect() as db:
+            return [id for (id,) in db.execute("SELECT id FROM passages GROUP BY id ORDER BY max(row) DESC")]
+
+    def passages(self, ids: Iterable[str]) -> list[Passage]:
+        with self.connect() as db:
+            return list({id: source.passage for id in ids for _, source in select(db, "id", id)}.values())
+
     def add(self, texts: Iterable[tuple[str, bytes]]) -> None:
         """Adds serialized documents by their ids, and skips those that are lost or malformed."""
+        words = Counter[str]()
         with self.connect() as db:
             for id, text in texts:
                 with suppress(InvalidData, sqlite3.IntegrityError):  # Another process may have added it.
                     document = DocumentText.from_bytes(text)
                     db.execute("INSERT INTO documents VALUES (?)", (id,))
+                    for one in document.former:
+                        _insert(db, "former", Source(id, document.name, one))
                     for one in document.passages:
-                        values = one.id, id, document.name, one.title, one.heading, one.page, one.text
-                        row = db.execute("INSERT INTO passages VALUES (NULL, ?, ?, ?, ?, ?, ?, ?)", values).lastrowid
-                        indexed = " ".join(terms_of(Source(id, document.name, one)))
-                        db.execute("INSERT INTO postings (rowid, terms) VALUES (?, ?)", (row, indexed))
+                        source = Source(id, document.name, one)
+                        analyzed = analyze_source(source)
+                        values = _insert(db, "passages", source), " ".join(analyzed.terms.elements())
+                        db.execute("INSERT INTO postings (rowid, terms) VALUES (?, ?)", values)
+                        words.update(analyzed.words)
+            lexicon.count_words(db, words)
 
     def remove(self, ids: Iterable[str]) -> None:
         """Removes documents, and rewrites the file: FTS5 keeps deleted terms until a merge, and SQLite leaves copies of rows that it moves."""
+        words = Counter[str]()
         with self.connect() as db:
             for id in ids:
                 db.execute("DELETE FROM documents WHERE id = ?", (id,))
-                rows = ((row, " ".join(terms_of(source))) for row, source in select(db, "document", id))
-                db.executemany("INSERT INTO postings (postings, rowid, terms) VALUES ('delete', ?, ?)", rows)
+                for row, source in select(db, "document", id):
+                    analyzed = analyze_source(source)
+                    values = row, " ".join(analyzed.terms.elements())
+                    db.execute("INSERT INTO postings (postings, rowid, terms) VALUES ('delete', ?, ?)", values)
+                    words.subtract(analyzed.words)
                 db.execute("DELETE FROM passages WHERE document = ?", (id,))
+            db.execute("DELETE FROM former WHERE document NOT IN documents")
+            lexicon.count_words(db, words)
             db.execute("INSERT INTO postings (postings) VALUES ('optimize')")
             db.execute("UPDATE about SET format = ''")  # After a crash before the end, the file is deleted.
             db.executescript(f"VACUUM; UPDATE about SET format = '{FORMAT}'; PRAGMA wal_checkpoint(TRUNCATE)")
 
     def delete(self) -> None:
-        for file in self.folder.glob("index.sqlite*"):
-            with suppress(OSError):  # Windows keeps an open file, which the next attempt deletes.
-                file.unlink()
+        delete_database(self.file)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from sqlite3 import Connection
 from typing import Any, TypeVar
@@ -14,8 +14,13 @@ from typing import Any, TypeVar
 from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Refused, Unavailable
 from dcnr.people.document_calls import Calls, document_texts, list_documents
 from dcnr.protocol import messages as m
+from dcnr.retrieval.database import Threads
+from dcnr.retrieval.embeddings import Embeddings
 from dcnr.retrieval.index import Index, Source, select
+from dcnr.retrieval.query import read_query
 from dcnr.retrieval.ranking import rank
+from dcnr.retrieval.stored_encoder import delete_encoders
+from dcnr.retrieval.vectors import delete_caches
 
 logger = logging.getLogger(__name__)
 Result = TypeVar("Result")
@@ -28,8 +33,6 @@ _BATCH_BYTES = 4 << 20
 """Size of the documents that are indexed in one transaction."""
 _AFTER_ALL = 2**53
 """A number above that of every document. A listing that starts there is empty, and only tells the revision."""
-_THREADS = 3
-"""Size of the library's own thread pool. It must not occupy that of asyncio, which every chat request needs."""
 
 
 class Library:
@@ -37,10 +40,14 @@ class Library:
 
     def __init__(self, calls: Calls, folder: Path, network: str = "") -> None:
         self._calls, self._index = calls, Index(folder, network)
-        self._threads = ThreadPoolExecutor(_THREADS)
-        self._approved: frozenset[str] | None = None
-        """Ids of the documents that may be returned; ``None`` = neither an orchestrator nor the index has been asked."""
+        self._threads = Threads()
+        self._approved: Mapping[str, str] | None = None
+        """Dates of the documents that may be returned, by id; ``None`` = neither an orchestrator nor the index has been asked."""
         self._revision = ""
+        self._encoder: str | None = None
+        """Id of the community's encoder; '' = it has none; ``None`` = no orchestrator has answered."""
+        self._encoder_off = False
+        self._embeddings: Embeddings | None = None
         self._listings = 0
         """Number of requests for the list of documents that have begun."""
         self._listing = asyncio.Lock()
@@ -62,24 +69,67 @@ class Library:
     def indexing(self) -> bool:
         return self._updating is not None and not self._updating.done()
 
+    @property
+    def encoding(self) -> bool:
+        """Whether the encoder or vectors are being prepared."""
+        return self._embeddings is not None and self._embeddings.busy
+
+    @property
+    def hybrid(self) -> bool:
+        """Whether search is by meaning too, for at least some passages."""
+        return self._embeddings is not None and self._embeddings.ready and self._embeddings.done > 0
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """Numbers of the passages that have vectors, and of those that need them."""
+        return (self._embeddings.done, self._embeddings.total) if self._embeddings else (0, 0)
+
+    @property
+    def notice(self) -> str:
+        """Tells users why search is only by keywords, for all passages or some; '' if it is not."""
+        embeddings = self._embeddings
+        if not self.count:
+            return ""
+        if self._encoder is None:
+            return "search is by keywords until an orchestrator answers"
+        if not self._encoder:
+            return "search is by keywords only: a producer turns on search by meaning with `dcnr documents encoder`"
+        if embeddings and embeddings.problem:
+            return f"search by meaning has failed, and is tried again: {embeddings.problem}"
+        if not embeddings or not embeddings.ready:
+            return "search is by keywords until the encoder is loaded"
+        if embeddings.done < embeddings.total:
+            return f"{embeddings.done:,} of {embeddings.total:,} passages are found by meaning so far, the others by keywords"
+        return ""
+
     async def search(self, asked: str | Sequence[Mapping[str, Any]], limit: int = 3) -> list[Source]:
         """Returns the best passages for a text, or for the last user message of a conversation whose contents are texts; none if nothing
         fits. Raises :class:`Unavailable` if that may be due to a failure of the index."""
         questions = [asked] if isinstance(asked, str) else [one["content"] for one in asked if one["role"] == "user"]
-        found = await self._read(lambda db, approved: rank(db, questions or [""], approved, limit))
+        await self.refresh()
+        found: list[Source] = []
+        if query := await self._read(lambda db, _: read_query(db, questions)):
+            meaning = await self._embeddings.meaning(query.texts) if self._embeddings else None
+            found = await self._read(lambda db, approved: rank(db, query, approved, limit, meaning)) or []
         if self.problem and self.count and not found:
             raise Unavailable(self.problem)
         return found
 
     async def passages(self, ids: Iterable[str]) -> dict[str, Source]:
         """Returns those of the passages that an approved document has, by their ids."""
-        found = await self._read(
-            lambda db, approved: [one for id in ids for _, one in select(db, "id", id) if one.document in approved]
-        )
-        return {one.passage.id: one for one in found}
+        wanted = list(ids)
+
+        def look_up(db: Connection, approved: Mapping[str, str]) -> dict[str, Source]:
+            found = (one for table in ("former", "passages") for id in wanted for _, one in select(db, "id", id, table))
+            return {
+                one.passage.id: replace(one, date=approved[one.document]) for one in found if one.document in approved
+            }
+
+        await self.refresh()
+        return await self._read(look_up) or {}
 
     async def refresh(self, *, wait: bool = False) -> None:
-        """Learns which documents are approved, and starts an update of the index if it needs one. ``wait``: until it has ended."""
+        """Learns which documents are approved, and starts an update of the index if it needs one. ``wait``: until keywords work."""
         loop, seen = asyncio.get_running_loop(), self._listings
         async with self._listing:
             # A listing that has begun since this call knows of every removal before it.
@@ -100,8 +150,14 @@ class Library:
                 await asyncio.sleep(_POLL_S)
                 self._complete = False  # A standby's mirror may have lacked a text.
         finally:
-            if self._updating and self._updating.cancel():
-                await asyncio.wait([self._updating])
+            await self.aclose()
+
+    async def aclose(self) -> None:
+        """Ends the work in the background, and the encoder's processes."""
+        if self._updating and self._updating.cancel():
+            await asyncio.wait([self._updating])
+        if self._embeddings:
+            await self._embeddings.aclose()
 
     async def _list(self) -> None:
         try:
@@ -115,23 +171,28 @@ class Library:
             changed = True
             listed = m.DocumentList(revision="", documents=(), more=False, trusted_only=self.trusted_only)
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
-        if changed and (approved := frozenset(one.id for one in listed.documents)) != self._approved:
+        if changed and (approved := {one.id: one.date for one in listed.documents}) != self._approved:
             self._approved, self._complete = approved, False
+        if listed.encoder != self._encoder:
+            self._encoder, self._complete = listed.encoder, False
+        self._encoder_off = listed.encoder_off
 
     async def _read(
-        self, query: Callable[[Connection, frozenset[str]], list[Source]], retry: bool = True
-    ) -> list[Source]:
-        def run() -> list[Source]:
-            with self._index.connect() as db:
-                return query(db, self._approved or frozenset())
+        self, query: Callable[[Connection, Mapping[str, str]], Result], retry: bool = True
+    ) -> Result | None:
+        """Runs ``query`` with the index and the approved documents; returns ``None`` if there are none."""
 
-        await self.refresh()
+        def run() -> Result:
+            with self._index.connect() as db:
+                return query(db, self._approved or {})
+
         try:
-            return await self._run(run) if self._approved else []
+            return await self._threads.run(run) if self._approved else None
         except CorruptObject as error:
             if not retry:
                 raise Unavailable(self.problem or "the search index is being rebuilt: try again later") from error
             self._damaged, self._complete = True, False
+            await self.refresh()
             return await self._read(query, retry=False)
 
     async def _update(self) -> None:
@@ -144,6 +205,7 @@ class Library:
                     logger.info("the search index is rebuilt: %s", error)
                     self._damaged = True
                     await self._copy()
+                await self._update_embeddings()
             self.problem = ""
         except DCNRError as error:
             if self.problem != str(error):
@@ -152,24 +214,38 @@ class Library:
 
     async def _copy(self) -> None:
         """Makes the index hold exactly the approved documents. Without any, there is no file."""
-        if self._damaged or self._approved == frozenset():
+        if self._damaged or self._approved == {}:
             self._damaged = False
-            await self._run(self._index.delete)
-        if not self._approved and not self._index.folder.joinpath("index.sqlite").exists():
+            await self._threads.run(self._index.delete)
+        if not self._approved and not self._index.file.exists():
             return
-        indexed = await self._run(self._index.documents)
-        approved = self._approved = indexed if self._approved is None else self._approved
+        indexed = await self._threads.run(self._index.documents)
+        if self._approved is None:
+            self._approved = dict.fromkeys(indexed, "")
+        approved = frozenset(self._approved)
+        if self._embeddings and not indexed:
+            self._embeddings.invalidate()
         if removed := indexed - approved:
             self._damaged = True  # If the disk has no room for the removal, the next update deletes the file.
-            await self._run(self._index.remove, removed)
+            await self._threads.run(self._index.remove, removed)
             self._damaged = False
         batch: list[tuple[str, bytes]] = []
         async for pair in document_texts(self._calls, sorted(approved - indexed)):
             batch.append(pair)
             if sum(len(text) for _, text in batch) >= _BATCH_BYTES:
-                await self._run(self._index.add, batch)
+                await self._threads.run(self._index.add, batch)
                 batch = []
-        await self._run(self._index.add, batch)
+        await self._threads.run(self._index.add, batch)
 
-    async def _run(self, function: Callable[..., Result], *arguments: object) -> Result:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, function, *arguments)
+    async def _update_embeddings(self) -> None:
+        """Follows the community's choice of an encoder, and has it encode the indexed documents."""
+        encoder = self._encoder if self._approved else ""
+        if self._embeddings and self._embeddings.encoder != encoder:
+            await self._embeddings.aclose()
+            self._embeddings = None
+        if encoder:
+            self._embeddings = self._embeddings or Embeddings(self._calls, self._index, encoder, self._threads)
+            self._embeddings.update(await self._threads.run(self._index.documents))
+        elif self._encoder_off:  # An older orchestrator names no encoder either, which must not discard hours of work.
+            await self._threads.run(delete_encoders, self._index.folder)
+            await self._threads.run(delete_caches, self._index.folder)

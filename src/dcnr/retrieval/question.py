@@ -8,7 +8,8 @@ from collections import defaultdict
 from importlib.resources import files
 from typing import NamedTuple
 
-from dcnr.retrieval.terms import UNSPACED, fold, word_terms, words
+from dcnr.people.dates import find_dates
+from dcnr.retrieval.terms import UNSPACED, date_terms, fold, word_terms, words
 
 _CHARACTERS = 300
 """Characters that are read at the beginning and at the end of a long message, where its question usually is."""
@@ -20,6 +21,8 @@ _CONTINUATION_FOLLOW_UP_WORDS = 1
 """A question with a continuation, such as "and", is a follow-up if it has at most this many content words."""
 _BARE_FOLLOW_UP_WORDS = 2
 """A question of stop words alone, such as "why not?", is a follow-up if it has at most this many."""
+_COMPOUNDING = "de", "nl"
+"""The listed languages that write compounds as one word. In others, "rent" would find "different"."""
 _LISTS = {
     name: listed.split()
     for name, listed in tomllib.loads(fold((files(__package__) / "function_words.toml").read_text("utf-8"))).items()
@@ -32,6 +35,11 @@ _ATTACHED = re.compile(f"({'|'.join(sorted(filter(UNSPACED.match, _ALWAYS), key=
 
 
 class Question(NamedTuple):
+    text: str
+    words: tuple[str, ...]
+    """The folded content words."""
+    has_compounds: bool
+    """Whether the question may be in a language whose compounds are one word."""
     terms: dict[str, float]
     """The weight of each index term. Those of one word sum to 1."""
     refers_back: bool
@@ -41,14 +49,20 @@ class Question(NamedTuple):
 def read_question(text: str) -> Question:
     text = text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]} {text[-_CHARACTERS:]}"
     given = dict.fromkeys(words(_ATTACHED.sub(r" \1 ", fold(text))))
-    language = max(_LISTS.values(), key=lambda listed: len(given.keys() & listed))
+    stop_words = {name: given.keys() & listed for name, listed in _LISTS.items()}
+    language = max(stop_words.values(), key=len)
+    has_compounds = any(len(stop_words[name]) == len(language) for name in _COMPOUNDING)
+    content = tuple(word for word in given if word not in _ALWAYS and word not in language)
     weights: dict[str, float] = defaultdict(float)
-    for word in (word for word in given if word not in _ALWAYS and word not in language):
+    for word in content:
         count = len(word) / _UNSPACED_WORD_CHARACTERS if UNSPACED.match(word) else 1
         parts = word_terms(word)
         for term in parts:
             weights[term] += count / len(parts)
     content_words = round(sum(weights.values()))
+    for mention in find_dates(text):
+        for term in (term for date in mention.readings for term in date_terms(date)):
+            weights[term] = 1 / len(mention.readings)
     telling = given.keys() - language  # "es" is a pronoun in German, but not in Spanish.
     pronoun, continuation, courtesy = (
         telling.intersection(listed) for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY)
@@ -59,4 +73,4 @@ def read_question(text: str) -> Question:
         or (0 < len(given) <= _BARE_FOLLOW_UP_WORDS and not weights)
     )
     only_courtesy = courtesy and not weights
-    return Question(dict(weights), bool(refers_back) and not only_courtesy)
+    return Question(text, content, has_compounds, dict(weights), bool(refers_back) and not only_courtesy)

@@ -1,108 +1,145 @@
-"""Ranks passages for the last question of a conversation, and decides whether any of them fits."""
+"""Ranks passages for a query by keywords, meaning and dates in one score, and decides whether any of them fits."""
 
 from __future__ import annotations
 
-import math
-import sqlite3
-from collections import Counter
-from collections.abc import Container, Iterator, Mapping, Sequence
-from itertools import accumulate, islice
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from itertools import islice
+from sqlite3 import Connection
+from typing import NamedTuple
 
-from dcnr.retrieval.index import Source, select, terms_of
-from dcnr.retrieval.question import read_question
+from dcnr.people.documents import Passage
+from dcnr.retrieval.dated import named_documents
+from dcnr.retrieval.index import Source, analyze_source, opening, select
+from dcnr.retrieval.keywords import matching
+from dcnr.retrieval.meaning import Meaning, Similarity, similarities
+from dcnr.retrieval.query import Part, Query
+from dcnr.retrieval.terms import Analyzed
 
-_FIT_SHARE = 0.3
-"""A passage fits a question if it contains this share of the IDF weight of the question's terms."""
-_FIT_UNIQUE_WORDS = 2.0
-"""Cap on the IDF weight that a passage needs to fit, as a multiple of the IDF of a word that occurs in one passage.
-
-Without it, no passage would fit a long message, most of whose words are not about its question.
-"""
+_KEYWORD_CANDIDATES, _VECTOR_CANDIDATES, _DATED_CANDIDATES = 15, 40, 20
+"""Number of passages that are scored: from each FTS5 query, of the nearest vectors, and of the documents that a date names."""
+_KEYWORD_WEIGHT = 0.55
+"""Weight of BM25. This and the following weights are relative to that of the centered cosine."""
+_DATE_WEIGHT = 0.35
+"""Bonus of a document that the question surely names by its date."""
+_OPENING_WEIGHT = 0.08
+"""Further bonus of that document's first passage, which tells when a meeting was and who came."""
+_RECENCY_WEIGHT = 0.04
+"""Lead of the newest candidate over the oldest, so that the later of two decisions comes first."""
+_TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.3, 0.8
+"""Weight of the topic relative to the last question: usually, and if that refers back."""
+_FIT_COSINE = 0.8
+"""A passage fits if its cosine reaches this, with a bonus for its keywords. It was chosen for the default encoder."""
+_FIT_KEYWORD_BONUS = 0.1
+"""Bonus to the cosine of a passage with the highest possible BM25."""
 _PARTIAL_FIT = 0.5
-"""If one passage fits, others are returned too if they contain this share of the required weight."""
-_TOPIC_WEIGHT = 0.3
-"""Largest weight of the earlier questions' terms, relative to that of the last question's."""
-_FOLLOW_UP_TOPIC_WEIGHT = 0.8
-"""Replaces ``_TOPIC_WEIGHT`` if the last question refers back to earlier ones."""
-_BM25_K1 = 0.9
-"""BM25's term frequency saturation."""
-_BM25_B = 0.4
-"""BM25's length normalization."""
-_CANDIDATES = 15
-"""Number of passages from each FTS5 query that are reranked."""
-_MATCHES = 1000
-"""Most rows of an FTS5 query, before duplicates and passages of other documents are dropped."""
-_POSTINGS = 5000
-"""Number of postings that FTS5 scores, of the rarest terms. Common terms would take most of the time, and hardly change the candidates."""
-_TURNS = 4
-"""Number of earlier questions that are searched for the conversation's topic."""
+"""If one passage fits, those without vectors are returned too if they contain this share of the required keywords."""
+_MARGIN = 0.5
+"""If one passage fits, those with vectors are returned too if their score is at most this far behind the best."""
 
 
-def rank(db: sqlite3.Connection, questions: Sequence[str], documents: Container[str], limit: int) -> list[Source]:
-    """Returns the best passages of ``documents`` for the last of ``questions``; none if nothing fits."""
-    question = read_question(questions[-1])
-    topic = _topic(questions[:-1])
-    rows = db.execute("SELECT count(*) FROM passages").fetchone()[0]
-    lookup = "SELECT coalesce(max(doc), 0) FROM vocabulary WHERE term = ?"
-    postings = {term: db.execute(lookup, (term,)).fetchone()[0] for term in question.terms | topic}
+class _Match(NamedTuple):
+    """How a passage matches the question or the topic."""
 
-    def idf(count: int) -> float:
-        return math.log(1 + (rows + 1) / max(count, 1))
+    score: float
+    fits: bool
+    related: bool
+    """Whether the passage may be returned if any passage fits."""
 
-    own, context = ({term: n * idf(postings[term]) for term, n in one.items()} for one in (question.terms, topic))
-    found: dict[Source, Counter[str]] = {}
-    for asked in (own, own | context) if context else (own,):
-        candidates = _candidates(db, {term: postings[term] for term in asked if postings[term]}, documents)
-        found |= {
-            one: Counter(terms_of(one)) for one in islice(candidates, max(limit, _CANDIDATES)) if one not in found
-        }
 
-    def fit(weights: Mapping[str, float], counts: Counter[str]) -> float:
-        """The weight of the terms that a passage contains, relative to the weight that it needs to fit."""
-        needed = min(_FIT_SHARE * sum(weights.values()), _FIT_UNIQUE_WORDS * idf(1))
-        return sum(weight for term, weight in weights.items() if term in counts) / (needed or 1)
-
-    fits = {one: fit(own, counts) for one, counts in found.items()}
-    if question.refers_back:
-        fits = {one: max(fits[one], fit(context, counts)) for one, counts in found.items()}
-    if max(fits.values(), default=0) < 1:
+def rank(
+    db: Connection, query: Query | None, documents: Mapping[str, str], limit: int, meaning: Meaning | None = None
+) -> list[Source]:
+    """Returns the best passages; none if nothing fits. ``documents``: the dates of those that may be returned, by id."""
+    if query is None:
         return []
-    topic_scale = 1.0
-    if own and context:  # The topic decides between passages that fit the question alike, but cannot outweigh it.
-        topic_weight = _FOLLOW_UP_TOPIC_WEIGHT if question.refers_back else _TOPIC_WEIGHT
-        topic_scale = min(topic_weight * sum(own.values()) / sum(context.values()), 1)
-    mean_length = sum(counts.total() for counts in found.values()) / len(found)
-    scores = {
-        one: _bm25(own, counts, mean_length) + topic_scale * _bm25(context, counts, mean_length)
-        for one, counts in found.items()
-    }
-    best = sorted((one for one in found if fits[one] >= _PARTIAL_FIT), key=lambda one: -scores[one])
-    return best[:limit]
+    named = named_documents(db, query.question.questions[0], documents)
+    if not named and query.topic and query.refers_back:
+        inherited = named_documents(db, query.topic.questions[0], documents)
+        named = {id: _FOLLOW_UP_TOPIC_WEIGHT * certainty for id, certainty in inherited.items()}
+    candidates = {one: analyze_source(one) for one in _candidates(db, query, documents, named, limit, meaning)}
+    if not candidates:
+        return []
+    vectors = meaning.lookup(one.passage for one in candidates) if meaning else {}
+
+    def matches(part: Part) -> dict[Source, _Match]:
+        return _matches(part, candidates, similarities(meaning.vector(part.texts), vectors) if meaning else {})
+
+    own = matches(query.question)
+    topic = matches(query.topic) if query.topic else {}
+    deciding = [*own.items(), *topic.items()] if query.refers_back else list(own.items())
+    dated = {one for one in candidates if named.get(one.document, 0) > _PARTIAL_FIT}
+    if not dated and not any(match.fits for _, match in deciding):
+        return []
+    scores = {one: own[one].score + bonus for one, bonus in _date_bonuses(db, candidates, documents, named)}
+    for one, match in topic.items():
+        scores[one] += (_FOLLOW_UP_TOPIC_WEIGHT if query.refers_back else _TOPIC_WEIGHT) * match.score
+    related = dated | {one for one, match in deciding if match.related}
+    best = sorted((one for one in candidates if one in related), key=lambda one: -scores[one])
+    return [replace(one, date=documents[one.document]) for one in islice(_distinct(best), limit)]
 
 
-def _topic(earlier_questions: Sequence[str]) -> dict[str, float]:
-    """Returns the weighted terms of the latest questions, back to one that stands on its own."""
-    topic: dict[str, float] = {}
-    for earlier in map(read_question, reversed(earlier_questions[-_TURNS:])):
-        topic |= earlier.terms
-        if earlier.terms and not earlier.refers_back:
-            break
-    return topic
+def _candidates(
+    db: Connection,
+    query: Query,
+    documents: Mapping[str, str],
+    named: Iterable[str],
+    limit: int,
+    meaning: Meaning | None,
+) -> list[Source]:
+    def first(count: int, sources: Iterable[Source]) -> Iterable[Source]:
+        return islice(_distinct(one for one in sources if one.document in documents), max(count, limit))
+
+    postings = query.question.keywords.postings
+    found = list(first(_KEYWORD_CANDIDATES, matching(db, postings)))
+    if query.topic:
+        found += first(_KEYWORD_CANDIDATES, matching(db, postings | query.topic.keywords.postings))
+    if meaning:
+        nearest = meaning.matrix.nearest(meaning.vector(query.texts if query.refers_back else query.question.texts))
+        found += first(_VECTOR_CANDIDATES, (one for id in nearest for _, one in select(db, "id", id)))
+    found += first(_DATED_CANDIDATES, (one for id in named for _, one in select(db, "document", id)))
+    return list(dict.fromkeys(found))
 
 
-def _bm25(weights: Mapping[str, float], counts: Counter[str], mean_length: float) -> float:
-    damping = _BM25_K1 * (1 - _BM25_B + _BM25_B * counts.total() / mean_length)
-    return sum(weight * counts[term] / (counts[term] + damping) for term, weight in weights.items())
-
-
-def _candidates(db: sqlite3.Connection, postings: Mapping[str, int], documents: Container[str]) -> Iterator[Source]:
-    """Yields passages with different texts in the order of FTS5. Terms are quoted and contain no quotes, so they are never query syntax."""
-    rarest = sorted(postings, key=postings.__getitem__)
-    count = sum(total <= _POSTINGS for total in accumulate(map(postings.__getitem__, rarest)))
-    match = " OR ".join(f'"{term}"' for term in rarest[: count or 1]) or '""'
+def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
+    """Yields the first of the passages that have the same text."""
     seen = set()
-    for (row,) in db.execute(f"SELECT rowid FROM postings(?) ORDER BY bm25(postings) LIMIT {_MATCHES}", (match,)):
-        for _, source in select(db, "row", row):
-            if source.document in documents and source.passage.text not in seen:
-                seen.add(source.passage.text)
-                yield source
+    for source in sources:
+        if source.passage.text not in seen:
+            seen.add(source.passage.text)
+            yield source
+
+
+def _matches(
+    part: Part, candidates: Mapping[Source, Analyzed], compared: Mapping[Passage, Similarity]
+) -> dict[Source, _Match]:
+    mean_length = sum(one.terms.total() for one in candidates.values()) / len(candidates) or 1
+    most_similar = max((one.score for one in compared.values()), default=0)
+    matches = {}
+    for source, analyzed in candidates.items():
+        bm25, fit = part.keywords.score(analyzed, mean_length), part.keywords.fit(analyzed)
+        if similarity := compared.get(source.passage):
+            semantic = similarity.score
+            fits = similarity.cosine + _FIT_KEYWORD_BONUS * bm25 >= _FIT_COSINE
+            related = fits or fit >= _PARTIAL_FIT or semantic >= most_similar - _MARGIN
+        else:  # A passage that is not encoded yet must not lose to all that are.
+            semantic = most_similar * min(fit, 1)
+            fits, related = fit >= 1, fit >= _PARTIAL_FIT
+        matches[source] = _Match(semantic + _KEYWORD_WEIGHT * bm25, fits, related)
+    return matches
+
+
+def _date_bonuses(
+    db: Connection, candidates: Iterable[Source], dates: Mapping[str, str], named: Mapping[str, float]
+) -> Iterator[tuple[Source, float]]:
+    """Yields each candidate's bonus for being named by its date, and for being new. One without a date is of medium age."""
+    known = sorted({dates[one.document] for one in candidates} - {""})
+    for one in candidates:
+        date = dates[one.document]
+        bonus = _RECENCY_WEIGHT * (bisect_left(known, date) / (len(known) - 1) if date and len(known) > 1 else 1 / 2)
+        if certainty := named.get(one.document):
+            bonus += certainty * _DATE_WEIGHT
+            if one == opening(db, one.document):
+                bonus += certainty * _OPENING_WEIGHT
+        yield one, bonus

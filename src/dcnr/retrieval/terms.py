@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import re
 import unicodedata
+from collections import Counter
 from functools import lru_cache
+from typing import NamedTuple
+
+from dcnr.people.dates import Date, find_dates
 
 _HAN = "\u3005\u3400-\u9fff\U00020000-\U000323af"
 _UNSPACED = f"{_HAN}\u3041-\u309a\u30a1-\u30fa\u30fc\u0e01-\u0eff\u1000-\u109f\u1780-\u17d3\uac00-\ud7a3"
@@ -53,14 +57,44 @@ def word_terms(word: str) -> tuple[str, ...]:
 @lru_cache(50_000)
 def _stems(word: str) -> tuple[str, ...]:
     """The beginning and the end of a word's stem, of which its other forms, and compounds with it, share some."""
-    if word[0].isdecimal():  # The sorted parts make 2025-03-07 equal to 7.3.2025.
+    if word[0].isdecimal():
         parts = [part.lstrip("0") or "0" for part in re.split("[-./:]", word)]
-        return tuple(dict.fromkeys([*parts, "x".join(sorted(parts))]))
+        return tuple(dict.fromkeys([*parts, "x".join(parts)]))
     word = _PREFIX.sub("", word)
-    stem = _ENDING.sub("", word, count=1)
-    return tuple(dict.fromkeys([stem[:_STEM_CHARACTERS], word[:_ROOT_CHARACTERS], stem[-_STEM_CHARACTERS:]]))
+    its_stem = stem(word)
+    return tuple(dict.fromkeys([its_stem[:_STEM_CHARACTERS], word[:_ROOT_CHARACTERS], its_stem[-_STEM_CHARACTERS:]]))
+
+
+def stem(word: str) -> str:
+    """Returns a folded word without a frequent inflection."""
+    return _ENDING.sub("", word, count=1)
+
+
+def date_terms(date: Date) -> tuple[str, ...]:
+    """The terms of a date, whatever its spelling: its month in its year, and its day in its month."""
+    found = []
+    if date.year:
+        found.append(f"{date.year}m{date.month}")
+    if date.day:
+        found.append(f"{date.month}d{date.day}")
+    return tuple(found)
+
+
+class Analyzed(NamedTuple):
+    """The folded words of a text, and the frequencies of its terms."""
+
+    words: frozenset[str]
+    terms: Counter[str]
+
+
+def analyze(text: str) -> Analyzed:
+    """Returns the words and terms of a text. Terms contain no ASCII characters other than letters and digits."""
+    found = words(fold(text))
+    counts = Counter([term for word in found for term in word_terms(word)])
+    counts.update(term for mention in find_dates(text) for date in mention.readings for term in date_terms(date))
+    return Analyzed(frozenset(found), counts)
 
 
 def terms(text: str) -> list[str]:
-    """All terms of a text. They contain no ASCII characters other than letters and digits."""
-    return [term for word in words(fold(text)) for term in word_terms(word)]
+    """All terms of a text."""
+    return list(analyze(text).terms.elements())

@@ -26,6 +26,7 @@ from dcnr.huggingface import read_pretrained
 from dcnr.people.documents import DocumentText, Passage
 from dcnr.retrieval.index import Index
 from dcnr.retrieval.library import Library
+from dcnr.retrieval.query import read_query
 from dcnr.retrieval.ranking import rank
 from dcnr.roles.client import connect, connect_async
 
@@ -62,9 +63,11 @@ def _search(file: Path, index: Index) -> Iterator[Figure]:
     for count in min(_FEW_DOCUMENTS, half), half, len(documents):
         index.documents()
         index.add((one.name, one.to_bytes()) for one in documents[:count])
-        names = index.documents()
+        dates = dict.fromkeys(index.documents(), "")
         with index.connect() as db:
-            found[count] = [(name, rank(db, [one["question"]], names, limit=3)) for name, one in questions]
+            found[count] = [
+                (name, rank(db, read_query(db, [one["question"]]), dates, limit=3)) for name, one in questions
+            ]
     *partial, (_, results) = found.items()
     right = mean(name in (one.name for one in sources) for name, sources in results)
     yield short_figure(f"{file.stem}: paragraph among the first three", right, "share", None, at_least=0.95)

@@ -51,7 +51,7 @@ async function complete(chat, messages, library, signal, show) {
       if (found.documents) body.search_documents = true;
       if (found.documents && found.sources) {
         answer = { ...answer, passages: idsOf(found.sources) };
-        if (found.indexing) answer.note = "Some documents were not searched, because they are still being indexed.";
+        if (found.indexing) answer.note = "The search may have missed something: documents are still being indexed.";
         show(answer);
       }
     }
