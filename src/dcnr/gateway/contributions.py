@@ -24,6 +24,8 @@ from dcnr.session.release import CURRENT
 
 JSON = "application/json"
 NUMBER_MOST = 2**53
+_HINTED_PASSAGES = 500
+"""Passages that are checked for sentences that address the assistant in each request of a reviewer: about a second."""
 
 Handler = Callable[[Request, Fields], Awaitable[dict[str, Any] | Response]]
 
@@ -161,7 +163,7 @@ async def _next_to_review(request: Request, message: m.Message) -> dict[str, Any
     """Sends a reviewer's request. If the next submission is a document, adds its sentences that address the assistant."""
     reply = await people_of(request).calls.document(message)
     if document := (reply.get("next") or {}).get("document"):
-        passages = [(one["heading"], one["text"]) for one in document["passages"]]
+        passages = [(one["heading"], one["text"]) for one in document["passages"][:_HINTED_PASSAGES]]
         document["addressing"] = await asyncio.to_thread(addressing_quotes, document["title"], passages)
     return reply
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from dcnr.people.documents import DocumentText, Passage
 
 FIRST_READER = 1
+_BATCH_PASSAGES = 50
+"""Passages that are looked up without a pause: some 50 ms in the longest document."""
 _HEADING_SEPARATOR = " › "
 
 
@@ -31,18 +34,21 @@ class Details:
         return self
 
 
-def former_passages(previous: DocumentText, document: DocumentText, *, same_reader: bool) -> tuple[Passage, ...]:
-    """Returns the passages that other readers have made, and that examples may go on citing when ``document`` replaces ``previous``.
+def former_passages(previous: DocumentText, document: DocumentText, *, same_reader: bool) -> Iterator[list[Passage]]:
+    """Yields in batches the passages that other readers have made, and that examples may go on citing when ``document`` replaces ``previous``.
 
     If the file has changed, only those remain that it still has word for word, so that deleted text is deleted from the store."""
     current = {one.id for one in document.passages}
     candidates = previous.former if same_reader else previous.citable
-    former = {one.id: one for one in candidates if one.id not in current}.values()
-    if previous.source_sha256 == document.source_sha256:
-        return tuple(former)
+    former = list({one.id: one for one in candidates if one.id not in current}.values())
+    if not former or previous.source_sha256 == document.source_sha256:
+        yield former
+        return
     labels = {label for one in document.passages for label in _labels(one)}
     text = _words(" ".join(one.text for one in document.passages))
-    return tuple(one for one in former if _labels(one) <= labels and _words(one.text) in text)
+    for start in range(0, len(former), _BATCH_PASSAGES):
+        batch = former[start : start + _BATCH_PASSAGES]
+        yield [one for one in batch if _labels(one) <= labels and _words(one.text) in text]
 
 
 def _labels(passage: Passage) -> set[str]:

@@ -23,6 +23,8 @@ from dcnr.protocol import messages as m
 
 _PAGE = 2000
 """Documents in one reply: at most 3 MB."""
+_BATCH_PAUSE_S = 0.001
+"""Pause after a batch of former passages, in which the state machine handles other events."""
 
 
 class StoredDocuments:
@@ -87,7 +89,12 @@ class StoredDocuments:
             current = state.documents.get((False, document.name))
             return () if current is previous else await self._former(current, document, reader)
         same_reader = state.details[previous.id].reader == reader
-        return former_passages(DocumentText.from_bytes(text), document, same_reader=same_reader)
+        batches = former_passages(DocumentText.from_bytes(text), document, same_reader=same_reader)
+        former = next(batches)
+        for batch in batches:
+            former += batch
+            await self._effects.pause(_BATCH_PAUSE_S)
+        return tuple(former)
 
     async def set_date(self, message: m.SetDocumentDate) -> dict[str, Any]:
         check_date(message.date)
