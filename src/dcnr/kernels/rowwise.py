@@ -12,6 +12,8 @@ from dcnr.kernels.binding import Kernel, Sizes, kernel
 from dcnr.kernels.language import F32, Array, Value, Variable, constant, loop, select, when
 
 GELU_TANH: Final = (2 * math.sqrt(2 / math.pi), 0.044715)
+_ROTATION_LANES: Final = 16
+"""Pairs that RoPE rotates at a time. A small head has less than a chunk of them, and partial chunks are slow."""
 
 
 def per_element(cost: int) -> Callable[[Sizes], int]:
@@ -129,11 +131,18 @@ def softcap(first: Value, end: Value, x: Array, cap: Value) -> None:
 def rotate(first: Value, end: Value, x: Array, distance: Value, cos_sin: Array, direction: Value) -> None:
     """Applies RoPE in place: each head's features i and ``distance`` + i are rotated by the i-th cosine and sine in ``cos_sin``.
     ``direction`` is 1, or -1 for the gradient."""
+    pairs = cos_sin.size(2)
+
+    def rotate_lanes(features: Array, angles: Array, at: Value, lanes: int) -> None:
+        a, b = features.load(at, lanes), features.load(distance + at, lanes)
+        cos, sin = angles[0].load(at, lanes), angles[1].load(at, lanes) * direction
+        features.store(at, a * cos - b * sin)
+        features.store(distance + at, b * cos + a * sin)
+
+    vectorized = pairs // _ROTATION_LANES * _ROTATION_LANES
     for row in loop(first, end):
         for head in loop(0, x.size(1)):
-            low, high = (Array(x[row, head].address(at), F32, cos_sin.shape[2:]) for at in (0, distance))
-            for at in cos_sin.chunks():
-                a, b, cos, sin = (part.read(at) for part in (low, high, cos_sin[row, 0], cos_sin[row, 1]))
-                sin = sin * direction
-                low.write(at, a * cos - b * sin)
-                high.write(at, b * cos + a * sin)
+            for at in loop(0, vectorized, _ROTATION_LANES):
+                rotate_lanes(x[row, head], cos_sin[row], at, _ROTATION_LANES)
+            for at in loop(vectorized, pairs):
+                rotate_lanes(x[row, head], cos_sin[row], at, 1)
