@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import gc
 import importlib
-import os
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from dcnr.devtools.bench.processes import peak_bytes, prepare_baseline, replies
+from dcnr.devtools.bench.processes import match_instruction_set, peak_bytes, prepare_baseline, replies
 from dcnr.model.lora import LoRA
 from dcnr.platform.allocator import return_freed_memory
 from dcnr.platform.available_memory import available_bytes
@@ -24,8 +23,7 @@ lengths fragment the heap (measured: with 1.8, SmolLM2-1.7B runs out of 24 GB)."
 
 def baseline(folder: str) -> Iterator[dict[str, Any]]:
     """In a child process: replies to each request with the result of :meth:`Peft.train`."""
-    if os.environ.get("DCNR_KERNELS") == "avx2":  # Both sides get the same instructions.
-        os.environ.update(ATEN_CPU_CAPABILITY="avx2", MKL_ENABLE_INSTRUCTIONS="AVX2", ONEDNN_MAX_CPU_ISA="AVX2")
+    match_instruction_set()
     prepare_baseline()
     return replies(Peft(folder).train)
 

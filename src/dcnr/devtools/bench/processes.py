@@ -91,6 +91,12 @@ def replies(handle: Callable[..., Any]) -> Iterator[Any]:
     return (handle(**json.loads(line)) for line in sys.stdin)
 
 
+def match_instruction_set() -> None:
+    """Limit torch, before it is loaded, to AVX2 if the native kernels are."""
+    if os.environ.get("DCNR_KERNELS") == "avx2":
+        os.environ.update(ATEN_CPU_CAPABILITY="avx2", MKL_ENABLE_INSTRUCTIONS="AVX2", ONEDNN_MAX_CPU_ISA="AVX2")
+
+
 def prepare_baseline() -> None:
     """Load torch with the allocator settings of a PNode, which speed a baseline up too, but without deterministic mode."""
     prepare(int(os.environ["OMP_NUM_THREADS"]))
