@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+
+from tokenizers import Tokenizer
 
 from dcnr.errors import InvalidData
 from dcnr.huggingface.fields import CONFIG, ConfigFields, one_of, read_rope, refusal
@@ -115,10 +118,12 @@ def _weights(folder: Path, config: EncoderConfig) -> dict[str, Parameter]:
 
 def _tokenizer(folder: Path, config: EncoderConfig) -> bytes:
     document: dict[str, Any] = json.loads(read_tokenizer(folder, {}, config.vocab_size).data or "{}")
-    if not document.get("post_processor"):
-        raise InvalidData(f"{folder}: expected a {TOKENIZER} that begins each text with a CLS token")
     # Merges as strings load in half the memory of merges as pairs, but cannot have spaces in their tokens.
-    merges = document["model"].get("merges")
+    merges = document.get("model", {}).get("merges")
     if merges and not any(" " in part for merge in merges for part in merge):
         document["model"]["merges"] = [" ".join(merge) for merge in merges]
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
+    data = json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
+    with suppress(ValueError):
+        if Tokenizer.from_buffer(data).encode("").ids:
+            return data
+    raise InvalidData(f"{folder}: expected a valid {TOKENIZER} that begins each text with a CLS token")

@@ -72,7 +72,7 @@ class Encoder:
             await self._end_process()
 
     async def _settled(self) -> None:
-        if self._exchange is not None:
+        if self._exchange is not None and not self._exchange.done():
             await asyncio.wait([self._exchange])
 
     async def _ask(self, texts: list[str]) -> Vectors | str:

@@ -12,6 +12,7 @@ import sys
 from pathlib import Path
 
 from dcnr.errors import DCNRError
+from dcnr.json_documents import parsing
 from dcnr.platform import allocator, machine, processes
 from dcnr.platform.durable import open_file
 from dcnr.roles.child import open_pipes
@@ -41,7 +42,8 @@ def _serve(pipes: frames.Pipes, path: Path, threads: int) -> None:
 
     if folder := os.environ.get(KERNEL_CACHE, machine.cache_folder(os.environ) / "kernels"):
         cache_in(Path(folder))
-    file = EncoderFile(open_file(path))
+    with parsing("encoder file"):
+        file = EncoderFile(open_file(path))
     allocator.return_freed_memory()  # Parsing the tokenizer has taken twice its size. LLVM is loaded only now.
     model = EncoderModel(file, find_target(chosen_target() or NATIVE), threads)
     while True:
