@@ -9,6 +9,8 @@ import { bytes, count, documentDate, moment, number, sentence } from "../words.j
 
 const POLL_MS = 5000;
 
+const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+
 // Says why search is by keywords or incomplete, and how far the passages are encoded.
 function SearchState() {
   const [{ notice, vectors }, setState] = useState({});
@@ -20,7 +22,7 @@ function SearchState() {
     return () => clearInterval(timer);
   }, []);
   return html`
-    ${notice && html`<p class="muted note">${sentence(notice)}</p>`}
+    ${notice && html`<p class="muted note">${withCode(sentence(notice))}</p>`}
     ${
       vectors?.done < vectors?.total &&
       html`<progress aria-label="Encoded passages" value=${vectors.done} max=${vectors.total} />`
