@@ -18,13 +18,16 @@ _DEFAULTS = """
 address, article, aside, blockquote, caption, center, dd, details, dialog, div, dl, dt, fieldset, figcaption, figure, footer,
 form, h1, h2, h3, h4, h5, h6, header, hr, legend, main, ol, p, pre, section, summary, table, td, th, tr, ul { display: block }
 li { display: list-item }  button, label { display: inline-block }  [hidden], dialog:not([open]) { display: none }
-del, s, strike { text-decoration: line-through }  sup { vertical-align: super }  sub { vertical-align: sub }
+del { text-decoration: line-through !important }  s, strike { text-decoration: line-through }
+sup { vertical-align: super !important }  sub { vertical-align: sub !important }
+input[type=checkbox], input[type=radio] { opacity: 1 !important }
 b, strong { font-weight: bold }  pre, textarea { white-space: pre }  ol { list-style: decimal }  ul { list-style: disc }
 q::before, q::after { content: '"' }  rt::before { content: "(" }  rt::after { content: ")" }
 """
+"""A browser's own style sheet. A rule is important if pages reset it only to draw the same meaning in another way."""
 _INHERITED = {"visibility", "font-family", "font-size", "font-weight", "white-space", "list-style"}
 _PROPERTIES = {*_INHERITED, "display", "opacity", "text-decoration", "vertical-align", "content"}
-_SHORTHANDS = {"text-decoration-line": "text-decoration", "list-style-type": "list-style"}
+_SHORTHANDS = {"text-decoration-line": "text-decoration", "list-style-type": "list-style", "font": "font-size"}
 _ATTRIBUTES = {"font": ("face", "font-family"), "ol": ("type", "list-style"), "li": ("type", "list-style")}
 """The attribute of a tag that sets a property."""
 _WIDE_SCREEN = re.compile(r"(?:only|all|screen|and|\(min-width:[^)]*\)|\s)*", re.IGNORECASE)

@@ -4,47 +4,28 @@ from __future__ import annotations
 
 import html
 import re
-from itertools import pairwise, zip_longest
 
 from docutils.core import publish_parts
 from docutils.utils import Reporter, SystemMessage
 from lxml import etree
 from markdown_it import MarkdownIt
 
+from dcnr.data.documents.aligned import aligned_table
 from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
-from dcnr.data.documents.tables import Cell, table_blocks
 from dcnr.errors import InvalidData
 
 _CHARSET_BYTES = 2048
 """Length of an HTML file's beginning that is searched for a declared encoding."""
-_COLUMNS_LEAST = 3
-"""Aligned text with fewer columns is more often a list than a table."""
-_RULE = re.compile(r"[-=+|:_\s]*")
 _DOCUTILS_SETTINGS = {
     **{"file_insertion_enabled": False, "raw_enabled": False, "_disable_config": True, "embed_stylesheet": False},
     **{"halt_level": Reporter.WARNING_LEVEL, "warning_stream": False, "traceback": True, "syntax_highlight": "none"},
 }
 _DOCUTILS_LISTS = re.compile(r'<ol class="(lower|upper)(alpha|roman)')
-_FRONT_MATTER = re.compile(r"\A---\r?\n(?=\w+:)(?s:.*?)\n---\r?\n")
-_WITHOUT_END_TAG = {
-    "br",
-    "hr",
-    "img",
-    "input",
-    "wbr",
-    "col",
-    "source",
-    "p",
-    "li",
-    "tr",
-    "td",
-    "th",
-    "dt",
-    "dd",
-    "option",
-}
+_FRONT_MATTER = re.compile(r"\A---\r?\n(?=[\w-]+:)(?s:.*?)\n---\r?\n")
+_START_TAG = re.compile(r"(?<!\]\()<(!--|[\w-]+(?=[\s>]))")
+_WITHOUT_END_TAG = re.compile(r"w?br|hr|img|input|col|source|meta|link|a|p|div|li|t[rdh]|d[td]|option")
 _RAW_TEXT_TAG = re.compile(r"</?(script|style|title|textarea|xmp|iframe|noembed|noframes|plaintext)\b", re.IGNORECASE)
 _NO_MARKUP = "\u200b"
 """A zero-width space, which keeps Markdown from recognizing markup. Unlike a backslash, it leaves no trace in code."""
@@ -52,26 +33,8 @@ _NO_MARKUP = "\u200b"
 
 def read_text(data: bytes) -> Extracted:
     text, note = decoded(data)
-    blocks = []
-    for paragraph in re.split(r"\n\s*\n", "\n".join(text.splitlines())):
-        rows = _columns([line for line in paragraph.splitlines() if not _RULE.fullmatch(line)])
-        is_table = len(rows) > 1 and len(rows[0]) >= _COLUMNS_LEAST
-        blocks += table_blocks([list(map(Cell, row)) for row in rows]) if is_table else [Block(paragraph)]
-    return Extracted(blocks, note=note)
-
-
-def _columns(lines: list[str]) -> list[list[str]]:
-    """Divides lines at the bars, tabs or gaps that all of them have."""
-    for separator in "|\t":
-        rows = [line.split(separator) for line in lines]
-        if len(set(map(len, rows))) == 1 and sum(map(any, zip(*rows, strict=True))) >= _COLUMNS_LEAST:
-            return rows
-    lines = [line.expandtabs() for line in lines]
-    if not lines or "  " not in lines[0].strip():
-        return []
-    silhouette = "".join(map(max, zip_longest(*lines, fillvalue=" ")))
-    edges = [0, *(gap.end() for gap in re.finditer(r"(?<=\S) {2,}(?=\S)", silhouette)), None]
-    return [[line[start:end] for start, end in pairwise(edges)] for line in lines]
+    paragraphs = re.split(r"\n\s*\n", "\n".join(text.splitlines()))
+    return Extracted([block for one in paragraphs for block in aligned_table(one) or [Block(one)]], note=note)
 
 
 def read_rst(data: bytes) -> Extracted:
@@ -86,15 +49,16 @@ def read_rst(data: bytes) -> Extracted:
 
 def read_markdown(data: bytes) -> Extracted:
     text, note = decoded(data)
-    text = _FRONT_MATTER.sub("", text)
-    # A tag that is never closed is prose, as in "write to <name>". A footnote would pass for the target of a link.
-    tags = _WITHOUT_END_TAG | set(re.findall(r"</([\w-]+)", text.lower())) | ({"!--"} if "-->" in text else set())
-    text = re.sub(
-        r"(?<!\]\()<(!--|[\w-]+(?=[\s>]))",
-        lambda tag: tag[0] if tag[1].lower() in tags else f"<{_NO_MARKUP}{tag[1]}",
-        text,
-    )
-    text = re.sub(r"(?m)^(?=\[\^.+?\]:)", f"\n{_NO_MARKUP}", text)
+    text = _FRONT_MATTER.sub("<x-unread>front matter</x-unread>\n\n", text)
+    closed = set(re.findall(r"</([\w-]+)", text.lower())) | ({"!--"} if "-->" in text else set())
+
+    def markup_or_prose(tag: re.Match[str]) -> str:
+        """A tag that is never closed is prose, as in "write to <name>"."""
+        name = tag[1].lower()
+        return tag[0] if name in closed or _WITHOUT_END_TAG.fullmatch(name) else f"<{_NO_MARKUP}{tag[1]}"
+
+    text = _START_TAG.sub(markup_or_prose, text)
+    text = re.sub(r"(?m)^(?=\[\^.+?\]:)", f"\n{_NO_MARKUP}", text)  # A footnote would pass for the target of a link.
     parser = MarkdownIt("js-default", {"html": True})
     tokens = parser.parse(text)
     for token in (child for one in tokens for child in one.children or ()):
@@ -115,4 +79,10 @@ def _of_html(text: str, note: str) -> Extracted:
     root = etree.fromstring(f"{text}<p>".encode(), parser)
     if root is None or parser.error_log.filter_from_fatals():
         raise InvalidData("it has unclosed tags, or they are nested too deeply")
+    for form in root.xpath("(//tbody|//tr)/form"):  # It would separate rows or cells from their table.
+        form.tag = "x-wrapper"
+    etree.strip_tags(root, "x-wrapper")
+    for path, kind in {"//link[@rel='stylesheet']": "linked style sheets", "//embed": "embedded files"}.items():
+        if root.xpath(path):
+            etree.SubElement(root, "x-unread").text = kind
     return render([(0, root)], root.findtext("head/title") or "", note)

@@ -17,7 +17,7 @@ from dcnr.data.documents.typography import TICKED, UNTICKED, advance, bullet, in
 Properties = dict[str, str]
 _FIXED = {
     **UNREAD,
-    **{"s": " ", "tab": " ", "line-break": "<br/>"},
+    **{"s": " ", "tab": "<x-tab/>", "line-break": "<br/>"},
     **dict.fromkeys(("tracked-changes", "forms", "note-citation", "number", "placeholder", "script"), ""),
     **dict.fromkeys(("covered-table-cell", "index-title-template", "desc", "binary-data"), ""),
 }

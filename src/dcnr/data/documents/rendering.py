@@ -1,6 +1,6 @@
 """Turns an HTML tree into the blocks that a browser shows. The readers of other formats translate their files into HTML.
 
-They may use three more tags: ``x-footnote`` and ``x-box``, whose content follows the paragraph in which they stand, and
+They may use more tags: ``x-footnote`` and ``x-box``, whose content follows the paragraph in which they stand, ``x-tab``, and
 ``x-unread``, whose text names something that is not read. The attribute ``x-label`` is a paragraph's automatic number.
 """
 
@@ -9,13 +9,15 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from lxml import etree
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.aligned import aligned_table
 from dcnr.data.documents.css import Style, computed_styles
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
+from dcnr.data.documents.passages import CELL_SEPARATOR, HEADING_CHARACTERS, Block, Extracted, clean
 from dcnr.data.documents.tables import Cell, table_blocks
 from dcnr.data.documents.typography import BOXES, TICKED, UNKNOWN, UNTICKED, in_font, integer, numeral, script
 
@@ -32,6 +34,7 @@ _NUMERALS = {
     **{first: first for first in "1aAiI"},
 }
 _ZERO = re.compile(r"[0.]+[a-z%]*")
+_FOOTNOTE = re.compile(r"\[\^\d+\]: ")
 _BOLD = re.compile(r"bold|[6-9]00")
 _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
 
@@ -51,7 +54,7 @@ class _Flow:
 
     def end_paragraph(self) -> None:
         if self.line.strip():
-            self.blocks.append(Block(f"{self.label} {self.line}".translate(BOXES).strip(), self.level))
+            self.blocks.append(Block(f"{self.label} {self.line}".translate(BOXES).strip(" "), self.level))
             self.label = ""
         self.blocks += self.floats
         self.line, self.floats = "", []
@@ -63,7 +66,10 @@ def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = ""
     blocks = []
     for page, root in pages:
         renderer.styles = computed_styles(root)
-        blocks += [one._replace(page=page) for one in renderer.flow(root).blocks]
+        for has_tabs, group in groupby(renderer.flow(root).blocks, lambda one: "\t" in one.text and not one.level):
+            paragraphs = list(group)
+            table = aligned_table("\n".join(one.text for one in paragraphs), is_monospaced=False) if has_tabs else []
+            blocks += [one._replace(page=page) for one in table or paragraphs]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
         renderer.left_out.add("unknown symbols")
     omissions = f"left out: {', '.join(sorted(renderer.left_out))}" if renderer.left_out else ""
@@ -91,12 +97,17 @@ class _Renderer:
                 continue
             label = self._label(element)  # A struck item keeps its number from the next one.
             if not self._is_valid(element):
+                if _is_struck(self.styles[element]) and " " in "".join(element.itertext()):
+                    flow.line += " "  # The words beside it stay apart.
                 walk.skip_subtree()
                 continue
             self._separate(element, flow)
             opened[element] = len(flow.line)
             flow.level = _HEADINGS.get(element.tag, flow.level)
-            flow.label = f"{flow.label} {label}".strip()
+            if label and not any(map(str.strip, element.itertext())):  # A number that stands alone, such as "§ 3".
+                flow.line += f"{label} "
+            else:
+                flow.label = f"{flow.label} {label}".strip()
             flow.line += self._generated(element, "before")
             if element is not root and self._replace(element, flow):
                 walk.skip_subtree()
@@ -129,7 +140,7 @@ class _Renderer:
         if element.tag in _NO_CONTENT:
             return False
         is_hidden = style.get("display") == "none" or _ZERO.fullmatch(style.get("opacity", ""))
-        if not is_hidden and "line-through" not in style.get("text-decoration", ""):
+        if not is_hidden and not _is_struck(style):
             return True
         if any(map(str.strip, element.itertext())):
             self.left_out.add("hidden text" if is_hidden else "struck text")
@@ -174,6 +185,8 @@ class _Renderer:
         match element.tag:
             case "br":
                 flow.line += "\n"
+            case "x-tab":
+                flow.line += "\t"
             case "input" | "select":
                 flow.line += f" {_control_value(element)} "
             case "math":
@@ -186,7 +199,7 @@ class _Renderer:
                 self._footnote_count += 1
                 mark = f"[^{self._footnote_count}]"
                 flow.line += mark
-                flow.floats.append(Block(f"{mark}: {_joined(self.flow(element))}"))
+                flow.floats.append(Block(f"{mark}: {_joined(self.flow(element).blocks)}"))
             case "x-unread":
                 self.left_out.add(element.text)
             case tag if tag in _UNREAD:
@@ -198,32 +211,45 @@ class _Renderer:
         return True
 
     def _table(self, table: Element) -> list[Block]:
-        rows = []
+        rows: list[list[Cell]] = []
         sections = [one for one in table if self._is_valid(one)]
         captions = [table.text or "", *(one.tail or "" for one in table)]  # Browsers show stray text above the table.
         for section in sorted(sections, key=lambda one: (one.tag != "thead", one.tag == "tfoot")):
             own_rows = section.xpath("self::tr|tr")
             if not own_rows:
-                captions.append(_joined(self.flow(section)))
+                captions.append(_joined(self.flow(section).blocks))
             for row in own_rows:
                 cells = [one for one in row if self._is_valid(one) or self.styles[one].get("display") != "none"]
                 if self._is_valid(row):
-                    rows.append([self._cell(one) for one in cells if one.tag not in _NO_CONTENT])
+                    rows.append(
+                        [self._cell(one, captions, is_on_top=not rows) for one in cells if one.tag not in _NO_CONTENT]
+                    )
                 else:
                     rows.append([])  # It counts for the cells that span it.
         return table_blocks(rows, clean("\n".join(captions)))
 
-    def _cell(self, cell: Element) -> Cell:
+    def _cell(self, cell: Element, captions: list[str], *, is_on_top: bool) -> Cell:
         flow, section = self.flow(cell), cell.getparent().getparent()
         is_header = cell.tag == "th" or section.tag == "thead" or bool(flow.blocks and flow.is_bold)
         rows = integer(cell.get("rowspan"), 1) or 1 + len(cell.xpath("../following-sibling::tr"))
-        return Cell(_joined(flow), rows, integer(cell.get("colspan"), 1), is_header)
+        if is_on_top:  # Every row would repeat the footnotes of a header.
+            captions += [one.text for one in flow.blocks if _FOOTNOTE.match(one.text)]
+            text = " ".join(
+                _joined([one]) if one.row else one.text for one in flow.blocks if not _FOOTNOTE.match(one.text)
+            )
+        else:
+            text = _joined(flow.blocks)
+        return Cell(text, rows, integer(cell.get("colspan"), 1), is_header)
 
 
-def _joined(flow: _Flow) -> str:
-    """Returns a flow as one paragraph. The rows of an inner table stand in parentheses."""
-    text = "\n".join(f"({one.text.replace(' | ', ', ')})" if one.row else one.text for one in flow.blocks)
-    return re.sub(r"(?<=\d)\n(?=\d)", "; ", clean(text))
+def _is_struck(style: Style) -> bool:
+    return "line-through" in style.get("text-decoration", "")
+
+
+def _joined(blocks: list[Block]) -> str:
+    """Returns blocks as one paragraph, in which names and numbers stay apart. An inner table's rows stand in parentheses."""
+    text = "\n".join(f"({one.text.replace(CELL_SEPARATOR, ', ')})" if one.row else one.text for one in blocks)
+    return re.sub(r"(?<=\w)\n(?=(\w))", lambda end: " " if end[1].islower() else "; ", clean(text))
 
 
 def _is_layout(table: Element) -> bool:

@@ -29,7 +29,7 @@ _SYMBOLS = {
 }
 _SCRIPTABLE = "0123456789+-−=()"
 _SCRIPTS = {"^": str.maketrans(_SCRIPTABLE, "⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻⁻⁼⁽⁾"), "_": str.maketrans(_SCRIPTABLE, "₀₁₂₃₄₅₆₇₈₉₊₋₋₌₍₎")}
-_SAME_ON_BASELINE = re.compile(r"st|nd|rd|th|er?|re|ème|[ºª]|\W*|\[.*\]")
+_SAME_ON_BASELINE = re.compile(r"st|nd|rd|th|er?|re|ème|[ºª]|[*†‡°′″®©™.,]+|\[.*\]")
 """Endings of ordinal numbers, signs, and marks in brackets."""
 _ROMAN_DIGITS = "", "i", "ii", "iii", "iv", "v", "vi", "vii", "viii", "ix"
 _SPELLED_NUMBERS = range(1, 1000)

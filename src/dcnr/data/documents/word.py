@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 from html import escape
 
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.office import OFF, PAGE_NUMBER, UNREAD, Package, cell, formatted, paragraph, tree, value
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.typography import TICKED, UNTICKED, in_font, integer
@@ -17,7 +18,7 @@ from dcnr.data.documents.word_styles import Numbering, Properties, is_on, proper
 
 _FIXED = {
     **UNREAD,
-    **{"tab": " ", "ptab": " ", "noBreakHyphen": "-", "br": "<br/>", "cr": "<br/>"},
+    **{"tab": "<x-tab/>", "ptab": " ", "noBreakHyphen": "-", "br": "<br/>", "cr": "<br/>"},
     **dict.fromkeys(("pPr", "rPr", "tcPr", "sdtPr", "del", "moveFrom", "Fallback"), ""),
 }
 """Translations that do not depend on an element's content. A ``Fallback`` is a copy for older programs."""
@@ -47,11 +48,21 @@ def read_docx(data: bytes) -> Extracted:
     return render([(0, root)], package.title(), note)
 
 
+@dataclass(slots=True)
+class _Cell:
+    """A cell whose spans grow as the cells that it covers are read."""
+
+    content: str
+    columns: int
+    is_header: bool
+    rows: int = 1
+
+
 class _Translator:
     def __init__(self, package: Package, related: dict[str, str]) -> None:
         self.numbering = Numbering(package.part(related.get("numbering", "")))
         self._unfinished = ""
-        """Text before a deleted or hidden paragraph mark, which the next paragraph continues."""
+        """A drop cap, or text before a deleted or hidden paragraph mark, which the next paragraph continues."""
         self._styles = resolved_styles(package.part(related.get("styles", "")))
         self._notes = {
             (f"{one.tag}Reference", one.get("id")): one
@@ -65,13 +76,16 @@ class _Translator:
         match element.tag:
             case tag if tag in _FIXED:
                 return _FIXED[tag]
+            case "body":
+                content = self._content(element, style)
+                return content + ("<x-unread>text after an unclosed field</x-unread>" if any(self._fields) else "")
             case "p":
                 return self._paragraph(element)
             case "r":
                 return self._run(element, style)
             case "t":
                 return "" if any(self._fields) else escape(in_font(element.text or "", style.get("rFonts", "")))
-            case "sym":
+            case "sym" | "symEx":
                 return escape(in_font(chr(int(element.get("char", "20"), 16)), element.get("font", "")))
             case "fldChar" | "instrText":
                 return self._field(element)
@@ -106,7 +120,8 @@ class _Translator:
         label = "" if is_removed else self.numbering.label(style)
         content, self._unfinished = self._unfinished, ""
         content += self._content(element, style)
-        if is_removed and element.xpath("following-sibling::*[1][self::p]"):
+        is_drop_cap = value(element, "pPr/framePr/@dropCap") in ("drop", "margin")
+        if (is_removed or is_drop_cap) and element.xpath("following-sibling::*[1][self::p]"):
             self._unfinished = content
             return ""
         outline = integer(style.get("outlineLvl"), _BODY_TEXT_LEVEL)
@@ -144,35 +159,33 @@ class _Translator:
         return _field_text(code, kind == "separate") if code and not any(self._fields) else ""
 
     def _table(self, table: Element) -> str:
-        rows: list[list[tuple[Element, str, int, bool]]] = []
-        heights: dict[Element, int] = {}
-        above: dict[int, Element] = {}
+        rows: list[list[_Cell]] = []
+        above: dict[int, _Cell] = {}
+        table_style = self._styles.get(value(table, "tblPr/tblStyle/@val"), {})
+        has_header = "firstRow" in table_style and value(table, "tblPr/tblLook/@firstRow") not in OFF
         for row in _children(table, "tr"):
             row_style = properties(row, "trPr/*")
             if "del" in row_style:
                 continue
+            is_header = is_on(row_style, "tblHeader") or (has_header and not rows)
             column, current = integer(row_style.get("gridBefore")), {}
-            cells = [(row, "", column, False)] if column else []
+            cells = [_Cell("", column, is_header)] if column else []
             for one in _children(row, "tc"):
                 style = properties(one, "tcPr/*")
                 width = integer(style.get("gridSpan"), 1)
                 if style.get("vMerge", "restart") != "restart" and column in above:
                     current[column] = above[column]
-                    heights[above[column]] += 1
-                elif style.get("hMerge", "restart") == "restart":
-                    current[column], heights[one] = one, 1
+                    current[column].rows += 1
+                elif style.get("hMerge", "restart") != "restart" and cells:
+                    cells[-1].columns += width
+                else:
                     is_placeholder = one.getparent().tag == "sdtContent" and one.xpath("../../sdtPr/showingPlcHdr")
-                    content = "" if is_placeholder else self._content(one, {})
-                    cells.append((one, content, width, is_on(row_style, "tblHeader")))
-                elif cells:
-                    left, content, left_width, is_header = cells.pop()
-                    cells.append((left, content, left_width + width, is_header))
+                    current[column] = _Cell("" if is_placeholder else self._content(one, {}), width, is_header)
+                    cells.append(current[column])
                 column += width
             rows.append(cells)
             above = current
-        lines = (
-            "".join(cell(text, heights.get(one, 1), width, head) for one, text, width, head in row) for row in rows
-        )
+        lines = ("".join(cell(one.content, one.rows, one.columns, one.is_header) for one in row) for row in rows)
         return f"<table><tr>{'</tr><tr>'.join(lines)}</tr></table>"
 
 

@@ -35,6 +35,7 @@ def resolved_styles(root: Element) -> dict[str, Properties]:
     own = {}
     for style in root.iterfind("style"):
         settings = own[style.get("styleId")] = properties(style, "basedOn", "rPr/*", "pPr/*", "pPr/numPr/*")
+        settings |= {part.get("type"): "on" for part in style.iterfind("tblStylePr")}  # Such as a table's "firstRow".
         if heading := re.fullmatch(r"(?i)title|heading (\d)", value(style, "name/@val")):
             settings["outlineLvl"] = str(integer(heading[1]) - 1)
         elif value(style, "name/@val").lower() == "subtitle":

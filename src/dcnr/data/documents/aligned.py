@@ -1,0 +1,38 @@
+"""Recognizes tables that are typed with bars, tabs or spaces, whose empty cells would vanish with the whitespace."""
+
+from __future__ import annotations
+
+import re
+from itertools import pairwise, takewhile, zip_longest
+
+from dcnr.data.documents.passages import Block
+from dcnr.data.documents.tables import Cell, table_blocks
+
+_COLUMNS_LEAST = 3
+"""Aligned text with fewer columns is more often a list than a table."""
+_RULE = re.compile(r"[-=+|:_\s]*")
+_GAP = re.compile(r"[|\t]|  ")
+
+
+def aligned_table(text: str, *, is_monospaced: bool = True) -> list[Block]:
+    """Returns the blocks of a paragraph that is a table, and none for any other."""
+    lines = [line for line in text.splitlines() if not _RULE.fullmatch(line)]
+    caption = list(takewhile(lambda line: not _GAP.search(line.strip()), lines))
+    lines = lines[len(caption) :]
+    if len(lines) <= 1:
+        return []
+    candidates = [[line.split(separator) for line in lines] for separator in "|\t"]
+    if is_monospaced:
+        candidates.append(_split_at_gaps([line.expandtabs() for line in lines]))
+    for rows in candidates:
+        columns = [column for column in zip(*rows, strict=False) if "".join(column).strip()]
+        is_regular = len(set(map(len, rows))) == 1 and all(column[0].strip() for column in columns[1:])
+        if is_regular and len(columns) >= _COLUMNS_LEAST:
+            return table_blocks([list(map(Cell, row)) for row in rows], "\n".join(caption))
+    return []
+
+
+def _split_at_gaps(lines: list[str]) -> list[list[str]]:
+    overlaid = "".join(map(max, zip_longest(*lines, fillvalue=" ")))
+    edges = [0, *(gap.end() for gap in re.finditer(r"(?<=\S) {2,}(?=\S)", overlaid)), None]
+    return [[line[start:end] for start, end in pairwise(edges)] for line in lines]
