@@ -15,12 +15,14 @@ from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.errors import InvalidData
+from dcnr.people.documents import DOCUMENT_BYTES
 
 _CHARSET_BYTES = 2048
 """Length of an HTML file's beginning that is searched for a declared encoding."""
 _DOCUTILS_SETTINGS = {
     **{"file_insertion_enabled": False, "raw_enabled": False, "_disable_config": True, "embed_stylesheet": False},
     **{"halt_level": Reporter.WARNING_LEVEL, "warning_stream": False, "traceback": True, "syntax_highlight": "none"},
+    "line_length_limit": DOCUMENT_BYTES,
 }
 _DOCUTILS_LISTS = re.compile(r'<ol class="(lower|upper)(alpha|roman)')
 _FRONT_MATTER = re.compile(r"\A---\r?\n(?=[\w-]+:)(?s:.*?)\n---\r?\n")

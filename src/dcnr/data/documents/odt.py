@@ -154,13 +154,11 @@ class Translator:
         counts[depth] = integer(item.get("start-value"), counts[depth])
         if "bullet-char" in level.attrib:
             return bullet(level.get("bullet-char"), self._font({k: v for one in level for k, v in one.items()}))
-        numbers = (
-            numeral(
-                counts.setdefault(index, integer(one.get("start-value"), 1)), one.get("num-format", "").split(",")[0]
-            )
-            for index, one in levels.items()
-            if depth - integer(level.get("display-levels"), 1) < index <= depth
-        )
+        numbers = []
+        for index in sorted(one for one in levels if one <= depth):  # A skipped level counts as one item.
+            count = counts.setdefault(index, integer(levels[index].get("start-value"), 1))
+            if depth - index < integer(level.get("display-levels"), 1):
+                numbers.append(numeral(count, levels[index].get("num-format", "").partition(",")[0]))
         return f"{level.get('num-prefix', '')}{'.'.join(filter(None, numbers))}{level.get('num-suffix', '')}"
 
 
