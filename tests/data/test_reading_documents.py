@@ -121,7 +121,7 @@ async def test_each_bad_file_is_refused_with_its_cause_and_the_next_one_is_read(
         ("long.pdf", pdf(*[""] * 2001), "2,001 pages"),
         ("long.txt", b"word " * 700_000, "3 MiB of text"),
         ("bomb.docx", zip_bomb(), "unpacks to more than 256 MiB"),
-        ("sheet.xlsx", b"PK", "expected text, Markdown"),
+        ("book.epub", b"PK", "expected text, Markdown"),
     ]
     async with aclosing(Reader()) as reader:
         for name, data, cause in refused:

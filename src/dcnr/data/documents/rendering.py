@@ -50,7 +50,8 @@ class _Flow:
     """The number of a list's item, which waits for the item's first text."""
     floats: list[Block] = field(default_factory=list)
     """Footnotes and text boxes that follow the current paragraph."""
-    is_bold: bool = True
+    boldness: set[bool] = field(default_factory=set)
+    """Whether each piece of text is bold."""
 
     def end_paragraph(self) -> None:
         if self.line.strip():
@@ -154,8 +155,8 @@ class _Renderer:
             if style.get("visibility") in ("hidden", "collapse") or _ZERO.fullmatch(style.get("font-size", "")):
                 self.left_out.add("hidden text")
                 text = " "
-            elif not _BOLD.match(style.get("font-weight", "")):
-                flow.is_bold = False
+            else:
+                flow.boldness.add(bool(_BOLD.match(style.get("font-weight", ""))))
         if not style.get("white-space", "").startswith("pre"):
             text = re.sub(r"\s", " ", text)
         flow.line += in_font(text, style.get("font-family", "").partition(",")[0])
@@ -230,7 +231,7 @@ class _Renderer:
 
     def _cell(self, cell: Element, captions: list[str], *, is_on_top: bool) -> Cell:
         flow, section = self.flow(cell), cell.getparent().getparent()
-        is_header = cell.tag == "th" or section.tag == "thead" or bool(flow.blocks and flow.is_bold)
+        is_header = cell.tag == "th" or section.tag == "thead" or flow.boldness == {True}
         rows = integer(cell.get("rowspan"), 1) or 1 + len(cell.xpath("../following-sibling::tr"))
         if is_on_top:  # Every row would repeat the footnotes of a header.
             captions += [one.text for one in flow.blocks if _FOOTNOTE.match(one.text)]
