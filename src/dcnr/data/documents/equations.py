@@ -28,6 +28,7 @@ def linear(element: Element) -> str:
         case _, []:
             return str(element.text or "")
         case _, [base, *scripts] if tag in _SCRIPTS:
+            base = f"({base.strip()})" if "/" in base and base.endswith(" ") else base  # A bare fraction.
             return base + "".join(map(script, scripts, _SCRIPTS[tag]))
         case "f" | "mfrac", [above, below]:
             has_bar = setting("type", "") != "noBar" and element.get("linethickness") != "0"

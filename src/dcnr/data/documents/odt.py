@@ -61,6 +61,8 @@ class Translator:
         tag = element.tag
         if tag == "control" and element.get("control") in self._controls:
             return f" {escape(_control_value(self._controls[element.get('control')]))} "
+        if tag == "image" and element.xpath("preceding-sibling::object"):  # Its preview.
+            return ""
         if tag in _FIXED:
             return _FIXED[tag]
         if tag.endswith("-source") or (tag == "title" and element.getparent().tag not in _FAMILIES):
