@@ -21,8 +21,9 @@ def check(seed, extension, data):
     texts = [f"{one.title}\n{one.heading}\n{one.text}" for one in passages]
     whole = "\n".join(texts)
     assert "void" not in whole, seed
+    prose = whole.replace(" | ", " ") if extension == ".pdf" else whole  # There, the gap of struck text becomes a bar.
     for sentence in (document.sentence(), *document.numbered()):
-        assert sentence in whole, (seed, whole)
+        assert sentence in prose, (seed, whole)
     names, *rows = document.rows
     for row in rows:
         line = " | ".join(f"{name}: {value}" for name, value in zip(names, row, strict=True) if value)
