@@ -33,6 +33,10 @@ CASES = {
     "keys and numbers": ("Kids,5 €;Men,6.50 €", "Kids | 5 €;Men | 6.50 €"),
     "marked header": ("*Boat,*Rack;Heron,top", "Boat: Heron | Rack: top"),
     "no header": ("Mon,9:00,Ann;Tue,,Ben;Wed,8:00,", "Mon | 9:00 | Ann;Tue |  | Ben;Wed | 8:00"),
+    "keys and mixed numbers": ("Members,250;Active,92%", "Members | 250;Active | 92%"),
+    "weekdays": ("Monday,Ann,Gym;Friday,Ben,Pool", "Monday | Ann | Gym;Friday | Ben | Pool"),
+    "numbered columns": ("Who,1,2,3;Ann,4,5,6", "Who: Ann | 1: 4 | 2: 5 | 3: 6"),
+    "title of two cells": ("Fees,,Draft;Who,Fee,Key;Ann,4,6", "Fees | Draft;Who: Ann | Fee: 4 | Key: 6"),
     "frame": ("One.;Two.", "One.;Two."),
 }
 
@@ -60,6 +64,12 @@ def test_each_passage_has_whole_rows_with_the_caption_and_unit_of_their_table():
         assert "Boat:" not in text or ("Rentals" in text and "In euros." in text)
         assert "Room:" not in text or "In pounds" in text
     assert "euros" not in passages[-1]
+
+
+def test_a_first_row_that_may_be_a_header_begins_each_passage():
+    passages = cut(table(";".join(["Boat,Rack", *(f"Otter {n},shelf {n}" for n in range(90))])), "")
+    assert len(passages) > 1
+    assert all(one.text.startswith("Boat | Rack\n") and one.text.count("Rack") == 1 for one in passages)
 
 
 def test_the_parts_of_a_wide_row_repeat_its_first_cell():

@@ -136,9 +136,11 @@ def _parts(section: list[Block]) -> Iterator[_Part]:
             yield from (_Part(page, text) for page, text in _pieces(section[start:end]))
             continue
         before = section[max(0, start - _CONTEXT_PARAGRAPHS - 1) : start]
-        above = _joined(*reversed(_context(before[::-1]))) or _shortened(section[start].caption, _CONTEXT_TOKENS)
+        context = _joined(*reversed(_context(before[::-1])))
         below = _joined(*_context(section[end : end + _CONTEXT_PARAGRAPHS + 1], is_below=True))
         for row in section[start:end]:
+            caption = _shortened(row.caption, _CONTEXT_TOKENS).splitlines()
+            above = _joined(context, *(line for line in caption if line not in context))
             for text in _divided(row.text, TOKENS_MOST - tokens(_joined(above, " ", below))):
                 yield _Part(row.page, text, "\n" if row.row > 1 else "\n\n", above, below)
 
@@ -162,7 +164,7 @@ def _divided(row: str, room_tokens: float) -> Iterator[str]:
     if tokens(key) > _CONTEXT_TOKENS:
         key = ""
     while (fitting := _shortened(row, room_tokens)) != row:
-        least = len(_shortened(row, room_tokens / 2))
+        least = len(_shortened(row, room_tokens / 2))  # More than is repeated, so that the rest shrinks.
         patterns = map(re.compile, (re.escape(CELL_SEPARATOR), *_BOUNDARIES))
         end = next(filter(None, ([match.end() for match in one.finditer(fitting, least)] for one in patterns)))[-1]
         yield row[:end].removesuffix(CELL_SEPARATOR).strip()

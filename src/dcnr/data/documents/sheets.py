@@ -23,6 +23,9 @@ DRAWINGS = "pictures, charts, text boxes and controls were not read"
 COMMENTS = "comments were not read"
 CONDITIONAL = "text that only a conditional format strikes out was read as valid"
 UNFORMATTED = "some numbers or dates were read without their format"
+_FORM = "a sheet consists mostly of merged cells, so values may stand under the wrong header"
+_FORM_CELLS = 20
+"""A sheet with at most this many merged cells is no form."""
 _DEFAULT_NAME = re.compile(r"(?i)(sheet|tabelle(nblatt)?|feuil(le)?|hoja|foglio|blad|planilha|arkusz|лист) ?\d*")
 _COMPARED_ROWS = 10
 """Number of rows at each end of a table that decide whether it goes on after an empty row."""
@@ -55,6 +58,8 @@ def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
     for sheet in sheets:
         if len(sheets) > 1 or not _DEFAULT_NAME.fullmatch(sheet.name):
             blocks.append(Block(sheet.name, level=1))
+        if sum(cell.columns > 1 for cell in sheet.cells.values()) > max(_FORM_CELLS, len(sheet.cells) / 2):
+            doubts.add(_FORM)
         rows: dict[int, dict[int, Cell]] = {}
         for (row, column), cell in sorted(sheet.cells.items()):
             top, height = _visible(row, cell.rows, sheet.hidden_rows)

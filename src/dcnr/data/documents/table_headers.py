@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from itertools import accumulate
+from statistics import mode
 
 _DEPTH_MOST = 4
 _NAME_CHARACTERS = 120
@@ -12,11 +13,13 @@ _NAME_CHARACTERS = 120
 _SAMPLE_ROWS = 50
 """Number of rows with which a possible header is compared."""
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
+_WEEKDAY = re.compile(r"(?i)(mon|tues|wednes|thurs|fri|satur|sun)day|(mon|diens|donners|frei|sams|sonn)tag|mittwoch")
 _COLUMN_WORD = re.compile(
     r"(?i)(name|nom|nombre|nome|naam|value|wert|valeur|valor|description|beschreibung|descripción|meaning|bedeutung"
     r"|definition|detail|answer|antwort|réponse|respuesta|price|preis|prix|precio|prezzo|prijs|fee|cost|amount|betrag"
     r"|date|datum|fecha|day|tag|time|zeit|hour|who|wer|person|contact|kontakt|role|task|aufgabe|responsible|zuständig"
-    r"|place|location|ort|lieu|lugar|type|status|note|comment|bemerkung|phone|telefon|e-?mail|event|owner)s?"
+    r"|place|location|ort|lieu|lugar|type|status|note|comment|bemerkung|phone|telefon|e-?mail|event|owner"
+    r"|coach|trainer|leader|volunteer|room|raum|address|adresse|title|titel|topic|thema|(column|header) ?\d)s?"
 )
 """Usual names of a second column. They tell ``Role | Name`` from the first pair of a key-value list, ``Chair | Helen``."""
 
@@ -48,6 +51,27 @@ def filled(row: Row) -> Row:
 def is_marked(row: Row) -> bool:
     """Whether the file marks a row as a header. The corner is often left unmarked."""
     return all(slot.header for slot in filled(row[1:]) or row[:1])
+
+
+def title_depth(grid: list[Row]) -> int:
+    """Returns the number of rows above the header: those of one cell, and half-empty ones above a complete header."""
+    start = next((number for number, row in enumerate(grid) if len(filled(row)) > 1), 0)
+    if start and not grid[start - 1][0].text and all(texts(grid[start - 1][1:])):
+        return start - 1  # The only name beside an empty corner.
+    for number, row in enumerate(grid[start : start + _DEPTH_MOST], start):
+        if len(row) - row.count(EMPTY) <= max(2, len(row) / 2) < len(row):
+            continue
+        below = grid[number + 1 : number + _SAMPLE_ROWS]
+        stands_out = is_marked(row) or (any(map(has_values, below)) and not has_values(row))
+        if number > start and stands_out and row[0].text and not _subdivides(row, grid[number - 1]):
+            return number
+        break
+    return start
+
+
+def has_values(row: Row) -> bool:
+    """Whether a row has a number, date or address. Years do not count, because they also name columns."""
+    return any(value_kind(slot.text) not in ("", "year") for slot in row)
 
 
 def header_depth(grid: list[Row]) -> int:
@@ -89,10 +113,14 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
         return False
     if not row[0].text and any(other[0].text for other in below):
         return True
+    if row[3:] and texts(row[1:]) == [str(number) for number in range(1, len(row))]:
+        return True
     if _has_data(row, below) or (row[0].text.endswith(":") and below[0][0].text.endswith(":")):
         return False
     if len(row) != 2 or _COLUMN_WORD.fullmatch(row[1].text):
         return True
+    if has_values(row):
+        return False
     values = texts(filled([other[1] for other in below]))
     if row[1].text not in values and len(set(values)) <= len(values) / 2:
         return bool(values)
@@ -102,12 +130,23 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
 
 
 def _has_data(row: Row, below: list[Row]) -> bool:
-    """Whether a row has a number, date or address of the same kind as most cells below it."""
+    """Whether more of a row's cells resemble those below them than are words above numbers."""
+    votes = 0
+    below = [other for other in below if texts(other) != texts(row)]
     for column, slot in enumerate(row):
-        kinds = [value_kind(other[column].text) for other in below if other[column].text and other[column] is not slot]
-        if (kind := value_kind(slot.text)) and kinds.count(kind) > len(kinds) / 2:
-            return True
-    return False
+        values = [other[column].text for other in below if other[column].text and other[column] is not slot]
+        if not (slot.text and values):
+            continue
+        kind, units = mode(map(value_kind, values)), {re.sub(r"[\W\d]", "", value) for value in values}
+        if kind:  # "1 day" differs from "5 euros" and "8 euros".
+            has_other_unit = len(units) == 1 < len(values) and re.sub(r"[\W\d]", "", slot.text) not in units
+            if not value_kind(slot.text):
+                votes -= 1
+            elif value_kind(slot.text) == kind and not has_other_unit:
+                votes += 1
+        elif slot.text in values or (_WEEKDAY.fullmatch(slot.text) and _WEEKDAY.fullmatch(values[0])):
+            votes += 1
+    return votes > 0
 
 
 def value_kind(text: str) -> str:

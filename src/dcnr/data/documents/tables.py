@@ -9,7 +9,18 @@ from itertools import groupby
 from typing import NamedTuple
 
 from dcnr.data.documents.passages import CELL_SEPARATOR, Block, clean
-from dcnr.data.documents.table_headers import EMPTY, Row, Slot, column_names, filled, header_depth, is_marked, texts
+from dcnr.data.documents.table_headers import (
+    EMPTY,
+    Row,
+    Slot,
+    column_names,
+    filled,
+    has_values,
+    header_depth,
+    is_marked,
+    texts,
+    title_depth,
+)
 from dcnr.errors import InvalidData
 from dcnr.people.documents import check_size
 
@@ -40,18 +51,19 @@ def table_blocks(rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 
     grid = _grid(rows)
     if all(len(filled(row)) == 1 for row in grid) and not any(map(is_marked, grid[:1])):  # A frame around prose.
         return [Block(text, page=page) for text in (caption, *(cell.text for row in rows for cell in row)) if text]
-    start = next((number for number, row in enumerate(grid) if len(filled(row)) > 1), 0)
-    if start and _is_header_beside_corner(grid[start - 1]):
-        start -= 1
+    start = title_depth(grid)
     end = len(grid)
     while end > start + 1 and _is_note(grid[end - 1]):
         end -= 1
-    caption = clean("\n".join([caption, *(filled(row)[0].text for row in grid[:start])]))
+    caption = clean("\n".join([caption, *(CELL_SEPARATOR.join(texts(filled(row))) for row in grid[:start])]))
     blocks, size = [Block(caption, page=page)], 0
-    for number, line in enumerate(_lines(grid[start:end]), 1):
+    depth = header_depth(grid[start:end])
+    for number, line in enumerate(_lines(grid[start:end], depth), 1):
         size += len(line)
         check_size(size)
         blocks.append(Block(line, page=page, row=number, caption=caption))
+        if number == 1 and not depth and not has_values(grid[start]):
+            caption = f"{caption}\n{line}".strip()  # It may be a header after all, which later passages need.
     blocks.append(Block("\n".join(filled(row)[0].text for row in grid[end:]), page=page))
     return [block for block in blocks if block.text]
 
@@ -87,10 +99,6 @@ def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:
     return grid
 
 
-def _is_header_beside_corner(row: Row) -> bool:
-    return not row[0].text and all(slot.text for slot in row[1:])
-
-
 def _spans_table(row: Row) -> bool:
     return len(row) > 1 and row[0] is row[-1] is not EMPTY
 
@@ -116,9 +124,8 @@ def _dividers(body: list[Row]) -> list[bool]:
     ]
 
 
-def _lines(grid: list[Row]) -> Iterator[str]:
-    """Yields the lines of a table that begins with its header, if it has one."""
-    depth = header_depth(grid)
+def _lines(grid: list[Row], depth: int) -> Iterator[str]:
+    """Yields the lines of a table that begins with ``depth`` header rows."""
     names = column_names(grid[:depth], len(grid[0]))
     header = [texts(row) for row in grid[:depth]]
     body = [row for row in grid[depth:] if texts(row) not in header]
