@@ -1,7 +1,10 @@
 """Rows name their headers, and each passage of a table can be understood alone."""
 
+import random
+
 import pytest
 
+from dcnr.data.documents.csv_reader import read_csv
 from dcnr.data.documents.passages import TOKENS_MOST, Block, cut, tokens
 from dcnr.data.documents.tables import Cell, table_blocks
 from dcnr.errors import InvalidData
@@ -37,6 +40,14 @@ CASES = {
     "weekdays": ("Monday,Ann,Gym;Friday,Ben,Pool", "Monday | Ann | Gym;Friday | Ben | Pool"),
     "numbered columns": ("Who,1,2,3;Ann,4,5,6", "Who: Ann | 1: 4 | 2: 5 | 3: 6"),
     "title of two cells": ("Fees,,Draft;Who,Fee,Key;Ann,4,6", "Fees | Draft;Who: Ann | Fee: 4 | Key: 6"),
+    "a word for a price": ("Kids,free;Men,5;Guests,6", "Kids | free;Men | 5;Guests | 6"),
+    "days and dates": (",Mon,Tue;,3 May,4 May;Early,Ann,Ben", "Early | Mon 3 May: Ann | Tue 4 May: Ben"),
+    "one unmerged group": ("Who,Fee,,Key;,Year,Day,;Ann,1,2,3", "Who: Ann | Fee Year: 1 | Fee Day: 2 | Key: 3"),
+    "years above amounts": (
+        "Item,2024;Rent,1950;Gas,30;Tax,9",
+        "Item: Rent | 2024: 1950;Item: Gas | 2024: 30;Item: Tax | 2024: 9",
+    ),
+    "two pairs": ("Chair,Helen;Members,200", "Chair | Helen;Members | 200"),
     "frame": ("One.;Two.", "One.;Two."),
 }
 
@@ -80,3 +91,24 @@ def test_the_parts_of_a_wide_row_repeat_its_first_cell():
     assert all(f"{name}: yes" in "".join(passages) for name in names)
     assert "".join(passages).count("She rows.") == 300
     assert "Ann | Notes: She" in passages[-1]
+
+
+def test_no_layout_loses_a_cell():
+    for seed in range(300):
+        choice = random.Random(seed).choice
+        rows = [
+            [
+                Cell(
+                    choice(["", "", "x", f"w{row}{column}", f"7{row}{column}"]),
+                    choice([1, 1, 1, 3]),
+                    choice([1, 1, 1, 2]),
+                    choice([False, True]),
+                )
+                for column in range(choice(range(7)))
+            ]
+            for row in range(choice(range(9)))
+        ]
+        csv = "\n".join(",".join(cell.text for cell in row) for row in rows)
+        for blocks in (table_blocks(rows), read_csv(csv.encode()).blocks):
+            text = " ".join(one.text for one in cut(blocks, ""))
+            assert all(cell.text in text for row in rows for cell in row), seed

@@ -52,7 +52,7 @@ def xlsx(book, *replacements):
 def ods(tables, styles=""):
     """Without namespaces, which the reader ignores."""
     body = f"<automatic-styles>{styles}</automatic-styles><body><spreadsheet>{tables}</spreadsheet></body>"
-    return zipped({"content.xml": f"<document-content>{body}</document-content>"})
+    return zipped({"content.xml": f"<document-content xmlns:table='table'>{body}</document-content>"})
 
 
 def ods_row(*cells, attributes=""):
@@ -111,8 +111,8 @@ def test_csv_doubts():
 
 LAYOUTS = {
     "gap": ("Who,Fee;Ann,5;;Ben,6", "Who: Ann | Fee: 5;Who: Ben | Fee: 6"),
-    "stacked": ("Who,Fee;Ann,5;;Boats;Boat,Seats;Otter,2", "Who: Ann | Fee: 5;Boats;Boat: Otter | Seats: 2"),
-    "side by side": ("Who,Fee,,Boat,Seats;Ann,5,,Otter,2", "Who: Ann | Fee: 5;Boat: Otter | Seats: 2"),
+    "stacked": ("Who,Fee;Ann,5;;Boats;Boat,Price;Otter,2", "Who: Ann | Fee: 5;Boats;Boat: Otter | Price: 2"),
+    "side by side": ("Who,Fee,,Boat,Price;Ann,5,,Otter,2", "Who: Ann | Fee: 5;Boat: Otter | Price: 2"),
     "spacer": ("Who,Fee,,Key,Rack;Ann,5,,1,2", "Who: Ann | Fee: 5 | Key: 1 | Rack: 2"),
     "title and unit": ("Fees;;Who,Fee;Ann,5;All fees in EUR", "Fees;Who: Ann | Fee: 5;All fees in EUR"),
     "sections": ("Who,Fee;Gym;Kids,5;;Pool;Kids,6", "Gym | Who: Kids | Fee: 5;Pool | Who: Kids | Fee: 6"),
@@ -151,8 +151,8 @@ def omissions_xlsx():
 
 
 def omissions_ods():
-    struck = '<text-properties text-line-through-style="solid"/>'
-    styles = "".join(f'<style name="s" family="{one}">{struck}</style>' for one in ("text", "table-cell"))
+    struck = '<style name="s" family="{}"><text-properties text-line-through-{}/></style>'
+    styles = struck.format("text", 'type="single"') + struck.format("table-cell", 'style="solid"')
     rows = [
         '<table-column/><table-column visibility="collapse"/>',
         ods_row("Who", "PIN", "Fee"),
@@ -179,6 +179,15 @@ async def test_a_huge_merge_and_a_far_cell_fit_the_sandbox():
     document, _ = await read_upload("a.xlsx", xlsx(book, ("B2:C2", "B2:XFD1048576")))
     expected = [("Sheet", "Who: Ann | Fee: free | Key: free"), ("Far", "End")]
     assert [(one.heading, one.text) for one in document.passages] == expected
+
+
+def test_the_rows_around_styled_empty_ones_are_kept():
+    book = workbook(["Who", "Fee"], *[[]] * 250, ["Ann", 5])
+    for row in range(2, 252):
+        book.active.cell(row, 1).font = Font(bold=True)
+    empty = '<table:table-row><table:table-cell table:style-name="a"/></table:table-row>' * 250
+    table = f"<table>{ods_row('Who', 'Fee')}{empty}{ods_row('Ann', '5')}</table>"
+    assert read("a.xlsx", xlsx(book)) == read("a.ods", ods(table)) == (["Who: Ann | Fee: 5"], "")
 
 
 def test_ods_repeats_only_what_has_text():

@@ -9,7 +9,7 @@ from functools import cache
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents import sheets
-from dcnr.data.documents.odt import Properties, Translator
+from dcnr.data.documents.odt import Properties, Translator, is_struck
 from dcnr.data.documents.office import Package, tree, value
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
@@ -17,6 +17,11 @@ from dcnr.data.documents.tables import Cell
 from dcnr.data.documents.typography import integer
 
 _PLAIN = re.compile(r"<p[^>]*>(?:<b>)?([^<&]*)(?:</b>)?</p>")
+_EMPTY_ROW = (
+    rb'<table:table-row[^>]*>(?:<table:table-cell(?: table:(?:style|number)[\w-]+="[^"]*")*/>)*</table:table-row>'
+)
+_EMPTY_ROWS = rb"(?:%b\s*){100}(?=%b)" % (_EMPTY_ROW, _EMPTY_ROW)
+"""Most of a long run of empty rows. A million would fill the memory."""
 _LIMITS = {"rows": 1 << 24, "columns": sheets.COLUMNS_MOST}
 """Size of LibreOffice's largest sheets."""
 
@@ -36,7 +41,7 @@ def _positions(elements: Iterable[Element], axis: str) -> Iterator[tuple[Element
 class _Spreadsheet:
     def __init__(self, data: bytes) -> None:
         package = Package(data, "ODS")
-        self._content = package.part("content.xml", expected="body/spreadsheet")
+        self._content = package.part("content.xml", expected="body/spreadsheet", skipped=_EMPTY_ROWS)
         self._translator = Translator(package, package.part("styles.xml"), self._content)
         self._style = cache(lambda name: self._translator.style("table-cell", name))
         self._doubts: set[str] = set()
@@ -48,7 +53,7 @@ class _Spreadsheet:
         if len(visible) < len(tables):
             self._doubts.add(sheets.HIDDEN)
         conditional = map(self._style, self._content.xpath("automatic-styles/style/map/@apply-style-name"))
-        if any(style.get("text-line-through-style", "none") != "none" for style in conditional):
+        if any(map(is_struck, conditional)):
             self._doubts.add(sheets.CONDITIONAL)
         return sheets.extracted(visible, self._doubts)
 

@@ -119,7 +119,7 @@ class Translator:
         return formatted(
             escape(in_font(text, self._font(style))),
             hidden=style.get("display") == "none",
-            struck=style.get("text-line-through-style", "none") != "none",
+            struck=is_struck(style),
             bold=style.get("font-weight") == "bold",
             rise=_RISES.get(position, integer(position)),
         )
@@ -162,6 +162,11 @@ class Translator:
             if depth - index < integer(level.get("display-levels"), 1):
                 numbers.append(numeral(count, levels[index].get("num-format", "").partition(",")[0]))
         return f"{level.get('num-prefix', '')}{'.'.join(filter(None, numbers))}{level.get('num-suffix', '')}"
+
+
+def is_struck(style: Properties) -> bool:
+    """Whether a style strikes text out. Within a spreadsheet's cell, LibreOffice only writes the line's type."""
+    return style.get("text-line-through-type", style.get("text-line-through-style", "none")) != "none"
 
 
 def _is_hidden(element: Element) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import posixpath
 import re
 from html import escape
-from typing import IO
 from urllib.parse import unquote
 
 from lxml import etree
@@ -39,10 +38,9 @@ class Package:
         self._archive = open_archive(data, format_name)
         self._names = {unquote(name).replace("\\", "/").lower(): name for name in self._archive.namelist()}
 
-    def part(self, path: str, expected: str = "") -> Element:
+    def part(self, path: str, expected: str = "", skipped: bytes = b"") -> Element:
         """Returns a part's root, which is empty if it is missing. Raises :class:`InvalidData` unless it has ``expected``."""
-        name = self._name(path)
-        root = etree.fromstring((name and self._archive.read(name)) or b"<missing/>", _PARSER)
+        root = etree.fromstring(self.read(path, skipped) or b"<missing/>", _PARSER)
         etree.strip_tags(root, etree.Entity)
         for element in root.iter():
             element.tag = element.tag.rpartition("}")[2]
@@ -54,12 +52,11 @@ class Package:
             raise InvalidData("it is damaged, or not what its extension says")
         return root
 
-    def open(self, path: str) -> IO[bytes]:
-        """Opens a part that may be too large for a tree."""
-        return self._archive.open(self._name(path) or path)
-
-    def _name(self, path: str) -> str | None:
-        return self._names.get(posixpath.normpath(unquote(path)).lstrip("/").lower())
+    def read(self, path: str, skipped: bytes = b"") -> bytes:
+        """Returns a part without the matches of the pattern ``skipped``; b"" if it is missing."""
+        name = self._names.get(posixpath.normpath(unquote(path)).lstrip("/").lower())
+        data = self._archive.read(name) if name else b""
+        return re.sub(skipped, b"", data) if skipped else data
 
     def related(self, path: str) -> dict[str, str]:
         """Returns the paths of the parts to which an Open XML part refers, by id and also by type, such as "styles"."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 
 from dcnr.data.documents.passages import Block, Extracted
-from dcnr.data.documents.table_headers import value_kind
+from dcnr.data.documents.table_headers import COLUMN_WORD, value_kind
 from dcnr.data.documents.tables import Cell, check_slots, table_blocks
 from dcnr.data.documents.typography import BOXES
 from dcnr.people.documents import check_size
@@ -23,9 +23,6 @@ DRAWINGS = "pictures, charts, text boxes and controls were not read"
 COMMENTS = "comments were not read"
 CONDITIONAL = "text that only a conditional format strikes out was read as valid"
 UNFORMATTED = "some numbers or dates were read without their format"
-_FORM = "a sheet consists mostly of merged cells, so values may stand under the wrong header"
-_FORM_CELLS = 20
-"""A sheet with at most this many merged cells is no form."""
 _DEFAULT_NAME = re.compile(r"(?i)(sheet|tabelle(nblatt)?|feuil(le)?|hoja|foglio|blad|planilha|arkusz|лист) ?\d*")
 _COMPARED_ROWS = 10
 """Number of rows at each end of a table that decide whether it goes on after an empty row."""
@@ -58,8 +55,6 @@ def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
     for sheet in sheets:
         if len(sheets) > 1 or not _DEFAULT_NAME.fullmatch(sheet.name):
             blocks.append(Block(sheet.name, level=1))
-        if sum(cell.columns > 1 for cell in sheet.cells.values()) > max(_FORM_CELLS, len(sheet.cells) / 2):
-            doubts.add(_FORM)
         rows: dict[int, dict[int, Cell]] = {}
         for (row, column), cell in sorted(sheet.cells.items()):
             top, height = _visible(row, cell.rows, sheet.hidden_rows)
@@ -128,9 +123,12 @@ def _continues(table: _Rows, band: _Rows) -> bool:
         return False
     if any(value_kind(cell.text) not in ("", "year") for cell in first.values()):
         return True
+    if any(cells.get(column) == cell for cells in body for column, cell in first.items()):
+        return True
+    has_names = any(COLUMN_WORD.fullmatch(cell.text) for cell in first.values())
     has_numbers = any(value_kind(cell.text) for cells in body[-1:] + rest for cell in cells.values())
     has_title = len(band[0][1]) == 1
-    return not rest or all(cell.header for cell in header.values()) or not (has_numbers or has_title)
+    return not rest or all(cell.header for cell in header.values()) or not (has_names or has_numbers or has_title)
 
 
 def _side_by_side(rows: _Rows) -> Iterator[_Rows]:

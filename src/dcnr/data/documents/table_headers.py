@@ -13,8 +13,10 @@ _NAME_CHARACTERS = 120
 _SAMPLE_ROWS = 50
 """Number of rows with which a possible header is compared."""
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
+_VALUE_WORD = re.compile(r"(?i)free|closed|none|n/a|[-–—]|frei|kostenlos|geschlossen|gratis|gratuit|fermé|cerrado")
+"""Words that stand in place of a price or time."""
 _WEEKDAY = re.compile(r"(?i)(mon|tues|wednes|thurs|fri|satur|sun)day|(mon|diens|donners|frei|sams|sonn)tag|mittwoch")
-_COLUMN_WORD = re.compile(
+COLUMN_WORD = re.compile(
     r"(?i)(name|nom|nombre|nome|naam|value|wert|valeur|valor|description|beschreibung|descripción|meaning|bedeutung"
     r"|definition|detail|answer|antwort|réponse|respuesta|price|preis|prix|precio|prezzo|prijs|fee|cost|amount|betrag"
     r"|date|datum|fecha|day|tag|time|zeit|hour|who|wer|person|contact|kontakt|role|task|aufgabe|responsible|zuständig"
@@ -77,6 +79,8 @@ def has_values(row: Row) -> bool:
 def header_depth(grid: list[Row]) -> int:
     """Returns the number of header rows, which is 0 for a table such as a key-value list."""
     grid = grid[:_SAMPLE_ROWS]
+    if any(sum(slot.text.endswith(":") for slot in filled(row)) > 1 for row in grid[1:_DEPTH_MOST]):
+        return 0  # A form, which has labels in many rows.
     marks_differ = not all(map(is_marked, grid))
     if len(grid) == 1 or not ((marks_differ and is_marked(grid[0])) or _reads_as_header(grid[0], grid[1:])):
         return 0
@@ -87,7 +91,9 @@ def header_depth(grid: list[Row]) -> int:
         if not beside_corner or _has_data(row, below):
             break
         has_units = all(_UNIT.fullmatch(slot.text) for slot in beside_corner) and row[0] in (EMPTY, above[0])
-        if not (has_units or _subdivides(row, above) or (marks_differ and is_marked(row))):
+        lacks_key = not row[0].text and all(other[0].text for other in below)
+        differs = not above[0].text or (has_values(below[0]) and not has_values(row))
+        if not (has_units or (lacks_key and differs) or _subdivides(row, above) or (marks_differ and is_marked(row))):
             break
         depth += 1
     return depth
@@ -97,11 +103,13 @@ def column_names(header: list[Row], width: int) -> list[str]:
     """Returns each column's name, which joins those of its header rows."""
     levels = [texts(row) for row in header]
     for number, row in enumerate(header[1:]):
-        if _repeats_names(row):  # Without merged cells, a group's name stands above its first column only.
+        if (
+            _repeats_names(row) or not row[0].text
+        ):  # Without merged cells, a group's name stands above its first column only.
             groups = accumulate(levels[number], lambda left, text: text or left)
             names = texts(row)
             levels[number] = [
-                group if name and names.count(name) > 1 else own
+                group if name and (names.count(name) > 1 or not names[0]) else own
                 for group, own, name in zip(groups, levels[number], names, strict=True)
             ]
     parts = (dict.fromkeys(level[column].rstrip(": ") for level in levels) for column in range(width))
@@ -117,20 +125,22 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
         return True
     if _has_data(row, below) or (row[0].text.endswith(":") and below[0][0].text.endswith(":")):
         return False
-    if len(row) != 2 or _COLUMN_WORD.fullmatch(row[1].text):
+    if len(row) != 2 or any(map(COLUMN_WORD.fullmatch, row[1].text.partition("(")[0].split()[-1:])):
         return True
-    if has_values(row):
+    if has_values(row) or _VALUE_WORD.fullmatch(row[1].text):
         return False
     values = texts(filled([other[1] for other in below]))
     if row[1].text not in values and len(set(values)) <= len(values) / 2:
         return bool(values)
     # The values of a key-value list are of several kinds, and those below a header are of one.
     columns = ([value_kind(slot.text) for slot in column if slot.text] for column in zip(*below, strict=True))
-    return any(kinds.count(kind) > len(kinds) / 2 for kinds in columns for kind in kinds if kind)
+    return any(kinds.count(kind) > max(1, len(kinds) / 2) for kinds in columns for kind in kinds if kind)
 
 
 def _has_data(row: Row, below: list[Row]) -> bool:
     """Whether more of a row's cells resemble those below them than are words above numbers."""
+    if all(_WEEKDAY.fullmatch(one[0].text) for one in (row, *below[:1])):
+        return True
     votes = 0
     below = [other for other in below if texts(other) != texts(row)]
     for column, slot in enumerate(row):
@@ -138,13 +148,15 @@ def _has_data(row: Row, below: list[Row]) -> bool:
         if not (slot.text and values):
             continue
         kind, units = mode(map(value_kind, values)), {re.sub(r"[\W\d]", "", value) for value in values}
+        if kind == "year" and any(value_kind(value) != kind for value in values):
+            continue  # Amounts that happen to look like years.
         if kind:  # "1 day" differs from "5 euros" and "8 euros".
             has_other_unit = len(units) == 1 < len(values) and re.sub(r"[\W\d]", "", slot.text) not in units
-            if not value_kind(slot.text):
+            if not (value_kind(slot.text) or _VALUE_WORD.fullmatch(slot.text)):
                 votes -= 1
             elif value_kind(slot.text) == kind and not has_other_unit:
                 votes += 1
-        elif slot.text in values or (_WEEKDAY.fullmatch(slot.text) and _WEEKDAY.fullmatch(values[0])):
+        elif slot.text in values:
             votes += 1
     return votes > 0
 

@@ -6,6 +6,7 @@ merged cells nor hidden rows, and the other creates an object for every empty ce
 
 from __future__ import annotations
 
+import io
 import re
 from contextlib import suppress
 from typing import NamedTuple
@@ -25,6 +26,8 @@ from dcnr.data.documents.tables import Cell
 from dcnr.data.documents.typography import in_font, script
 
 _TRUE = "1", "true"
+_EMPTY_ROWS = rb"(?:<row [^>]*+>(?:(?<=/>)|(?:<c [^>]*+>(?:(?<=/>)|</c>))*+</row>)\s*(?=<row r=)){1,1000}"
+"""Rows that only have styles, before a row that states its number. A million take long to parse."""
 _FORMATS = {
     **BUILTIN_FORMATS,
     **dict.fromkeys((5, 6, 42), "#,##0"),
@@ -94,7 +97,8 @@ class _Workbook:
 
     def _sheet(self, name: str, path: str) -> sheets.Sheet:
         sheet, row = sheets.Sheet(name=name), 0
-        for _, element in etree.iterparse(self._package.open(path), tag=("{*}row", "{*}col", "{*}mergeCell")):
+        source = io.BytesIO(self._package.read(path, skipped=_EMPTY_ROWS))
+        for _, element in etree.iterparse(source, tag=("{*}row", "{*}col", "{*}mergeCell")):
             is_hidden = element.get("hidden") in _TRUE or element.get("ht", element.get("width")) == "0"
             if element.tag.endswith("row"):
                 row = int(element.get("r", row + 1))
