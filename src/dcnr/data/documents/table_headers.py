@@ -106,7 +106,7 @@ def column_names(header: list[Row], width: int) -> list[str]:
         if (
             _repeats_names(row) or not row[0].text
         ):  # Without merged cells, a group's name stands above its first column only.
-            groups = accumulate(levels[number], lambda left, text: text or left)
+            groups: list[str] = list(accumulate(levels[number], lambda left, text: text or left))
             names = texts(row)
             levels[number] = [
                 group if name and (names.count(name) > 1 or not names[0]) else own

@@ -129,9 +129,10 @@ def _lines(grid: list[Row], depth: int) -> Iterator[str]:
     names = column_names(grid[:depth], len(grid[0]))
     header = [texts(row) for row in grid[:depth]]
     body = [row for row in grid[depth:] if texts(row) not in header]
-    if any(name and not any(row[column].text for row in body) for column, name in enumerate(names)):
-        yield CELL_SEPARATOR.join(filter(None, names))  # No row would name the empty column.
     is_divider = _dividers(body)
+    records = [row for row, divides in zip(body, is_divider, strict=True) if not divides]
+    if any(name and not any(row[column].text for row in records) for column, name in enumerate(names)):
+        yield CELL_SEPARATOR.join(filter(None, names))  # No row would name the empty column.
     section: list[str] = []
     for row, divides, next_divides in zip(body, is_divider, [*is_divider[1:], True], strict=False):
         if not divides:
