@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
-from itertools import accumulate
 from statistics import mode
 
 _DEPTH_MOST = 4
@@ -106,12 +105,11 @@ def column_names(header: list[Row], width: int) -> list[str]:
         if (
             _repeats_names(row) or not row[0].text
         ):  # Without merged cells, a group's name stands above its first column only.
-            groups: list[str] = list(accumulate(levels[number], lambda left, text: text or left))
-            names = texts(row)
-            levels[number] = [
-                group if name and (names.count(name) > 1 or not names[0]) else own
-                for group, own, name in zip(groups, levels[number], names, strict=True)
-            ]
+            group, names = "", texts(row)
+            for column, name in enumerate(names):
+                group = levels[number][column] or group
+                if name and (names.count(name) > 1 or not names[0]):
+                    levels[number][column] = group
     parts = (dict.fromkeys(level[column].rstrip(": ") for level in levels) for column in range(width))
     return [" ".join(filter(None, one)) for one in parts]
 
