@@ -13,6 +13,7 @@ from tests.fonts import font_variables
 from tests.llama_cpp import program
 
 SEEDS = range(int(os.environ.get("DOCUMENT_SEEDS", "8")))
+STRUCK_GAP = pytest.mark.xfail(strict=True, reason="the PDF reader takes the gap of struck text for a column gap")
 
 
 def check(seed, extension, data):
@@ -21,9 +22,8 @@ def check(seed, extension, data):
     texts = [f"{one.title}\n{one.heading}\n{one.text}" for one in passages]
     whole = "\n".join(texts)
     assert "void" not in whole, seed
-    prose = whole.replace(" | ", " ") if extension == ".pdf" else whole  # There, the gap of struck text becomes a bar.
     for sentence in (document.sentence(), *document.numbered()):
-        assert sentence in prose, (seed, whole)
+        assert sentence in whole, (seed, whole)
     names, *rows = document.rows
     for row in rows:
         line = " | ".join(f"{name}: {value}" for name, value in zip(names, row, strict=True) if value)
@@ -43,7 +43,7 @@ def test_passages_say_what_a_reader_sees(extension):
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("target", ["odt", "docx", "pdf"])
+@pytest.mark.parametrize("target", ["odt", "docx", pytest.param("pdf", marks=STRUCK_GAP)])
 def test_they_say_the_same_after_libreoffice_has_saved_the_file(tmp_path, target):
     for seed in SEEDS:
         (tmp_path / f"{seed}.docx").write_bytes(as_docx(random_document(seed)))
