@@ -78,7 +78,7 @@ def test_the_first_add_offers_the_encoder_and_goes_on_without_it(address, model,
         assert BY_KEYWORDS in run(address, *add)
         run(address, *remove)
         declined = run(address, *add, typed="\n")
-        assert [text for text in ("of weights", "[y/N]", BY_KEYWORDS) if text not in declined] == []
+        assert [text for text in ("encoder (about", "[y/N]", BY_KEYWORDS) if text not in declined] == []
         assert "needs --yes" in run(address, "documents", "encoder", code=2)
         assert (hub.downloads, encoder_of(address)) == ([], "")
 

@@ -35,7 +35,9 @@ def test_standbys_cite_documents_without_the_founder_and_delete_removed_ones(clu
     founder, machines = club.founder, (club.founder, club.north, club.south)
     (founder.folder / "keys.md").write_text("# Boathouse\n\nThe key is under the flowerpot.\n")
     (founder.folder / "fees.md").write_text("# Fees\n\nA year costs 40 euros.\n")
-    founder.run("dcnr documents add keys.md fees.md")
+    adding = founder.start("dcnr documents add keys.md fees.md").shows("Download an encoder")
+    adding.type("n\n")
+    adding.finish()
     (cited,) = sources(club.at_founder, club.ana)
     founder.call(wait_for_standbys, 2)
 

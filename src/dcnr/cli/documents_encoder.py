@@ -18,8 +18,12 @@ from dcnr.errors import DCNRError, UsageError
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
 
+_DEFAULT_SIZE = "about 210 MiB"
+"""Size of the default encoder's download. It is a constant, so that the Hub is not contacted before the user agrees."""
 _BY_MEANING = "Search is by meaning and keywords, once a gateway has fetched the encoder and encoded the passages."
-_BY_KEYWORDS = "Search is by keywords. `dcnr documents encoder` adds search by meaning (a download of about 210 MiB)."
+_BY_KEYWORDS = (
+    f"Search is by keywords. `dcnr documents encoder` adds search by meaning (a download of {_DEFAULT_SIZE})."
+)
 
 
 def encoder(
@@ -45,7 +49,8 @@ def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
     outcome = _BY_KEYWORDS
     if yes or may_ask:
         try:
-            _install(net, "", yes=yes, offered=True)
+            ask(f"Download an encoder ({_DEFAULT_SIZE}), so that documents are also found by meaning?", yes)
+            _install(net, "", yes=True)
             outcome = _BY_MEANING
         except typer.Exit:  # The user has declined.
             pass
@@ -54,8 +59,8 @@ def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
     warn(outcome)
 
 
-def _install(net: Client, model: str, *, yes: bool, offered: bool = False) -> str:
-    """Downloads, packs and stores an encoder, and returns its id. One that is ``offered`` needs consent even if it is in the cache."""
+def _install(net: Client, model: str, *, yes: bool) -> str:
+    """Downloads, packs and stores an encoder, and returns its id."""
     from dcnr.huggingface import hub
     from dcnr.huggingface.encoder import pack_encoder, read_encoder_config
     from dcnr.retrieval.encoder import DEFAULT_ENCODER
@@ -64,9 +69,9 @@ def _install(net: Client, model: str, *, yes: bool, offered: bool = False) -> st
     source = hub.located(model or DEFAULT_ENCODER)
     if not isinstance(source, Path):
         found = hub.find(*source)
-        if hub.left_bytes(found) or offered:
-            facts = f"{size(found.size_bytes)} of weights, license: {found.licence or 'not known'}"
-            warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and each gateway keep a copy.")
+        facts = f"{size(found.size_bytes)} of weights, license: {found.licence or 'not known'}"
+        warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and each gateway keep a copy.")
+        if hub.left_bytes(found):
             ask("Download it?", yes)
         read_encoder_config(hub.describe(found))  # The weights of an unsupported model need not be downloaded.
         with progress_bar() as progress:
