@@ -197,3 +197,8 @@ def test_a_table_goes_on_past_a_footnote_and_a_header_of_two_lines():
     header = at(60, 810, "Rowing club") + at(60, 798, "Duties")
     first = header + table(ROTA[:2], "-|", top=200) + at(60, 100, "Swaps are allowed.", size=7)
     assert texts(first, header + table(ROTA[2:], "-|"))[-2:] == ROTA_LINES[1:]
+
+
+def test_a_header_without_inner_rules_is_not_merged():
+    content = table(ROTA, "-") + "".join(rule(x, 700 if x in (60, 360) else 670, x, 580) for x in (60, 160, 260, 360))
+    assert texts(content) == ROTA_LINES

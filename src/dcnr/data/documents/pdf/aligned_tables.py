@@ -18,6 +18,7 @@ _ITEM = re.compile(rf"{_BULLET.pattern}|[-–—o]|[(\[]?(\d{{1,3}}|[a-zA-Z]|[iv
 """The mark of a list's item, or the number of a clause."""
 _HEADER_LINES = 3
 """Number of lines that may stand above the continuation of a table."""
+_DOUBT = Table([], [], [], uncertain=True)
 _PROSE_WORDS = 4
 _PROSE_EM = 9
 """Least width of a line of prose."""
@@ -81,7 +82,7 @@ def _has_columns(line: Line) -> bool:
         return False
     gaps = [right.left - left.right for left, right in pairwise(line)]
     is_justified = len(gaps) > 1 and max(gaps) - min(gaps) < 1 and any(one.text.islower() for one in line)
-    return not is_justified
+    return line[0].bold or not is_justified
 
 
 def _distance(above: Line, below: Line) -> float:
@@ -107,6 +108,7 @@ def _end(lines: list[Line], start: int) -> int:
         if is_far or distance > _ROW_DISTANCE_EM or line[0].size > _HEADING_SIZE * widest[0].size:
             break
         is_first_column = line[0].left < widest[0].right
+        is_staggered = index + 1 < len(lines) and _distance(line, lines[index + 1]) < _LEADING_EM[0]
         if len(line) > 1:
             is_header = all(one.bold and not re.search(r"\d", one.text) for one in line)
             if is_header and index > start + 1 and not any(one.bold for one in lines[end - 1]):
@@ -116,6 +118,8 @@ def _end(lines: list[Line], start: int) -> int:
             line[0].right > widest[1].left or line[0].left < widest[0].left - _PROSE_EM * line[0].size
         ):
             break
+        elif is_staggered:  # The first line of a vertically centered cell.
+            end = index + 1
         elif end == index and distance < _LEADING_EM[1]:
             if not is_first_column or distance < _TIGHT_SHARE * greatest or line[0].text[:1].islower():
                 end = index + 1
@@ -177,11 +181,10 @@ def _table(lines: list[Line], rules: list[Rule], continued: list[_Column]) -> Ta
     gaps = [(right.left - left.right) / left.size for line in lines for left, right in pairwise(line)]
     if misfits > _MISFIT_SHARE * len(spans) + (len(lines[0]) if median(gaps) > _WIDE_GAP_EM else 0):
         is_tabular = sum(len(line) > 2 for line in lines) > 2 and median(gaps) > _WIDE_GAP_EM
-        return Table([], [], [], uncertain=True) if is_tabular else None
-    if len(columns) < 2 or any(
-        len(column) > 1 and all(_BULLET.fullmatch(one.text) for one in column) for column in members
-    ):
-        return None
+        return _DOUBT if is_tabular else None
+    is_list = any(len(column) > 1 and all(_BULLET.fullmatch(one.text) for one in column) for column in members)
+    if len(columns) < 2 or is_list:
+        return _DOUBT if len(content) > 2 or (content and members[-1] not in content) else None
     rows = [_cells(row, columns) for row in records]
     is_merged = any(one.columns > 1 for row in rows for one in row if sum(bool(other.text) for other in row) > 1)
     is_unnamed = len(columns) > 2 and not continued and not all(one.text for one in rows[0][1:])

@@ -40,7 +40,7 @@ def logical(pieces: list[str]) -> str:
     for outer in runs:
         for start, end in (*(inner.span() for inner in _LEFT_TO_RIGHT_RUN.finditer(classes, *outer)), outer):
             pieces[start:end] = reversed(pieces[start:end])
-    text = "".join(pieces)
+    text = "".join(pieces).replace("\N{ARABIC TATWEEL}", "")
     for pair in _BRACKETS:  # Some producers mirror them, so only their neighbors tell which is meant.
         text = re.sub(rf"(?<!\S)[{re.escape(pair)}](?=\w)", pair[0], text)
         text = re.sub(rf"(?<=\S)[{re.escape(pair)}](?!\w)", pair[1], text)

@@ -102,7 +102,7 @@ def _spans(words: list[Span], vertical: list[Rule], starts: set[Span]) -> Line:
                 groups.append([])
             if last is None or word.right > last.right:
                 last = word
-        if groups:
+        if last and word.left - last.right < word.size:  # A space that is far from the text belongs to no span.
             groups[-1].append(word)
     return [_span(group) for group in groups]
 

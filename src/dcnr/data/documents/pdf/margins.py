@@ -29,7 +29,7 @@ def drop_running_lines(pages: list[Page], body: int) -> None:
             line for key, line in candidates if counts[key] > max(1, len(pages) / 2) and text_line(line).size <= body
         ]
         if number == 1 and len(pages) <= _LETTER_PAGES:
-            running = [line for line in running if height(line, page) < _RUNNING_SHARE]
+            running = [line for line in running if height(line, page) < 1 / 2]
         page.lines = [line for line in page.lines if line not in running] or page.lines
 
 

@@ -33,8 +33,8 @@ PAGES = 2000
 """Most pages of a file."""
 _CHARACTERS_PER_VOTE = 20
 """The body's font size is the median over all lines, each counted once more for this many characters."""
-_PICTURE_SHARE = 0.25
-"""Pictures that cover this share of a page, and have hardly any text on them, may be scans."""
+_PICTURE_SHARE = 0.03
+"""Pictures that cover this share of a page, and have hardly any text on them, may be scans or screenshots, and are no logos."""
 _SCAN_CHARACTERS = 40
 _PAGES_NAMED = 5
 _UNMAPPED = "a font does not name its characters, so text may be wrong or missing"

@@ -60,8 +60,17 @@ def _divides(rules: list[Rule], position: float, start: float, end: float) -> bo
     return any(one.start <= (start + end) / 2 <= one.end for one in between(rules, position, position + 1))
 
 
+def _keep_columns(spans: list[Span], xs: list[float]) -> bool:
+    """Whether spans stand in several columns, and each in only one."""
+    columns = {(bisect(xs, one.left + 1), bisect(xs, one.right - 1)) for one in spans}
+    return len(columns) > 1 and all(first == last for first, last in columns)
+
+
 def _table(spans: list[Span], across: list[Rule], down: list[Rule]) -> Table | None:
     xs, ys = _edges(down, across), _edges(across, down)[::-1]
+    above = [one for one in spans if 0 < one.baseline - ys[0] < one.size and xs[0] < one.center[0] < xs[-1]]
+    if len(above) >= len(xs) - 2 and _keep_columns(above, xs):  # The header stands outside the rules.
+        ys.insert(0, max(one.center[1] for one in above) + 1)
     width, height = len(xs) - 1, len(ys) - 1
     if width < 2 or width * height > _SLOTS_MOST:
         return None
@@ -71,11 +80,15 @@ def _table(spans: list[Span], across: list[Rule], down: list[Rule]) -> Table | N
         slots[bisect(ys, -y, key=lambda edge: -edge) - 1, bisect(xs, x) - 1].append(span)
     rows: list[list[Cell]] = [[] for _ in range(height)]
     contents: list[list[list[Span]]] = [[] for _ in range(height)]
+    undivided: dict[int, set[int]] = defaultdict(set)  # Each row's cells that lack a rule, but are not merged.
     covered: set[tuple[int, int]] = set()
     for top, left in product(range(height), range(width)):
         if (top, left) in covered:
             continue
         right = next((at for at in range(left + 1, width) if _divides(down, xs[at], ys[top], ys[top + 1])), width)
+        if left in undivided[top] or _keep_columns([one for at in range(left, right) for one in slots[top, at]], xs):
+            undivided[top].update(range(left, right))
+            right = left + 1
         bottom = next((at for at in range(top + 1, height) if _divides(across, ys[at], xs[left], xs[right])), height)
         merged = sorted(set(product(range(top, bottom), range(left, right))) - covered)
         covered.update(merged)

@@ -23,6 +23,8 @@ _WORD = re.compile(r"\d+|_+|[^\s\d_\ufffe]+\ufffe?|\ufffe")
 _GAP = re.compile(r"\s+")
 _UNMAPPED = re.compile(r"[\0-\x08\x0e-\x1f\x80-\x9f\ue000-\uf8ff\ufffd]")
 _UNMAPPED_LETTER = re.compile(rf"{_UNMAPPED.pattern}(?<=\w.)\w")
+_MISMAPPED_KASHIDA = re.compile(r"([\u0621-\u063a\u0641-\u064a])\1{3}")
+"""Some fonts map the stroke that stretches an Arabic word to a letter."""
 _PLAUSIBLE = re.compile(r"[a-z\d .,]")
 """Without a mapping, PDFium returns a glyph's code. These characters suggest that the codes are ASCII."""
 _SAMPLES = 50
@@ -100,7 +102,7 @@ class Words:
         """Whether the fonts do not say which characters many of the glyphs are."""
         samples = _samples(self._text)
         is_frequent = sum(map(self._is_unmapped, samples)) > _UNMAPPED_SHARE * len(samples)
-        return is_frequent or bool(_UNMAPPED_LETTER.search(self._characters))
+        return is_frequent or any(one.search(self._characters) for one in (_UNMAPPED_LETTER, _MISMAPPED_KASHIDA))
 
     def _is_unmapped(self, index: int) -> bool:
         character = self._characters[index]
