@@ -148,7 +148,7 @@ def _columns(lines: list[Line], known: list[_Column] | None = None) -> list[_Col
 def _under_headers(columns: list[_Column], rows: list[list[Span]]) -> list[_Column]:
     """Joins a column that has only a header with a neighbor that has none, as happens if they are aligned differently."""
     head = {at for span in rows[0] for at in _touched(span, columns)}
-    body = {at for row in rows[1:] for span in row for at in _touched(span, columns)[:1]}
+    body = {min(_touched(span, columns), default=0) for row in rows[1:] for span in row}
     if len(head) != len(body):
         body.discard(0)  # The corner may be empty.
         head.discard(0)

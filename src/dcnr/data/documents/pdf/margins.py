@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from dcnr.data.documents.pdf.layout import (
-    Line,
-    Page,
-    height,
-    text_line,
-)
+from dcnr.data.documents.pdf.layout import Line, Page, by_baseline, height, text_line
 
 _RUNNING_SHARE = 0.1
 """Share of a page's height at its top and bottom in which headers and footers stand."""
 _MARGIN_GAP_EM = 2.5
 """Distance from the text at which a line with columns is a running line, and no row of a table."""
+_ROW_GAP_EM = 4
+"""The least such distance from text that has columns too."""
 _LETTER_PAGES = 3
 """A document up to this long keeps the header of its first page, which may be all that names its sender or date."""
 
@@ -39,13 +36,18 @@ def _margins(page: Page, number: int) -> Iterator[tuple[str, Line]]:
     for ordered in (lines, lines[::-1]):
         outer = [line for line in ordered if abs(line[0].baseline - ordered[0][0].baseline) < line[0].size / 2]
         inner = ordered[len(outer) : len(outer) + 1]
+        near = [
+            line
+            for line in ordered[len(outer) :]
+            if abs(line[0].baseline - ordered[0][0].baseline) < _ROW_GAP_EM * line[0].size
+        ]
+        heads_columns = any(len(row) > 1 for row in by_baseline(span for line in near for span in line))
         for line in outer:
             y = line[0].center[1]
             is_ruled = sum(rule.start < y < rule.end for rule in page.vertical) > 2
             is_inside = _RUNNING_SHARE < height(line, page) < 1 - _RUNNING_SHARE and not line[0].text.isdecimal()
             is_close = any(abs(one[0].baseline - line[0].baseline) < _MARGIN_GAP_EM * line[0].size for one in inner)
-            if not is_ruled and not (
-                is_close and (is_inside or sum(map(len, outer)) > 1)
-            ):  # A table repeats its header.
+            is_row = is_ruled or (sum(map(len, outer)) > 1 and (is_close or heads_columns))  # Tables repeat headers.
+            if not is_row and not (is_close and is_inside):
                 text = text_line(line).text
                 yield "" if text.isdecimal() else text.replace(str(number), "", 1), line

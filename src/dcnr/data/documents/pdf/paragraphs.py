@@ -8,10 +8,7 @@ from itertools import pairwise
 
 from dcnr.data.documents.passages import Block
 from dcnr.data.documents.pdf.hyphenation import Hyphenation, is_broken
-from dcnr.data.documents.pdf.layout import (
-    Table,
-    TextLine,
-)
+from dcnr.data.documents.pdf.layout import Table, TextLine
 
 _LEAST_LEADING_EM = 0.9
 """A distance between baselines up to this is not the line spacing, but comes from columns or superscripts."""

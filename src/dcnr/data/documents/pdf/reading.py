@@ -13,14 +13,7 @@ from dcnr.data.documents.pdf.annotations import read_annotations
 from dcnr.data.documents.pdf.contents import UNCERTAIN, continuation, page_contents
 from dcnr.data.documents.pdf.graphics import Graphics, area
 from dcnr.data.documents.pdf.hyphenation import Hyphenation
-from dcnr.data.documents.pdf.layout import (
-    PAGE_BREAK_SHARE,
-    Page,
-    Table,
-    TextLine,
-    height,
-    text_line,
-)
+from dcnr.data.documents.pdf.layout import PAGE_BREAK_SHARE, Page, Table, TextLine, height, text_line
 from dcnr.data.documents.pdf.lines import page_lines
 from dcnr.data.documents.pdf.margins import drop_running_lines
 from dcnr.data.documents.pdf.paragraphs import mend_words, with_paragraphs
