@@ -20,6 +20,7 @@ _ATTENDANCE, _INVITATION, _PERIODICAL = (
 )
 _LATEST, _BEFORE_MONTH, _PERIOD = (re.compile(any_of(_RECENCY[name])) for name in ("latest", "before_month", "periods"))
 _ANY_MEETING, _GENERAL_MEETING = (re.compile(any_of(_RECENCY[name])) for name in ("any_meeting", "general_meeting"))
+_OCCASION, _DELIBERATION = (re.compile(any_of(_RECENCY[name])) for name in ("occasion", "deliberation"))
 _DAY_CERTAINTY, _MONTH_CERTAINTY, _VAGUE_CERTAINTY = 1.0, 0.6, 0.25
 """How surely a question means the documents of a day, of a month with its year, and of a month or year alone. It may instead ask what
 happens then."""
@@ -65,7 +66,8 @@ def _lies_in(date: str, period: Date) -> bool:
 def _certainty(date: Date, question: Question) -> float:
     if date.day:
         return _DAY_CERTAINTY
-    if date.month and (date.year or _MEETING.search(fold_in_place(question.text))):
+    text = fold_in_place(question.text)
+    if date.month and (date.year or _MEETING.search(text) or _DELIBERATION.search(text)):
         return _MONTH_CERTAINTY
     return _VAGUE_CERTAINTY
 
@@ -80,11 +82,14 @@ def _kind_of_latest(question: Question) -> str:
         return "".join(after[:1])[: 2 * _KIND_WORDS]
     if after and _PERIOD.fullmatch(after[0]):
         return ""
+    names_no_kind = not after or _OCCASION.fullmatch(after[0]) or _DELIBERATION.fullmatch(after[0])
+    if names_no_kind and _DELIBERATION.search(text) and not _MEETING.search(text):
+        return "meeting"
     if kind := list(takewhile(question.words.__contains__, after[:_KIND_WORDS])):
         return " ".join(kind)
     if marker[0] == "last":  # "How long does a meeting last?"
         return ""
-    return " ".join([word for word in words(fold(text[: marker.start()])) if word in question.words][-1:])
+    return " ".join([word for word in words(fold(text[: marker.start()])) if word in question.words][-_KIND_WORDS:])
 
 
 def _latest_of_kind(db: Connection, kind: str, newest: list[str]) -> str | None:

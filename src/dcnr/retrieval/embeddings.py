@@ -11,9 +11,9 @@ from dcnr.errors import DCNRError, Unavailable
 from dcnr.people.document_calls import Calls
 from dcnr.people.documents import Passage
 from dcnr.retrieval.database import Threads
-from dcnr.retrieval.encoder import Encoder
+from dcnr.retrieval.encoder import Encoder, Vectors
 from dcnr.retrieval.index import Index
-from dcnr.retrieval.meaning import Meaning
+from dcnr.retrieval.meaning import GENERAL_REQUESTS, Meaning
 from dcnr.retrieval.stored_encoder import fetch_encoder
 from dcnr.retrieval.vectors import Matrix, Quantized, VectorCache, quantize, texts_of
 
@@ -39,8 +39,8 @@ class Embeddings:
         self._documents: frozenset[str] | None = None
         """The documents of the last :meth:`update`; ``None`` = the next one must look at all passages again."""
         self._outdated = self._closed = False
-        self.ready = False
-        """Whether the encoder for queries has started."""
+        self._general: Vectors | None = None
+        """The vectors of the general requests; ``None`` = the encoder for queries has not started, or has failed."""
         self.total = 0
         """Number of different passages in the index."""
         self.problem = ""
@@ -50,6 +50,11 @@ class Embeddings:
     def done(self) -> int:
         """Number of passages that have vectors."""
         return len(self._matrix.ids)
+
+    @property
+    def ready(self) -> bool:
+        """Whether queries can be encoded."""
+        return self._general is not None
 
     @property
     def busy(self) -> bool:
@@ -70,23 +75,29 @@ class Embeddings:
 
     async def meaning(self, texts: Sequence[str]) -> Meaning | None:
         """Returns the vectors for a query with these texts; ``None`` if it must be searched by keywords."""
-        if self._queries is None or not self.ready or not self.done:
+        general = self._general
+        if self._queries is None or general is None or not self.done:
             return None
         try:
             async with asyncio.timeout(_QUERY_TIMEOUT_S):
                 vectors = await self._queries.encode(texts)
         except (Unavailable, TimeoutError) as error:
-            self.ready = False
+            self._general = None
             self.invalidate()
             self._report(str(error) or f"the encoder has not answered in {_QUERY_TIMEOUT_S:g} s")
             return None
-        return Meaning(dict(zip(texts, vectors, strict=True)), self._matrix, self._lookup)
+        return Meaning(dict(zip(texts, vectors, strict=True)), general, self._matrix, self._lookup)
+
+    async def wait(self) -> None:
+        if self._task:
+            await asyncio.wait([self._task])
 
     async def aclose(self) -> None:
         self._closed = True
-        if self._task and self._task.cancel():
-            await asyncio.wait([self._task])
-        self.ready = False
+        if self._task:
+            self._task.cancel()
+        await self.wait()
+        self._general = None
         if self._queries:
             await self._queries.aclose()
 
@@ -107,8 +118,9 @@ class Embeddings:
                 if missing or not self.ready:
                     file = await fetch_encoder(self._calls, self.encoder, self._index.folder)
                     self._queries = self._queries or Encoder(file)
-                    await self._queries.encode([])
-                    self.ready, self.problem = True, ""
+                    if not self.ready:
+                        self._general = await self._queries.encode(GENERAL_REQUESTS)
+                    self.problem = ""
                     async with aclosing(Encoder(file, background=True)) as encoder:
                         await self._encode(encoder, missing)
             if self.ready:

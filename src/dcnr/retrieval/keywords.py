@@ -24,6 +24,8 @@ _BM25_K1 = 0.9
 """BM25's term frequency saturation."""
 _BM25_B = 0.4
 """BM25's length normalization."""
+_HALF_SPECIFIC_WORDS = 5
+"""Number of words that each occur in one passage, with which a question has a specificity of one half."""
 _VARIANT_FREQUENCY = 0.6
 """Term frequency with which a correction or a compound counts as the word that was asked for."""
 _VARIED_WORDS = 12
@@ -61,6 +63,8 @@ class Keywords:
         self._weights = {term: share * _idf(holders[term], rows) for term, share in shares.items()}
         self._total = sum(self._weights.values()) or 1
         self._needed = min(_FIT_SHARE * self._total, _FIT_UNIQUE_WORDS * _idf(1, rows))
+        self.specificity = self._total / (self._total + _HALF_SPECIFIC_WORDS * _idf(1, rows))
+        """How much a match of the terms proves, from 0 to 1: little for a few frequent words, much for many rare ones."""
 
     def score(self, passage: Analyzed, mean_length: float) -> float:
         """BM25 as a share of its upper bound, from 0 to 1."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from sqlite3 import Connection
 
@@ -16,8 +17,11 @@ _LETTERS = range(3, 41)
 """Lengths of the words that are listed and looked up."""
 _ANY_EDIT_LETTERS = 5
 """A shorter word is one edit away from many real words, so only a missing inner letter or two swapped ones count as its misspelling."""
-_TWO_EDITS_LETTERS = 8
-"""Length from which a misspelled word may have two errors."""
+_FIRST_LETTER_EDIT_LETTERS = 7
+"""Length from which a misspelled word may have a wrong first letter. That error is rare, and words that rhyme are frequent."""
+_TWO_EDITS_LETTERS = 9
+"""Length from which a misspelled word may have any two errors. In a shorter one, one of them must concern a double letter."""
+_DOUBLE_LETTER = re.compile(r"(.)\1")
 _INTACT_LETTERS = 2
 """A misspelled word is compared with those that share this many letters at its beginning or at its end."""
 _MODIFIER_LETTERS = 3
@@ -42,9 +46,8 @@ def correction(db: Connection, word: str) -> str | None:
     if not _is_listed(word) or any(stem(other) == stem(word) for other in _beginning(db, "word", stem(word))):
         return None
     known = _beginning(db, "word", word[:_INTACT_LETTERS]) | _beginning(db, "backward", word[::-1][:_INTACT_LETTERS])
-    most_edits = 2 if len(word) >= _TWO_EDITS_LETTERS else 1
-    matches = process.extract_iter(word, list(known), scorer=OSA.distance, score_cutoff=most_edits)
-    near = [(edits, -known[other], other) for other, edits, _ in matches if _may_mean(word, other)]
+    matches = process.extract_iter(word, list(known), scorer=OSA.distance, score_cutoff=2)
+    near = [(edits, -known[other], other) for other, edits, _ in matches if _may_mean(word, other, edits)]
     return min(near)[-1] if near else None
 
 
@@ -64,10 +67,18 @@ def _is_listed(word: str) -> bool:
     return len(word) in _LETTERS and not word[0].isdecimal() and not UNSPACED.match(word)
 
 
-def _may_mean(word: str, other: str) -> bool:
-    if len(word) >= _ANY_EDIT_LETTERS or sorted(word) == sorted(other):
+def _may_mean(word: str, other: str, edits: int) -> bool:
+    """Whether ``word`` is more likely a misspelling of ``other`` than a real word that the documents lack."""
+    same_start = word[0] == other[0]
+    if edits > 1:
+        singles = (_DOUBLE_LETTER.sub(r"\1", one) for one in (word, other))
+        is_near = len(word) >= _TWO_EDITS_LETTERS or (len(word) > _ANY_EDIT_LETTERS and OSA.distance(*singles) <= 1)
+        return same_start and is_near
+    if sorted(word) == sorted(other):
         return True
-    return len(other) > len(word) and (other[0], other[-1]) == (word[0], word[-1])
+    if len(word) < _ANY_EDIT_LETTERS:
+        return same_start and word[-1] == other[-1] and len(other) > len(word)
+    return same_start or len(word) >= _FIRST_LETTER_EDIT_LETTERS
 
 
 def _beginning(db: Connection, column: str, prefix: str) -> dict[str, int]:

@@ -142,6 +142,11 @@ class Library:
         if self._updating and self.indexing:
             await asyncio.wait([self._updating], timeout=None if wait else max(self._updated_by - loop.time(), 0))
 
+    async def encoded(self) -> None:
+        """Waits until the indexed passages have vectors, or that has failed."""
+        if self._embeddings:
+            await self._embeddings.wait()
+
     async def watch(self) -> None:
         """Refreshes until it is cancelled."""
         try:

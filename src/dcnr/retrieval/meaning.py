@@ -12,18 +12,41 @@ from dcnr.people.documents import Passage
 from dcnr.retrieval.encoder import Vectors
 from dcnr.retrieval.vectors import Matrix, Quantized, dot, normalize
 
-_SENTENCE_SHARE = 0.6
+_SENTENCE_SHARE = 0.7
 """Weight of a passage's best sentence. One vector for a whole passage blurs its several topics."""
 _CENTERING = 0.95
 """Share of the candidates' mean that is subtracted from all vectors. Unrelated texts have a cosine near 0.75, and what they share hides
 their differences. It is below 1, so that a single candidate keeps a direction."""
+_LEAST_COSINE = 0.8
+"""A passage below this cosine is unrelated to a query. It was chosen for the default encoder."""
+_GENERAL_MARGIN = 0.03
+"""A passage is also unrelated if the query is nearer by this much to one of :data:`GENERAL_REQUESTS`."""
+GENERAL_REQUESTS = (
+    "Good morning!",
+    "How are you today?",
+    "What's up?",
+    "Thank you, that was helpful.",
+    "Tell me a joke.",
+    "Write a poem.",
+    "Write a short story.",
+    "Write a birthday greeting.",
+    "Write a function in Python.",
+    "Translate this sentence into English.",
+    "Make it shorter.",
+    "What is 7 times 8?",
+    "What is 20% of 350?",
+    "What is the capital of Spain?",
+    "Give me a recipe.",
+    "Recommend a book or a film.",
+)
+"""Examples of what needs no documents. A multilingual encoder recognizes them in other languages."""
 
 
 class Similarity(NamedTuple):
     score: float
     """Centered cosine, for comparing the candidates of one search."""
-    cosine: float
-    """Highest plain cosine of the passage and its sentences, for comparing with a threshold."""
+    relevance: float
+    """By how much the highest cosine of the passage and its sentences exceeds that of unrelated ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +55,8 @@ class Meaning:
 
     encoded: Mapping[str, Vectors]
     """The vectors of the query's texts."""
+    general: Vectors
+    """The vectors of :data:`GENERAL_REQUESTS`."""
     matrix: Matrix
     lookup: Callable[[Iterable[Passage]], Mapping[Passage, Quantized]]
     """Returns the vectors of those passages that have been encoded."""
@@ -40,17 +65,17 @@ class Meaning:
         """Returns the mean direction of some of the query's texts."""
         return normalize(np.sum([self.encoded[text] for text in texts], axis=0))
 
-
-def similarities(vector: Vectors, candidates: Mapping[Passage, Quantized]) -> dict[Passage, Similarity]:
-    """Compares a query's vector with the candidates' rows: first that of the passage, then those of its sentences."""
-    if not candidates:
-        return {}
-    rows = normalize(np.concatenate(list(candidates.values())))
-    center = _CENTERING * rows.mean(axis=0)
-    plain, centered = dot(rows, vector), dot(normalize(rows - center), normalize(vector - center))
-    compared, end = {}, 0
-    for passage, its_rows in candidates.items():
-        start, end = end, end + len(its_rows)
-        score = (1 - _SENTENCE_SHARE) * centered[start] + _SENTENCE_SHARE * centered[start + 1 : end].max()
-        compared[passage] = Similarity(float(score), float(plain[start:end].max()))
-    return compared
+    def compare(self, texts: Sequence[str], candidates: Mapping[Passage, Quantized]) -> dict[Passage, Similarity]:
+        """Compares texts of the query with each candidate's rows: first that of the passage, then those of its sentences."""
+        if not candidates:
+            return {}
+        vector, rows = self.vector(texts), normalize(np.concatenate(list(candidates.values())))
+        center = _CENTERING * rows.mean(axis=0)
+        plain, centered = dot(rows, vector), dot(normalize(rows - center), normalize(vector - center))
+        unrelated = max(_LEAST_COSINE, dot(self.general, vector).max() - _GENERAL_MARGIN)
+        compared, end = {}, 0
+        for passage, its_rows in candidates.items():
+            start, end = end, end + len(its_rows)
+            score = (1 - _SENTENCE_SHARE) * centered[start] + _SENTENCE_SHARE * centered[start + 1 : end].max()
+            compared[passage] = Similarity(float(score), float(plain[start:end].max() - unrelated))
+        return compared

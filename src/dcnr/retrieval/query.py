@@ -25,7 +25,7 @@ class Part:
     @property
     def texts(self) -> list[str]:
         """The texts to encode: as typed, and with corrected spelling. A word that the documents lack need not be misspelled."""
-        typed = " ".join(one.text for one in self.questions)
+        typed = " ".join(_as_question(one.text) for one in self.questions)
         corrected = re.sub(r"\w+", lambda word: self.keywords.corrections.get(fold(word[0]), word[0]), typed)
         return list(dict.fromkeys((typed, corrected)))
 
@@ -40,6 +40,13 @@ class Query:
     @property
     def texts(self) -> list[str]:
         return self.question.texts + (self.topic.texts if self.topic else [])
+
+
+def _as_question(text: str) -> str:
+    """Adds the capital and the question mark that people omit in a chat. The encoder ranks better with them."""
+    text = text.strip()
+    text = text[:1].upper() + text[1:]
+    return f"{text}?" if text[-1:].isalnum() else text
 
 
 def read_query(db: Connection, questions: Sequence[str]) -> Query | None:

@@ -19,8 +19,8 @@ _PRONOUN_FOLLOW_UP_WORDS = 3
 """A question with a pronoun is a follow-up if it has at most this many content words."""
 _CONTINUATION_FOLLOW_UP_WORDS = 1
 """A question with a continuation, such as "and", is a follow-up if it has at most this many content words."""
-_BARE_FOLLOW_UP_WORDS = 2
-"""A question of stop words alone, such as "why not?", is a follow-up if it has at most this many."""
+_BARE_FOLLOW_UP_WORDS = 4
+"""A question of stop words alone, such as "why not?", is a follow-up if it has at most this many, and none of them is "you"."""
 _COMPOUNDING = "de", "nl"
 """The listed languages that write compounds as one word. In others, "rent" would find "different"."""
 _LISTS = {
@@ -28,6 +28,7 @@ _LISTS = {
     for name, listed in tomllib.loads(fold((files(__package__) / "function_words.toml").read_text("utf-8"))).items()
 }
 _COURTESY, _PRONOUNS, _CONTINUATIONS = (_LISTS.pop(name) for name in ("courtesy", "pronouns", "continuations"))
+_SECOND_PERSON = _LISTS.pop("second_person")
 _ALWAYS = frozenset((*_COURTESY, *_PRONOUNS, *_CONTINUATIONS, *_LISTS.pop("unspaced")))
 """Stop words that apply whatever the question's language is."""
 _ATTACHED = re.compile(f"({'|'.join(sorted(filter(UNSPACED.match, _ALWAYS), key=len, reverse=True))})")
@@ -67,10 +68,11 @@ def read_question(text: str) -> Question:
     pronoun, continuation, courtesy = (
         telling.intersection(listed) for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY)
     )
+    is_personal = not given.keys().isdisjoint(_SECOND_PERSON)
     refers_back = (
         (pronoun and content_words <= _PRONOUN_FOLLOW_UP_WORDS)
         or (continuation and content_words <= _CONTINUATION_FOLLOW_UP_WORDS)
-        or (0 < len(given) <= _BARE_FOLLOW_UP_WORDS and not weights)
+        or (0 < len(given) <= _BARE_FOLLOW_UP_WORDS and not weights and not is_personal)
     )
-    only_courtesy = courtesy and not weights
+    only_courtesy = courtesy and not weights and (is_personal or "?" not in text or given.keys() == courtesy)
     return Question(text, content, has_compounds, dict(weights), bool(refers_back) and not only_courtesy)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -13,39 +14,45 @@ from dcnr.people.documents import Passage
 from dcnr.retrieval.dated import named_documents
 from dcnr.retrieval.index import Source, analyze_source, opening, select
 from dcnr.retrieval.keywords import matching
-from dcnr.retrieval.meaning import Meaning, Similarity, similarities
+from dcnr.retrieval.meaning import Meaning, Similarity
 from dcnr.retrieval.query import Part, Query
 from dcnr.retrieval.terms import Analyzed
 
 _KEYWORD_CANDIDATES, _VECTOR_CANDIDATES, _DATED_CANDIDATES = 15, 40, 20
 """Number of passages that are scored: from each FTS5 query, of the nearest vectors, and of the documents that a date names."""
-_KEYWORD_WEIGHT = 0.55
-"""Weight of BM25. This and the following weights are relative to that of the centered cosine."""
-_DATE_WEIGHT = 0.35
+_KEYWORD_WEIGHT = 1.35
+"""Weight of BM25, times the question's specificity where there are vectors. This and the following weights are relative to that of the centered cosine."""
+_DATE_WEIGHT = 0.6
 """Bonus of a document that the question surely names by its date."""
-_OPENING_WEIGHT = 0.08
+_OPENING_WEIGHT = 0.1
 """Further bonus of that document's first passage, which tells when a meeting was and who came."""
-_RECENCY_WEIGHT = 0.04
-"""Lead of the newest candidate over the oldest, so that the later of two decisions comes first."""
-_TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.3, 0.8
+_RECENCY_WEIGHT = 0.25
+"""Lead of the newest candidate over the oldest, times its BM25: of two decisions on the same matter, the later comes first."""
+_TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.35, 0.7
 """Weight of the topic relative to the last question: usually, and if that refers back."""
-_FIT_COSINE = 0.8
-"""A passage fits if its cosine reaches this, with a bonus for its keywords. It was chosen for the default encoder."""
+_SURE_FIT = 3.0
+"""Whatever its vectors say, a passage fits if it has this multiple of the required keywords: nearly all."""
 _FIT_KEYWORD_BONUS = 0.1
-"""Bonus to the cosine of a passage with the highest possible BM25."""
+"""Bonus to the relevance of a passage with the highest possible BM25."""
+_FIT_CERTAINTY = 0.5
+"""All passages of a document fit if the question names its date with this certainty."""
 _PARTIAL_FIT = 0.5
 """If one passage fits, those without vectors are returned too if they contain this share of the required keywords."""
-_MARGIN = 0.5
-"""If one passage fits, those with vectors are returned too if their score is at most this far behind the best."""
+_MARGIN = 0.4
+"""With vectors, a passage is dropped if its score is this far behind the best."""
 
 
 class _Match(NamedTuple):
     """How a passage matches the question or the topic."""
 
-    score: float
+    semantic: float
+    bm25: float
     fits: bool
     related: bool
     """Whether the passage may be returned if any passage fits."""
+
+    def score(self, keyword_weight: float) -> float:
+        return self.semantic + keyword_weight * self.bm25
 
 
 def rank(
@@ -64,19 +71,34 @@ def rank(
     vectors = meaning.lookup(one.passage for one in candidates) if meaning else {}
 
     def matches(part: Part) -> dict[Source, _Match]:
-        return _matches(part, candidates, similarities(meaning.vector(part.texts), vectors) if meaning else {})
+        return _matches(part, candidates, meaning.compare(part.texts, vectors) if meaning else {})
 
     own = matches(query.question)
     topic = matches(query.topic) if query.topic else {}
     deciding = [*own.items(), *topic.items()] if query.refers_back else list(own.items())
-    dated = {one for one in candidates if named.get(one.document, 0) > _PARTIAL_FIT}
+    dated = {one for one in candidates if named.get(one.document, 0) >= _FIT_CERTAINTY}
     if not dated and not any(match.fits for _, match in deciding):
         return []
-    scores = {one: own[one].score + bonus for one, bonus in _date_bonuses(db, candidates, documents, named)}
-    for one, match in topic.items():
-        scores[one] += (_FOLLOW_UP_TOPIC_WEIGHT if query.refers_back else _TOPIC_WEIGHT) * match.score
+    leading = query.topic if query.topic and not query.question.questions[0].terms else query.question
+    keyword_weight = _KEYWORD_WEIGHT * (leading.keywords.specificity if vectors else 1)
+    scores = {one: own[one].score(keyword_weight) + bonus for one, bonus in _date_bonuses(db, own, documents, named)}
     related = dated | {one for one, match in deciding if match.related}
-    best = sorted((one for one in candidates if one in related), key=lambda one: -scores[one])
+
+    def ordered(topic_weight: float) -> list[Source]:
+        joint = {one: score for one, score in scores.items() if one in related}
+        for one in joint.keys() & topic.keys():
+            joint[one] += topic_weight * topic[one].score(keyword_weight)
+        least = max(joint.values()) - _MARGIN if vectors else -math.inf
+        return sorted((one for one in joint if joint[one] >= least or one in dated), key=lambda one: -joint[one])
+
+    # Wording is no proof of a follow-up, so the best passage of the other reading is kept.
+    if query.refers_back:
+        best = ordered(_FOLLOW_UP_TOPIC_WEIGHT)
+        alone = ordered(0)[0]
+        if leading is query.question and own[alone].fits:
+            best.insert(2, alone)
+    else:
+        best = ordered(_TOPIC_WEIGHT)[:1] + ordered(0)
     return [replace(one, date=documents[one.document]) for one in islice(_distinct(best), limit)]
 
 
@@ -121,23 +143,23 @@ def _matches(
         bm25, fit = part.keywords.score(analyzed, mean_length), part.keywords.fit(analyzed)
         if similarity := compared.get(source.passage):
             semantic = similarity.score
-            fits = similarity.cosine + _FIT_KEYWORD_BONUS * bm25 >= _FIT_COSINE
-            related = fits or fit >= _PARTIAL_FIT or semantic >= most_similar - _MARGIN
+            fits, related = similarity.relevance + _FIT_KEYWORD_BONUS * bm25 >= 0 or fit >= _SURE_FIT, True
         else:  # A passage that is not encoded yet must not lose to all that are.
             semantic = most_similar * min(fit, 1)
             fits, related = fit >= 1, fit >= _PARTIAL_FIT
-        matches[source] = _Match(semantic + _KEYWORD_WEIGHT * bm25, fits, related)
+        matches[source] = _Match(semantic, bm25, fits, related)
     return matches
 
 
 def _date_bonuses(
-    db: Connection, candidates: Iterable[Source], dates: Mapping[str, str], named: Mapping[str, float]
+    db: Connection, candidates: Mapping[Source, _Match], dates: Mapping[str, str], named: Mapping[str, float]
 ) -> Iterator[tuple[Source, float]]:
     """Yields each candidate's bonus for being named by its date, and for being new. One without a date is of medium age."""
     known = sorted({dates[one.document] for one in candidates} - {""})
-    for one in candidates:
+    for one, match in candidates.items():
         date = dates[one.document]
-        bonus = _RECENCY_WEIGHT * (bisect_left(known, date) / (len(known) - 1) if date and len(known) > 1 else 1 / 2)
+        recency = bisect_left(known, date) / (len(known) - 1) - 1 / 2 if date and len(known) > 1 else 0
+        bonus = _RECENCY_WEIGHT * recency * match.bm25
         if certainty := named.get(one.document):
             bonus += certainty * _DATE_WEIGHT
             if one == opening(db, one.document):
