@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dcnr.devtools.bench import documents
+from dcnr.devtools.bench import documents, documents_scale
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr as command
 from tests.retrieval.store import CLUB
@@ -39,8 +39,9 @@ def test_wrong_arguments_are_refused(arguments):
 
 @pytest.mark.trial(long=True)
 def test_it_asks_a_model_and_indexes_at_both_sizes(monkeypatch, folder):
-    for name, value in {"QUESTIONS": 2, "PAGES": 50, "VOCABULARY": 500}.items():
-        monkeypatch.setattr(documents, name, value)
+    monkeypatch.setattr(documents, "QUESTIONS", 2)
+    for name, value in {"PAGES": 50, "VOCABULARY": 500}.items():
+        monkeypatch.setattr(documents_scale, name, value)
     model = str(small_qwen3.write(folder / "model"))
     figures = {one["figure"]: one for one in documents.measure(1, folder, model)}
     searched, plain = (figures[f"answers with the right span, {how} documents"] for how in ("with", "without"))
