@@ -86,7 +86,7 @@ def bench(
             metavar="PART",
             help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory "
-            "and quality. For documents: search, answers or scale.",
+            "and quality. For documents: search, meaning, answers, scale, vectors or encoding.",
         ),
     ] = None,
     model: Annotated[

@@ -10,19 +10,24 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import mean
 
-from dcnr.devtools.bench.documents_scale import scale
+from dcnr.devtools.bench.documents_meaning import encoding, recall
+from dcnr.devtools.bench.documents_scale import scale, scale_with_vectors
 from dcnr.devtools.bench.documents_sets import xquad
+from dcnr.devtools.bench.encoder import default_encoder_folder
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, short_figure
 from dcnr.devtools.bench.serve_load import complete, connected, serving
 from dcnr.devtools.bench.serve_models import model_folder
 from dcnr.errors import UsageError
 from dcnr.huggingface import read_pretrained
+from dcnr.huggingface.encoder import pack_encoder
 from dcnr.retrieval.index import Index
 from dcnr.retrieval.query import read_query
 from dcnr.retrieval.ranking import rank
 from dcnr.roles.client import connect
 
 QUESTIONS = 50
+_WITH_ENCODER = "meaning", "vectors", "encoding"
+"""The parts that download the default encoder, and so run only if they are named."""
 _FEW_DOCUMENTS = 3
 """Size of the smallest index in which false positives are counted."""
 
@@ -69,11 +74,20 @@ def _answers(file: Path, model: str) -> Iterator[Figure]:
 
 
 def measure(rounds: int, folder: Path = Path(), model: str = "", only: str = "") -> Iterator[Figure]:
-    if only not in ("", "search", "scale", "answers") or (only == "answers" and not model):
-        raise UsageError("--only takes search, scale, or with --model answers")
-    if only != "scale" and not (folder / "xquad.en.json").is_file():
+    if only not in ("", "search", "scale", "answers", *_WITH_ENCODER) or (only == "answers" and not model):
+        raise UsageError("--only takes search, scale, meaning, vectors, encoding, or with --model answers")
+    if only not in ("scale", "vectors") and not (folder / "xquad.en.json").is_file():
         raise UsageError("give a FOLDER with xquad.en.json and further files of github.com/google-deepmind/xquad")
     with Testbed() as bed:
+        encoder = bed.folder / "encoder"
+        if only in _WITH_ENCODER:
+            pack_encoder(default_encoder_folder(), encoder)
+        if only == "meaning":
+            yield from recall(folder, encoder)
+        if only == "vectors":
+            yield from scale_with_vectors(bed, encoder)
+        if only == "encoding":
+            yield from encoding(folder, encoder, model, rounds)
         if only in ("", "search"):
             for file in sorted(folder.glob("xquad.*.json")):
                 yield from _search(file, Index(bed.folder / file.stem, ""))

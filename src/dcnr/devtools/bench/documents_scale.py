@@ -1,4 +1,4 @@
-"""``dcnr bench documents --only scale``: the speed of the index, with random words."""
+"""``dcnr bench documents --only scale`` and ``--only vectors``: the speed of the index, with random words."""
 
 from __future__ import annotations
 
@@ -11,11 +11,16 @@ from pathlib import Path
 from statistics import median, quantiles
 from string import ascii_lowercase
 
+import numpy as np
+import psutil
+
 from dcnr.devtools.bench.documents_sets import numbered_document
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.processes import call, peak_bytes
+from dcnr.inference.encoder_file import EncoderFile
 from dcnr.people.documents import Passage
 from dcnr.retrieval.library import Library
+from dcnr.retrieval.vectors import VectorCache, quantize
 from dcnr.roles.client import connect_async
 
 PAGES = 10_000
@@ -23,6 +28,7 @@ VOCABULARY = 200_000
 _DOCUMENT_PAGES = 50
 _PAGE_PASSAGES = 3
 _PASSAGE_WORDS = 167
+_PASSAGE_SENTENCES = 9
 _QUESTION_WORDS = 8
 _SEARCHES = 200
 _TICK_S = 0.01
@@ -44,7 +50,7 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
     async def run(library: Library) -> dict[str, float]:
         begun, cpu, stall_s, searches = time.monotonic(), time.process_time(), 0.0, []
         indexing = asyncio.create_task(library.refresh(wait=True))
-        while not indexing.done():
+        while not indexing.done() or library.encoding:
             before = time.monotonic()
             await asyncio.sleep(_TICK_S)
             stall_s = max(stall_s, time.monotonic() - before - _TICK_S)
@@ -56,6 +62,9 @@ def indexed(address: str, folder: str) -> list[dict[str, float]]:
             searches.append(((time.monotonic() - begun) * 1000, (time.process_time() - cpu) * 1000))
         for clock, times in zip(("ms", "CPU ms"), zip(*searches, strict=True), strict=True):
             values |= {f"median search {clock}": median(times), f"p95 search {clock}": quantiles(times, n=20)[-1]}
+        if library.hybrid:
+            values["encoder MB"] = max(peak_bytes(child.pid) for child in psutil.Process().children()) / 1e6
+        await library.aclose()
         return values
 
     values = asyncio.run(run(Library(connect_async(address), Path(folder))))
@@ -79,3 +88,22 @@ def scale(bed: Testbed) -> Iterator[Figure]:
     yield figure(
         "indexing ten times as many", seconds[1] / seconds[0], "ratio", f"{PAGES:,} pages", seconds, at_most=12
     )
+
+
+def scale_with_vectors(bed: Testbed, encoder: Path) -> Iterator[Figure]:
+    """Searches 10,000 pages whose cached vectors are random. Questions are really encoded."""
+    network, texts, folder = bed.network(0), _zipf(_PASSAGE_WORDS, seed=1), bed.folder / "vectors"
+    client, draw = bed.client(network), np.random.default_rng(0)
+    cache = VectorCache(folder, client.set_encoder(encoder))
+    cache.prepare(())
+    with encoder.open("rb") as file:
+        shape = 1 + _PASSAGE_SENTENCES, EncoderFile(file).config.dim
+    for number in range(0, PAGES, _DOCUMENT_PAGES):
+        passages = [Passage(title="", text=next(texts)) for _ in range(_DOCUMENT_PAGES * _PAGE_PASSAGES)]
+        client.add_document(numbered_document(number, passages))
+        cache.put({one: quantize(draw.standard_normal(shape, np.float32)) for one in passages})
+    goals = {"median search ms": 150, "p95 search ms": 150, "encoder MB": 300}
+    (values,) = call(indexed, network.address, folder)
+    for key, value in values.items():
+        name, _, unit = key.rpartition(" ")
+        yield short_figure(f"{PAGES:,} pages with vectors: {name}", value, unit, None, at_most=goals.get(key))

@@ -34,9 +34,7 @@ BATCH_SIZES = (1, 4, 32)
 def measure(rounds: int) -> Iterator[Figure]:
     """Yields the time of a start, the speedup for each workload, and the peak memory of the encoder's process."""
     require("transformers")
-    model = hub.find(DEFAULT_ENCODER)
-    hub.describe(model)
-    folder = hub.download(model)
+    folder = default_encoder_folder()
     with TemporaryDirectory() as temporary, asyncio.Runner() as runner:
         file = Path(temporary) / "encoder"
         pack_encoder(folder, file)
@@ -50,6 +48,13 @@ def measure(rounds: int) -> Iterator[Figure]:
             yield short_figure("peak_memory", peak_bytes(process.pid) / 1e6, "MB", None)
         finally:
             runner.run(encoder.aclose())
+
+
+def default_encoder_folder() -> Path:
+    """Downloads the default encoder unless it is cached."""
+    model = hub.find(DEFAULT_ENCODER)
+    hub.describe(model)
+    return hub.download(model)
 
 
 async def _compare(name: str, encoder: Encoder, baseline: JsonChild, rounds: int) -> Figure:
