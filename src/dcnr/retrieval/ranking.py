@@ -17,9 +17,12 @@ from dcnr.retrieval.keywords import matching
 from dcnr.retrieval.meaning import Meaning, Similarity
 from dcnr.retrieval.query import Part, Query
 from dcnr.retrieval.terms import Analyzed
+from dcnr.retrieval.vectors import Quantized
 
-_KEYWORD_CANDIDATES, _VECTOR_CANDIDATES, _DATED_CANDIDATES = 15, 40, 20
-"""Number of passages that are scored: from each FTS5 query, of the nearest vectors, and of the documents that a date names."""
+_KEYWORD_CANDIDATES, _DATED_CANDIDATES = 15, 20
+"""Number of passages that are scored from each FTS5 query, and of the documents that a date names."""
+_NEAREST_PASSAGES, _VECTOR_CANDIDATES = 50, 8
+"""Number of the nearest passages whose sentences are compared, and of the best of these that are scored."""
 _KEYWORD_WEIGHT = 1.35
 """Weight of BM25, times the question's specificity where there are vectors. This and the following weights are relative to that of the centered cosine."""
 _DATE_WEIGHT = 0.6
@@ -65,10 +68,9 @@ def rank(
     if not named and query.topic and query.refers_back:
         inherited = named_documents(db, query.topic.questions[0], documents)
         named = {id: _FOLLOW_UP_TOPIC_WEIGHT * certainty for id, certainty in inherited.items()}
-    candidates = {one: analyze_source(one) for one in _candidates(db, query, documents, named, limit, meaning)}
+    candidates, vectors = _candidates(db, query, documents, named, limit, meaning)
     if not candidates:
         return []
-    vectors = meaning.lookup(one.passage for one in candidates) if meaning else {}
 
     def matches(part: Part) -> dict[Source, _Match]:
         return _matches(part, candidates, meaning.compare(part.texts, vectors) if meaning else {})
@@ -109,7 +111,9 @@ def _candidates(
     named: Iterable[str],
     limit: int,
     meaning: Meaning | None,
-) -> list[Source]:
+) -> tuple[dict[Source, Analyzed], Mapping[Passage, Quantized]]:
+    """Returns the passages to score, and the vectors of these and of further near ones."""
+
     def first(count: int, sources: Iterable[Source]) -> Iterable[Source]:
         return islice(_distinct(one for one in sources if one.document in documents), max(count, limit))
 
@@ -117,11 +121,17 @@ def _candidates(
     found = list(first(_KEYWORD_CANDIDATES, matching(db, postings)))
     if query.topic:
         found += first(_KEYWORD_CANDIDATES, matching(db, postings | query.topic.keywords.postings))
-    if meaning:
-        nearest = meaning.matrix.nearest(meaning.vector(query.texts if query.refers_back else query.question.texts))
-        found += first(_VECTOR_CANDIDATES, (one for id in nearest for _, one in select(db, "id", id)))
     found += first(_DATED_CANDIDATES, (one for id in named for _, one in select(db, "document", id)))
-    return list(dict.fromkeys(found))
+    vectors: Mapping[Passage, Quantized] = {}
+    if meaning:
+        texts = query.texts if query.refers_back else query.question.texts
+        ids = meaning.matrix.nearest(meaning.vector(texts))
+        nearest = list(first(_NEAREST_PASSAGES, (one for id in ids for _, one in select(db, "id", id))))
+        vectors = meaning.lookup(dict.fromkeys(one.passage for one in found + nearest))
+        compared = meaning.compare(texts, vectors)
+        encoded = (one for one in nearest if one.passage in compared)
+        found += first(_VECTOR_CANDIDATES, sorted(encoded, key=lambda one: -compared[one.passage].score))
+    return {one: analyze_source(one) for one in dict.fromkeys(found)}, vectors
 
 
 def _distinct(sources: Iterable[Source]) -> Iterator[Source]:
