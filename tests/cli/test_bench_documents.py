@@ -4,9 +4,10 @@ import json
 
 import pytest
 
-from dcnr.devtools.bench import documents, documents_scale
+from dcnr.devtools.bench import documents, documents_meaning, documents_scale
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr as command
+from tests.retrieval import tiny_encoder
 from tests.retrieval.store import CLUB
 
 ASKED = {
@@ -47,3 +48,14 @@ def test_it_asks_a_model_and_indexes_at_both_sizes(monkeypatch, folder):
     searched, plain = (figures[f"answers with the right span, {how} documents"] for how in ("with", "without"))
     assert (searched["value"], searched["unit"], len(plain["samples"])) == (0, "of 2", 2)
     assert figures["500 pages: file"]["value"] > 3 * figures["50 pages: file"]["value"]
+
+
+@pytest.mark.trial(long=True)
+def test_it_measures_search_by_meaning(monkeypatch, folder):
+    monkeypatch.setattr(documents, "default_encoder_folder", lambda: tiny_encoder.write_folder(folder / "encoder"))
+    monkeypatch.setattr(documents_meaning, "ENCODED_PAGES", (1,))
+    monkeypatch.setattr(documents_scale, "PAGES", 50)
+    (recall,) = documents.measure(1, folder, only="meaning")
+    assert recall["samples"] == {"keywords": 1, "questions": 1}
+    figures = {one["figure"] for only in ("vectors", "encoding") for one in documents.measure(1, folder, only=only)}
+    assert {"50 pages with vectors: encoder", "encoding 1 pages"} <= figures

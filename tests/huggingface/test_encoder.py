@@ -2,9 +2,7 @@
 
 import asyncio
 import json
-import os
 from contextlib import aclosing
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -17,9 +15,9 @@ from dcnr.inference.encoder import EncoderModel
 from dcnr.inference.encoder_file import EMBEDDINGS, EncoderFile
 from dcnr.kernels.target import find_target
 from dcnr.platform import machine
-from dcnr.retrieval.encoder import DEFAULT_ENCODER, Encoder
+from dcnr.retrieval.encoder import Encoder
 from tests.children import children_running
-from tests.retrieval.tiny_encoder import write_folder
+from tests.retrieval.tiny_encoder import default_folder, write_folder
 
 SENTENCES = [
     "How do I quit the club?",
@@ -62,11 +60,7 @@ def test_a_tiny_model_matches_transformers_in_the_old_and_new_config_format(tran
 
 @pytest.mark.trial
 def test_the_default_encoder_matches_transformers_within_its_memory(transformers, tmp_path):
-    from huggingface_hub import try_to_load_from_cache
-
-    if not isinstance(weights := try_to_load_from_cache(DEFAULT_ENCODER, "model.safetensors"), str):
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"not downloaded: {DEFAULT_ENCODER}")
-    folder, file = Path(weights).parent, tmp_path / "encoder"
+    folder, file = default_folder(), tmp_path / "encoder"
     pack_encoder(folder, file)
 
     async def encode():

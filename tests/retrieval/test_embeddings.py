@@ -8,6 +8,7 @@ import numpy as np
 import psutil
 import pytest
 
+from dcnr.huggingface.encoder import pack_encoder
 from dcnr.people.documents import Passage
 from dcnr.retrieval import vectors
 from dcnr.retrieval.encoder import Encoder
@@ -126,3 +127,28 @@ def test_the_cache_reveals_no_vector_without_its_text_and_keeps_few_unused_ones(
     assert list(cache.get(passages)) == passages[::2]
     assert np.array_equal(cache.get(passages)[passages[0]], rows)
     assert list(tmp_path.iterdir()) == [cache.file]
+
+
+@pytest.mark.trial
+async def test_the_default_encoder_finds_paraphrases_and_nothing_for_general_requests(store, background, tmp_path):
+    pack_encoder(tiny_encoder.default_folder(), tmp_path / "default")
+    store.set_encoder(tmp_path / "default")
+    store.add("leaving", "Resignation must be declared in writing to the secretary with six weeks' notice.")
+    store.add("rules", "Wipe the tables after use. Smoking is prohibited on the whole site. Turn off the lights.")
+    store.add("parking", "Use the gravel lot behind the tennis courts.", heading="Parking")
+    expected = {
+        ("how do I quit",): ["leaving"],
+        ("ok to have a cigarette outside?",): ["rules"],
+        ("Wie hoch ist der Mitgliedsbeitrag?",): ["board"],
+        ("Where can I swim?", "and when does it close?"): ["pool"],
+        ("Where can I borrow a novel?", "and when does it close?"): ["library"],
+        ("Who is the treasurer?", "ok to have a cigarette outside?"): ["rules"],
+        ("Hi there!",): [],
+        ("Erzähl mir einen Witz",): [],
+        ("Where can I swim?", "What is the capital of Australia?"): [],
+    }
+    async with aclosing(Library(store, tmp_path / "search")) as library:
+        await settle(library)
+        for questions, names in expected.items():
+            found = await library.search([{"role": "user", "content": one} for one in questions], 1)
+            assert [one.name for one in found] == names, questions

@@ -205,3 +205,11 @@ async def test_an_index_whose_removal_was_interrupted_is_rebuilt(
         index.Index(tmp_path, "").remove([store.documents.pop("board")[1]])
     assert await names(await opened(store, tmp_path), "swimming") == ["pool"]
     assert (reads(store), b"Anna Berg" in (tmp_path / "index.sqlite").read_bytes()) == (5, False)
+
+
+async def test_a_corrected_date_is_searched_without_reading_the_document_again(tmp_path: Path) -> None:
+    library = await opened(store := Store(**CLUB), tmp_path)
+    assert await library.search("March 2025") == []
+    store.dates[store.documents["board"][1]] = "2025-03-07"
+    assert [(one.name, one.date) for one in await library.search("March 2025")] == [("board", "2025-03-07")]
+    assert reads(store) == 3

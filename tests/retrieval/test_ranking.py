@@ -185,3 +185,69 @@ def test_common_words_alone_find_passages(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr("dcnr.retrieval.keywords._POSTINGS", 1)
     search = searcher(Store(**CLUB), tmp_path)
     assert (search("closes"), search("pool closes")[0]) == (["library", "pool"], "pool")
+
+
+@pytest.mark.parametrize(
+    ("question", "found"),
+    [
+        ("Frist", ["notice"]),
+        ("Welche Fristen gibt es?", ["notice"]),
+        ("Bad", ["bath"]),
+        ("What is the rent?", []),
+        ("wfi", ["wifi"]),
+        ("apssword", ["wifi"]),
+        ("traesurer", ["board"]),
+        ("kitten", []),
+        ("car", []),
+    ],
+)
+def test_compounds_and_misspellings_are_found_but_not_words_that_only_look_alike(tmp_path, question, found):
+    store = Store(
+        notice="Die Kündigungsfrist beträgt drei Monate.",
+        bath="Das Hallenbad öffnet um sieben.",
+        wifi="The wifi of the bar has a different password: mitten.",
+        board=CLUB["board"],
+    )
+    assert searcher(store, tmp_path)(question) == found
+
+
+@pytest.fixture(scope="module")
+def minutes(tmp_path_factory):
+    store = Store()
+    for name, title, date, text in [
+        ("a", "Annual general meeting", "2025-03-07", "The fee is 50 euros. The last meeting was short."),
+        ("b", "Board minutes", "2025-07-03", "The gate is repaired. The regatta is on 5 September."),
+        ("c", "Board minutes", "2026-03-10", "The fee is 60 euros. The new oars have arrived."),
+        ("d", "Invitation to the annual general meeting", "2026-04-01", "Please come."),
+        ("e", "Newsletter", "2025-09", "Autumn is here."),
+        ("f", "Newsletter", "2026-02", "Spring is near."),
+        ("g", "Rules", "", "The last person locks the door."),
+    ]:
+        store.add(name, text, title=title, date=date)
+    return searcher(store, tmp_path_factory.mktemp("minutes"))
+
+
+@pytest.mark.parametrize(
+    ("question", "first"),
+    [
+        ("2025-07-03", "b"),
+        ("What was decided on 7.3.2025?", "a"),
+        ("3 July", "b"),
+        ("March 2025", "a"),
+        ("Was war im März 2026?", "c"),
+        ("2025年7月", "b"),
+        ("What is on September 5th?", "b"),
+        ("What happened at the last meeting?", "c"),
+        ("What did we decide last time?", "c"),
+        ("die letzte Sitzung", "c"),
+        ("la reunión más reciente", "c"),
+        ("the most recent AGM", "a"),
+        ("the last meeting of 2025", "b"),
+        ("the latest newsletter", "f"),
+        ("What must the last person do?", "g"),
+        ("What is the fee?", "c"),
+        ("What was the fee in March 2025?", "a"),
+    ],
+)
+def test_documents_are_found_by_their_dates(minutes, question, first):
+    assert minutes(question)[0] == first

@@ -3,15 +3,18 @@
 import hashlib
 import json
 import math
+import os
 import tempfile
 from pathlib import Path
 
 import numpy as np
+import pytest
 from safetensors.numpy import save_file
 from tokenizers import Tokenizer, models, pre_tokenizers, processors
 
 from dcnr.huggingface.encoder import pack_encoder, read_encoder_config
 from dcnr.inference.encoder_file import EMBEDDINGS
+from dcnr.retrieval.encoder import DEFAULT_ENCODER
 
 DIM, MAX_TOKENS = 96, 300
 CLS, SEP = 258, 259
@@ -60,3 +63,12 @@ def _tokenizer():
     tokenizer.add_special_tokens(["[CLS]", "[SEP]"])
     tokenizer.post_processor = processors.TemplateProcessing("[CLS] $A [SEP]", None, [("[CLS]", CLS), ("[SEP]", SEP)])
     return tokenizer
+
+
+def default_folder() -> Path:
+    """Returns the folder of the real default encoder, or skips the test if it has not been downloaded."""
+    from huggingface_hub import try_to_load_from_cache
+
+    if not isinstance(weights := try_to_load_from_cache(DEFAULT_ENCODER, "model.safetensors"), str):
+        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"not downloaded: {DEFAULT_ENCODER}")
+    return Path(weights).parent
