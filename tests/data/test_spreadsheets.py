@@ -18,19 +18,13 @@ from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.reader import read_upload
 from dcnr.errors import InvalidData
 from dcnr.people.documents import DocumentText
+from tests.data.office_files import zipped
 
 
 def read(name, data):
     note, document = extract(name, data)
     passages = DocumentText.from_bytes(document).passages
     return [line for one in passages for line in one.text.splitlines() if line], note
-
-
-def zipped(parts):
-    with ZipFile(file := io.BytesIO(), "w") as archive:
-        for name, content in parts.items():
-            archive.writestr(name, content)
-    return file.getvalue()
 
 
 def workbook(*rows):
@@ -197,3 +191,10 @@ def test_ods_repeats_only_what_has_text():
     assert read("a.ods", ods(f"<table>{rows}</table>")) == (["Who: Ann | Fee: 5 € | Key: 5 €"], "")
     with pytest.raises(InvalidData, match="divide it"):
         read("a.ods", ods(f"<table>{ods_row('text ' * 50, attributes=million)}</table>"))
+
+
+@pytest.mark.parametrize("part", ["worksheet", "workbook"])
+def test_xml_entities_are_refused(part):
+    declaration = f"<{part} ", f'<!DOCTYPE {part} [<!ENTITY fee "5">]><{part} '
+    with pytest.raises(InvalidData, match="XML entities"):
+        read("a.xlsx", xlsx(workbook(["Fee", 5]), declaration))

@@ -9,8 +9,8 @@ from functools import cache
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents import sheets
-from dcnr.data.documents.odt import Properties, Translator, is_struck
-from dcnr.data.documents.office import Package, tree, value
+from dcnr.data.documents.odt import Translator, is_struck
+from dcnr.data.documents.office import Package, Properties, tree, value
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.tables import Cell

@@ -8,13 +8,12 @@ from html import escape
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, Properties, cell, formatted, paragraph, tree, value
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.tables import check_slots
 from dcnr.data.documents.typography import TICKED, UNTICKED, advance, bullet, in_font, integer, numeral
 
-Properties = dict[str, str]
 _FIXED = {
     **UNREAD,
     **{"s": " ", "tab": "<x-tab/>", "line-break": "<br/>"},

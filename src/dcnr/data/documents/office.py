@@ -13,7 +13,8 @@ from lxml.etree import _Element as Element
 from dcnr.data.documents.archives import open_archive
 from dcnr.errors import InvalidData
 
-OFF = "0", "false", "off"
+Properties = dict[str, str]
+ON, OFF = ("1", "true"), ("0", "false", "off")
 _PARSER = etree.XMLParser(remove_comments=True, remove_pis=True, resolve_entities=False, huge_tree=True)
 _UNREAD_TAGS = {
     **dict.fromkeys(("blip", "imagedata", "image", "contentPart"), "pictures"),
@@ -27,7 +28,7 @@ UNREAD = {name: f"<x-unread>{kind}</x-unread>" for name, kind in _UNREAD_TAGS.it
 """The translation of the elements whose content is not read."""
 PAGE_NUMBER = "<x-page/>"
 """Marks a paragraph that has the number of its page."""
-_PAGE_LINE = re.compile(r"\W*(\w{1,8}\W+)?\d*(\W+\w{0,3}\W*\d+)?\W*")
+_PAGE_LINE = re.compile(r"\W*+(\w{1,8}\W++)?\d*+(\W*+\w{0,3}\W*+\d++)?\W*+")
 """A line such as "- 3 -" or "Page 3 of 12"."""
 
 
@@ -41,8 +42,8 @@ class Package:
     def part(self, path: str, expected: str = "", skipped: bytes = b"") -> Element:
         """Returns a part's root, which is empty if it is missing. Raises :class:`InvalidData` unless it has ``expected``."""
         root = etree.fromstring(self.read(path, skipped) or b"<missing/>", _PARSER)
-        etree.strip_tags(root, etree.Entity)
-        for element in root.iter():
+        check_entities(root)
+        for element in root.iter("*"):
             element.tag = element.tag.rpartition("}")[2]
             for key, value in element.items():
                 if key.startswith("{"):
@@ -69,6 +70,13 @@ class Package:
 
     def title(self) -> str:
         return str(self.part(self.related("").get("core-properties", "meta.xml")).findtext(".//title", ""))
+
+
+def check_entities(element: Element) -> None:
+    """Refuses a part that declares XML entities. They are never expanded, so their text would be lost."""
+    declarations = element.getroottree().docinfo.internalDTD
+    if declarations is not None and declarations.entities():
+        raise InvalidData("it declares XML entities: save it again in an office program")
 
 
 def value(element: Element, path: str) -> str:

@@ -8,7 +8,7 @@ from html import escape
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.office import OFF, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, paragraph, tree, value
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.typography import advance, bullet, in_font, integer, numeral
@@ -110,7 +110,7 @@ def _role(shape: Element) -> str:
 
 
 def _is_set(element: Element, path: str) -> bool:
-    return value(element, path) in ("1", "true")
+    return value(element, path) in ON
 
 
 def _reading_order(boxes: dict[Element, dict[str, range]]) -> list[Element]:

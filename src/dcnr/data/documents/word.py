@@ -10,11 +10,22 @@ from html import escape
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.office import OFF, PAGE_NUMBER, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.office import (
+    OFF,
+    PAGE_NUMBER,
+    UNREAD,
+    Package,
+    Properties,
+    cell,
+    formatted,
+    paragraph,
+    tree,
+    value,
+)
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.typography import TICKED, UNTICKED, in_font, integer
-from dcnr.data.documents.word_styles import Numbering, Properties, is_on, properties, resolved_styles
+from dcnr.data.documents.word_styles import Numbering, is_on, properties, resolved_styles
 
 _FIXED = {
     **UNREAD,

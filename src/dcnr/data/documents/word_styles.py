@@ -7,10 +7,9 @@ from collections import defaultdict
 
 from lxml.etree import _Element as Element
 
-from dcnr.data.documents.office import OFF, value
+from dcnr.data.documents.office import OFF, Properties, value
 from dcnr.data.documents.typography import advance, bullet, integer, numeral
 
-Properties = dict[str, str]
 _NUMERALS = {
     **{"decimal": "1", "decimalFullWidth": "1", "decimalZero": "01", "decimalEnclosedCircle": "①", "none": ""},
     **{"lowerLetter": "a", "upperLetter": "A", "lowerRoman": "i", "upperRoman": "I"},

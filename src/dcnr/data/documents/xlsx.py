@@ -20,12 +20,11 @@ from openpyxl.utils.escape import unescape
 
 from dcnr.data.documents import sheets
 from dcnr.data.documents.number_formats import shown
-from dcnr.data.documents.office import Package
+from dcnr.data.documents.office import ON, Package, check_entities
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.tables import Cell
 from dcnr.data.documents.typography import in_font, script
 
-_TRUE = "1", "true"
 _EMPTY_ROWS = rb"(?:<row [^>]*+>(?:(?<=/>)|(?:<c [^>]*+>(?:(?<=/>)|</c>))*+</row>)\s*(?=<row r=)){1,1000}"
 """Rows that only have styles, before a row that states its number. A million take long to parse."""
 _FORMATS = {
@@ -55,7 +54,7 @@ def read_xlsx(data: bytes) -> Extracted:
 def _font(font: Element) -> tuple[bool, bool, str]:
     """Returns whether a font is bold, whether it is struck, and its name."""
     values = {etree.QName(one).localname: one.get("val", "1") for one in font.iterchildren("{*}*")}
-    return values.get("b") in _TRUE, values.get("strike") in _TRUE, values.get("name", values.get("rFont", ""))
+    return values.get("b") in ON, values.get("strike") in ON, values.get("name", values.get("rFont", ""))
 
 
 class _Workbook:
@@ -66,7 +65,7 @@ class _Workbook:
         self._root, self._parts = package.part(path, expected="sheets"), package.related(path)
         self._strings = package.part(self._parts.get("sharedStrings", "")).findall("si")
         self._styles = self._read_styles(package.part(self._parts.get("styles", "")))
-        settings = {name for one in self._root for name, value in one.items() if value in _TRUE}
+        settings = {name for one in self._root for name, value in one.items() if value in ON}
         self._epoch = MAC_EPOCH if "date1904" in settings else WINDOWS_EPOCH
         # Libraries that cannot compute formulas save 0 as their result, and ask for a calculation.
         self._zero_is_placeholder = "fullCalcOnLoad" in settings
@@ -98,8 +97,9 @@ class _Workbook:
     def _sheet(self, name: str, path: str) -> sheets.Sheet:
         sheet, row = sheets.Sheet(name=name), 0
         source = io.BytesIO(self._package.read(path, skipped=_EMPTY_ROWS))
-        for _, element in etree.iterparse(source, tag=("{*}row", "{*}col", "{*}mergeCell")):
-            is_hidden = element.get("hidden") in _TRUE or element.get("ht", element.get("width")) == "0"
+        parser = etree.iterparse(source, tag=("{*}row", "{*}col", "{*}mergeCell"), resolve_entities=False)
+        for _, element in parser:
+            is_hidden = element.get("hidden") in ON or element.get("ht", element.get("width")) == "0"
             if element.tag.endswith("row"):
                 row = int(element.get("r", row + 1))
                 if is_hidden:
@@ -117,6 +117,7 @@ class _Workbook:
             element.clear()
             if element.getprevious() is not None:
                 del element.getparent()[0]
+        check_entities(parser.root)
         return sheet
 
     def _read_row(self, element: Element, row: int, sheet: sheets.Sheet) -> None:
@@ -141,7 +142,7 @@ class _Workbook:
             return ""
         match kind:
             case "b":
-                return "TRUE" if value in _TRUE else "FALSE"
+                return "TRUE" if value in ON else "FALSE"
             case "d":
                 return self._shown(to_excel(from_ISO8601(value), self._epoch), style.code)
             case "n":
