@@ -6,6 +6,7 @@ from pptx.chart.data import CategoryChartData
 from pptx.enum.chart import XL_CHART_TYPE
 
 from dcnr.data.documents import archives
+from dcnr.data.documents.doubts import WHITE_TEXT
 from dcnr.data.documents.extraction import extract
 from dcnr.errors import InvalidData
 from dcnr.people.documents import DocumentText
@@ -24,6 +25,10 @@ def seen(name, data):
 
 
 PAGES = {
+    "<p style='left:-9999px'>x<p>Court 2<i style='margin-left:8px'>30</i> m<i style='padding:0 1px'>in": "Court 2 30 min {hidden text}",
+    "<p style='color:#FFF'>a": f"a {{{WHITE_TEXT}}}",
+    "<body bgcolor=navy><p style='color:#FFF'>a": "a",
+    "<table><tr><td>Loft<td bgcolor=red>": "Loft {the colors of empty cells}",
     "<title>T</title><main>No body</main></body></html>after": "No body / after",
     "<style>.a {display:none} #b {display:block} @media print {p {display:none}}</style><p class=a>x<p class=a id=b>y": "y {hidden text}",
     "<p style='VISIBILITY: Hidden'>x <b style='visibility:visible'>y</b>": "y {hidden text}",
@@ -72,6 +77,8 @@ def field(code, result="", data=""):
 
 
 RUNS = {
+    run("a", '<color w:val="FFFFFF"/>'): f"a {{{WHITE_TEXT}}}",
+    '<pPr><shd w:val="clear" w:fill="000080"/></pPr>' + run("a", '<color w:val="FFFFFF"/>'): "a",
     '<r><sym w:font="Wingdings" w:char="F0FE"/></r>' + run(" o", '<rFonts w:ascii="Wingdings"/>'): "[x] [ ]",
     run("p", '<rFonts w:ascii="Wingdings 3"/>'): "\ufffd {unknown symbols}",
     field("FORMCHECKBOX", data='<checkBox><default w:val="0"/><checked/></checkBox>'): "[x]",
@@ -116,6 +123,12 @@ def test_docx_has_footnotes_after_their_paragraph_and_margins_once():
     footer = f"{line('Bank')}<p>{run('Page ')}{field('PAGE', '2')}</p>"
     data = word(body, footnotes=f'<footnote w:id="7">{line("Yearly")}</footnote>', header=line("Draft"), footer=footer)
     assert seen("a.docx", data) == "Draft / 40[^1] / [^1]: Yearly / Next / Bank"
+
+
+def test_docx_ignores_logos_and_the_header_that_no_section_uses():
+    first = line("One", '<sectPr><footerReference r:id="footer"/><titlePg/></sectPr>')
+    second = '<sectPr><headerReference w:type="first" r:id="header"/></sectPr>'
+    assert seen("a.docx", word(first + second, header=line("Draft"), footer="<p><blip/></p>")) == "One"
 
 
 def test_docx_cells_stay_in_their_columns():

@@ -9,10 +9,11 @@ from openpyxl import Workbook
 from openpyxl.cell.rich_text import CellRichText, TextBlock
 from openpyxl.cell.text import InlineFont
 from openpyxl.comments import Comment
-from openpyxl.styles import Font
+from openpyxl.styles import Font, PatternFill
 from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH
 
 from dcnr.data.documents import sheets
+from dcnr.data.documents.doubts import COLORED_CELLS, WHITE_TEXT
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.reader import read_upload
@@ -163,7 +164,7 @@ def omissions_ods():
 def test_what_is_left_out_is_named(name, write):
     lines, note = read(name, write())
     assert lines == ["Who: Ann | Fee: 55", "Who: Ben", "Who: All"]
-    assert set(note.split("; ")) == {sheets.HIDDEN, sheets.STRUCK, sheets.COMMENTS, sheets.UNCOMPUTED}
+    assert note == f"{sheets.UNCOMPUTED}; left out: comments, hidden cells or sheets, struck text"
 
 
 async def test_a_huge_merge_and_a_far_cell_fit_the_sandbox():
@@ -198,3 +199,22 @@ def test_xml_entities_are_refused(part):
     declaration = f"<{part} ", f'<!DOCTYPE {part} [<!ENTITY fee "5">]><{part} '
     with pytest.raises(InvalidData, match="XML entities"):
         read("a.xlsx", xlsx(workbook(["Fee", 5]), declaration))
+
+
+@pytest.mark.parametrize(("fills", "note"), [("WW", WHITE_TEXT), ("RR", ""), ("RW", ""), ("RB", COLORED_CELLS)])
+def test_colors_of_white_text_and_of_an_empty_cell_beside_it(fills, note):
+    book, styles = workbook(["Loft", None]), ""
+    for cell, fill in zip(book.active[1], fills, strict=True):
+        color = {"W": "FFFFFF", "R": "FF0000", "B": "0000FF"}[fill]
+        cell.font, cell.fill = Font(color="FFFFFF"), PatternFill("solid", color)
+        styles += f"""<style name="{cell.coordinate}" family="table-cell"><text-properties color="#ffffff"/>
+            <table-cell-properties background-color="#{color}"/></style>"""
+    row = ods_row('<table-cell style-name="A1"><p>Loft</p></table-cell>', '<table-cell style-name="B1"/>')
+    assert read("a.xlsx", xlsx(book)) == read("a.ods", ods(f"<table>{row}</table>", styles)) == (["Loft"], note)
+
+
+@pytest.mark.parametrize(("locale", "is_foreign"), [("407", True), ("809", False), ("F800", False)])
+def test_months_of_another_language_are_a_doubt(locale, is_foreign):
+    book = workbook([date(2025, 5, 13)])
+    book.active["A1"].number_format = f"[$-{locale}]d mmmm"
+    assert ("in English" in read("a.xlsx", xlsx(book))[1]) == is_foreign

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 import cssselect2
@@ -20,16 +21,31 @@ form, h1, h2, h3, h4, h5, h6, header, hr, legend, main, ol, p, pre, section, sum
 li { display: list-item }  button, label { display: inline-block }  [hidden], dialog:not([open]) { display: none }
 del { text-decoration: line-through !important }  s, strike { text-decoration: line-through }
 sup { vertical-align: super !important }  sub { vertical-align: sub !important }
-input[type=checkbox], input[type=radio] { opacity: 1 !important }
+input[type=checkbox], input[type=radio] { opacity: 1 !important; left: 0 !important }  x-box { background: unknown }
 b, strong { font-weight: bold }  pre, textarea { white-space: pre }  ol { list-style: decimal }  ul { list-style: disc }
 q::before, q::after { content: '"' }  rt::before { content: "(" }  rt::after { content: ")" }
 """
 """A browser's own style sheet. A rule is important if pages reset it only to draw the same meaning in another way."""
-_INHERITED = {"visibility", "font-family", "font-size", "font-weight", "white-space", "list-style"}
-_PROPERTIES = {*_INHERITED, "display", "opacity", "text-decoration", "vertical-align", "content"}
+OFFSETS = "left", "top", "text-indent"
+GAPS = "margin", "margin-left", "margin-right", "padding", "padding-left", "padding-right"
+_COLORS = "color", "background"
+_INHERITED = {*_COLORS, "visibility", "font-family", "font-size", "font-weight", "white-space", "list-style"}
+"""A background counts as inherited, because it shows through."""
+_PROPERTIES = {
+    *_INHERITED,
+    *OFFSETS,
+    *GAPS,
+    "float",
+    "display",
+    "opacity",
+    "text-decoration",
+    "vertical-align",
+    "content",
+}
 _SHORTHANDS = {"text-decoration-line": "text-decoration", "list-style-type": "list-style", "font": "font-size"}
-_ATTRIBUTES = {"font": ("face", "font-family"), "ol": ("type", "list-style"), "li": ("type", "list-style")}
-"""The attribute of a tag that sets a property."""
+_SHORTHANDS |= {"background-color": "background", "background-image": "background"}
+_ATTRIBUTES = {"face": "font-family", "type": "list-style", "color": "color", "bgcolor": "background"}
+"""The property that an attribute sets."""
 _WIDE_SCREEN = re.compile(r"(?:only|all|screen|and|\(min-width:[^)]*\)|\s)*", re.IGNORECASE)
 
 
@@ -38,26 +54,30 @@ def computed_styles(root: Element) -> dict[Element, Style]:
     sheets = [
         one.text or "" for one in root.xpath("//style[not(ancestor::noscript)]") if _applies(one.get("media", ""))
     ]
-    defaults, authored = _matcher([_DEFAULTS]), _matcher(sheets)
+    defaults, authored = _default_matcher(), _matcher(sheets)
     styles: dict[Element, Style] = {}
     for wrapper in cssselect2.ElementWrapper.from_html_root(root).iter_subtree():
         element = wrapper.etree_element
         cascade = [one for *_, declarations in defaults.match(wrapper) for one in declarations]
-        if element.tag in _ATTRIBUTES:
-            attribute, name = _ATTRIBUTES[element.tag]
-            cascade.append((False, name, element.get(attribute, "inherit")))
+        cascade += [(False, _ATTRIBUTES[name], value) for name, value in element.items() if name in _ATTRIBUTES]
         cascade += [one for *_, declarations in authored.match(wrapper) for one in declarations]
         if "style" in element.attrib:
             cascade += _declarations(element.get("style"))
         style = {name: value for name, value in styles.get(element.getparent(), {}).items() if name in _INHERITED}
-        if element.tag not in ("html", "body"):  # Pages hide these until their scripts have run.
-            style |= {name: value for _, name, value in sorted(cascade, key=lambda one: one[0]) if value != "inherit"}
-        styles[element] = style
+        if element.tag in ("html", "body"):  # Pages hide these until their scripts have run.
+            cascade = [one for one in cascade if one[1] in _COLORS]
+        cascade.sort(key=lambda one: one[0])
+        styles[element] = style | {name: value for _, name, value in cascade if value != "inherit"}
     return styles
 
 
 def _applies(media: str) -> bool:
     return any(map(_WIDE_SCREEN.fullmatch, media.split(",")))
+
+
+@cache
+def _default_matcher() -> cssselect2.Matcher:
+    return _matcher([_DEFAULTS])
 
 
 def _matcher(sheets: list[str]) -> cssselect2.Matcher:

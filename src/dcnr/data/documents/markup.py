@@ -12,6 +12,7 @@ from markdown_it import MarkdownIt
 
 from dcnr.data.documents.aligned import aligned_table
 from dcnr.data.documents.decoding import decoded
+from dcnr.data.documents.doubts import joined_note
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.errors import InvalidData
@@ -45,7 +46,7 @@ def read_rst(data: bytes) -> Extracted:
         page = publish_parts(text, writer="html5", settings_overrides=_DOCUTILS_SETTINGS)["html_body"]
     except SystemMessage:
         notes = note, "it has invalid or unsupported markup, and was read as plain text"
-        return read_text(data)._replace(note="; ".join(filter(None, notes)))
+        return read_text(data)._replace(note=joined_note(notes))
     return _of_html(_DOCUTILS_LISTS.sub(r'<ol style="list-style: \1-\2" class="', page), note)
 
 

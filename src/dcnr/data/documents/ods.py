@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from functools import cache
+from functools import partial
 
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents import sheets
+from dcnr.data.documents.doubts import COLORED_CELLS, is_color_coded
 from dcnr.data.documents.odt import Translator, is_struck
 from dcnr.data.documents.office import Package, Properties, tree, value
 from dcnr.data.documents.passages import Extracted
@@ -43,7 +44,7 @@ class _Spreadsheet:
         package = Package(data, "ODS")
         self._content = package.part("content.xml", expected="body/spreadsheet", skipped=_EMPTY_ROWS)
         self._translator = Translator(package, package.part("styles.xml"), self._content)
-        self._style = cache(lambda name: self._translator.style("table-cell", name))
+        self._style = partial(self._translator.style, "table-cell")
         self._doubts: set[str] = set()
 
     def read(self) -> Extracted:
@@ -69,15 +70,24 @@ class _Spreadsheet:
         for line, rows in _positions(table.iter("table-row"), "rows"):
             if line.get("visibility", "visible") != "visible":
                 sheet.hidden_rows += rows
-            for element, columns in _positions(line, "columns"):
-                if element.tag != "table-cell" or not (len(element) or {"value-type", "formula"} & {*element.attrib}):
-                    continue
-                name = element.get("style-name", line.get("default-cell-style-name"))
-                for column in columns:
-                    cell = self._cell(element, self._style(name or column_styles.get(column)))
-                    for row in rows if cell.text.strip() else ():
-                        sheet.add(row, column, cell)
+            self._read_row(line, rows, column_styles, sheet)
         return sheet
+
+    def _read_row(self, line: Element, rows: range, column_styles: dict[int, str], sheet: sheets.Sheet) -> None:
+        fills = []
+        for element, columns in _positions(line, "columns"):
+            if element.tag != "table-cell":
+                continue
+            name = element.get("style-name", line.get("default-cell-style-name"))
+            has_content = len(element) or {"value-type", "formula"} & {*element.attrib}
+            for column in columns if has_content else columns[:1]:
+                style = self._style(name or column_styles.get(column))
+                cell = self._cell(element, style) if has_content else Cell("")
+                fills.append((cell.text, style.get("fill", "")))
+                for row in rows if cell.text.strip() else ():
+                    sheet.add(row, column, cell)
+        if is_color_coded(fills):
+            self._doubts.add(COLORED_CELLS)
 
     def _cell(self, element: Element, style: Properties) -> Cell:
         paragraphs = [self._translator.html(one, style) for one in element.iterchildren("p", "h", "list")]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from functools import cache
 from html import escape
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, Properties, cell, formatted, paragraph, tree, value
 from dcnr.data.documents.passages import Extracted
@@ -45,6 +47,7 @@ class Translator:
     def __init__(self, package: Package, *parts: Element) -> None:
         self.master_pages: set[str] = set()
         """Names of the page styles that the translated paragraphs use."""
+        self.style = cache(self._resolved_style)
         self._package = package
         self._definitions = {
             (one.get("family", one.tag), one.get("name")): one
@@ -86,7 +89,8 @@ class Translator:
                 )
             case "table-cell":
                 rows, columns = (integer(element.get(f"number-{one}-spanned"), 1) for one in ("rows", "columns"))
-                return _repeated(cell(content, rows, columns), element.get("number-columns-repeated"))
+                fill = self.style("table-cell", element.get("style-name", "")).get("fill", "")
+                return _repeated(cell(content, rows, columns, fill), element.get("number-columns-repeated"))
             case "object":
                 embedded = self._package.part(f"{element.get('href')}/content.xml")
                 return escape(linear(embedded)) if embedded.tag == "math" else UNREAD["object-ole"]
@@ -96,14 +100,16 @@ class Translator:
                 return PAGE_NUMBER + content
         return f"<{_TAGS[tag]}>{content}</{_TAGS[tag]}>" if tag in _TAGS else content
 
-    def style(self, family: str, name: str) -> Properties:
-        """Returns the attributes and text properties of a style, with those that it inherits."""
+    def _resolved_style(self, family: str, name: str) -> Properties:
+        """Returns the attributes, text properties and "fill" of a style, with those that it inherits."""
         style: Properties = {}
         seen = set()
         while name not in seen and (family, name) in self._definitions:
             seen.add(name)
             for one in self._definitions[family, name].iter("style", "text-properties"):
                 style = dict(one.attrib) | style
+            for fill in filter(is_colored, self._definitions[family, name].xpath("*/@background-color")):
+                style.setdefault("fill", fill)
             name = self._definitions[family, name].get("parent-style-name", "")
         return style | {"is-title": ""} if "Title" in seen else style
 
@@ -118,6 +124,7 @@ class Translator:
         return formatted(
             escape(in_font(text, self._font(style))),
             hidden=style.get("display") == "none",
+            white=is_white(style.get("color", "")) and "fill" not in style,
             struck=is_struck(style),
             bold=style.get("font-weight") == "bold",
             rise=_RISES.get(position, integer(position)),

@@ -90,17 +90,19 @@ def paragraph(content: str, level: int = 0, label: str = "") -> str:
     return f'<{tag} x-label="{escape(label)}">{content}</{tag}>'
 
 
-def formatted(content: str, *, hidden: bool = False, struck: bool, bold: bool, rise: int) -> str:
-    """Returns the HTML of a run of text. ``rise`` is positive above the baseline."""
+def formatted(content: str, *, hidden: bool = False, white: bool, struck: bool, bold: bool, rise: int) -> str:
+    """Returns the HTML of a run of text. ``rise`` is positive above the baseline. ``white``: and without a fill of its own."""
+    if white:
+        content = f'<font color="white">{content}</font>'
     for tag, applies in {"b": bold, "sup": rise > 0, "sub": rise < 0, "s": struck}.items():
         if applies and content:
             content = f"<{tag}>{content}</{tag}>"
     return f'<span hidden="">{content}</span>' if hidden else content
 
 
-def cell(content: str, rows: int, columns: int, is_header: bool = False) -> str:
+def cell(content: str, rows: int, columns: int, fill: str, is_header: bool = False) -> str:
     tag = "th" if is_header else "td"
-    return f'<{tag} rowspan="{rows}" colspan="{columns}">{content}</{tag}>'
+    return f'<{tag} rowspan="{rows}" colspan="{columns}" bgcolor="{escape(fill)}">{content}</{tag}>'
 
 
 def tree(body: str, headers: tuple[str, ...] = (), footers: tuple[str, ...] = ()) -> Element:
@@ -111,6 +113,8 @@ def tree(body: str, headers: tuple[str, ...] = (), footers: tuple[str, ...] = ()
     for line in root.xpath("(header|footer)//x-page/ancestor::p[1]"):
         if _PAGE_LINE.fullmatch(value(line, "normalize-space()")):
             line.clear()
+    for logo in root.xpath("(header|footer)//x-unread[.='pictures']"):  # A note on every letterhead would be noise.
+        logo.tag, logo.text = "span", ""
     first = next((one for one in root[1:] if value(one, "normalize-space()")), root)
     if re.fullmatch(r"h\d", first.tag):  # Only the first text can become the title.
         first.addnext(root[0])

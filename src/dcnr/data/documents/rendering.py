@@ -15,7 +15,16 @@ from lxml import etree
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.aligned import aligned_table
-from dcnr.data.documents.css import Style, computed_styles
+from dcnr.data.documents.css import GAPS, OFFSETS, Style, computed_styles
+from dcnr.data.documents.doubts import (
+    COLORED_CELLS,
+    LEFT_OUT,
+    WHITE_TEXT,
+    is_color_coded,
+    is_colored,
+    is_white,
+    joined_note,
+)
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.passages import CELL_SEPARATOR, HEADING_CHARACTERS, Block, Extracted, clean
 from dcnr.data.documents.tables import Cell, table_blocks
@@ -34,6 +43,9 @@ _NUMERALS = {
     **{first: first for first in "1aAiI"},
 }
 _ZERO = re.compile(r"[0.]+[a-z%]*")
+_FAR_OUTSIDE = re.compile(r"-(999|\d{4})")
+_WORD_GAP = re.compile(r"(?<![-.\d])(([4-9]|\d\d+)p[xt]|(0?\.[3-9]|[1-9])[.\d]*r?em)")
+"""A length of at least 4 pixels or 0.3 em."""
 _FOOTNOTE = re.compile(r"\[\^\d+\]: ")
 _BOLD = re.compile(r"bold|[6-9]00")
 _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
@@ -73,14 +85,15 @@ def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = ""
             blocks += [one._replace(page=page) for one in table or paragraphs]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
         renderer.left_out.add("unknown symbols")
-    omissions = f"left out: {', '.join(sorted(renderer.left_out))}" if renderer.left_out else ""
-    return Extracted(blocks, title, "; ".join(filter(None, (note, omissions))))
+    omissions = (LEFT_OUT + kind for kind in renderer.left_out)
+    return Extracted(blocks, title, joined_note([note, *renderer.doubts, *omissions]))
 
 
 class _Renderer:
     def __init__(self) -> None:
         self.styles: dict[Element, Style] = {}
         self.left_out: set[str] = set()
+        self.doubts: set[str] = set()
         self._next_numbers: dict[Element, int] = {}
         self._footnote_count = 0
 
@@ -128,11 +141,12 @@ class _Renderer:
             flow.label = ""
 
     def _separate(self, element: Element, flow: _Flow) -> None:
-        display = self.styles[element].get("display", "inline")
+        style = self.styles[element]
+        display = style.get("display", "inline")
         around = self.styles.get(element.getparent(), {}).get("display", "")
         if element.tag in _HEADINGS or not display.startswith(("inline", "contents", "table-cell")):
             flow.end_paragraph()
-        elif display != "inline" or around.endswith(("flex", "grid")) or element.tag == "li":
+        elif display != "inline" or around.endswith(("flex", "grid")) or element.tag == "li" or _is_set_apart(style):
             flow.line += " "
 
     def _is_valid(self, element: Element) -> bool:
@@ -140,7 +154,7 @@ class _Renderer:
         style = self.styles[element]
         if element.tag in _NO_CONTENT:
             return False
-        is_hidden = style.get("display") == "none" or _ZERO.fullmatch(style.get("opacity", ""))
+        is_hidden = _is_hidden(style)
         if not is_hidden and not _is_struck(style):
             return True
         if any(map(str.strip, element.itertext())):
@@ -157,6 +171,8 @@ class _Renderer:
                 text = " "
             else:
                 flow.boldness.add(bool(_BOLD.match(style.get("font-weight", ""))))
+                if is_white(style.get("color", "")) and not is_colored(style.get("background", "")):
+                    self.doubts.add(WHITE_TEXT)  # It is kept, because a shape or picture may lie behind it.
         if not style.get("white-space", "").startswith("pre"):
             text = re.sub(r"\s", " ", text)
         flow.line += in_font(text, style.get("font-family", "").partition(",")[0])
@@ -220,14 +236,18 @@ class _Renderer:
             if not own_rows:
                 captions.append(_joined(self.flow(section).blocks))
             for row in own_rows:
-                cells = [one for one in row if self._is_valid(one) or self.styles[one].get("display") != "none"]
-                if self._is_valid(row):
-                    rows.append(
-                        [self._cell(one, captions, is_on_top=not rows) for one in cells if one.tag not in _NO_CONTENT]
-                    )
-                else:
-                    rows.append([])  # It counts for the cells that span it.
+                # An invalid row counts for the cells that span it.
+                rows.append(self._row(row, captions, is_on_top=not rows) if self._is_valid(row) else [])
         return table_blocks(rows, clean("\n".join(captions)))
+
+    def _row(self, row: Element, captions: list[str], *, is_on_top: bool) -> list[Cell]:
+        elements = [one for one in row if one.tag not in _NO_CONTENT]
+        shown = [one for one in elements if self._is_valid(one) or self.styles[one].get("display") != "none"]
+        cells = [self._cell(one, captions, is_on_top=is_on_top) for one in shown]
+        fills = [self.styles[one].get("background", "") for one in shown]
+        if is_color_coded([(cell.text, fill) for cell, fill in zip(cells, fills, strict=True)]):
+            self.doubts.add(COLORED_CELLS)
+        return cells
 
     def _cell(self, cell: Element, captions: list[str], *, is_on_top: bool) -> Cell:
         flow, section = self.flow(cell), cell.getparent().getparent()
@@ -241,6 +261,17 @@ class _Renderer:
         else:
             text = _joined(flow.blocks)
         return Cell(text, rows, integer(cell.get("colspan"), 1), is_header)
+
+
+def _is_hidden(style: Style) -> bool:
+    is_off_screen = any(_FAR_OUTSIDE.match(style.get(name, "")) for name in OFFSETS)
+    return is_off_screen or style.get("display") == "none" or bool(_ZERO.fullmatch(style.get("opacity", "")))
+
+
+def _is_set_apart(style: Style) -> bool:
+    """Whether an inline element keeps a distance from its neighbors, as a badge or a price tag does."""
+    has_gap = any(_WORD_GAP.search(style[name]) for name in GAPS if name in style)
+    return has_gap or style.get("float") == "right"
 
 
 def _is_struck(style: Style) -> bool:

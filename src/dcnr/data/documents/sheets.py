@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
 
+from dcnr.data.documents.doubts import LEFT_OUT, joined_note
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.table_headers import COLUMN_WORD, value_kind
 from dcnr.data.documents.tables import Cell, check_slots, table_blocks
@@ -15,12 +16,12 @@ from dcnr.data.documents.typography import BOXES
 from dcnr.people.documents import check_size
 
 COLUMNS_MOST = 1 << 14
-STRUCK = "left out: struck text"
-HIDDEN = "hidden sheets, rows or columns were left out"
+STRUCK = f"{LEFT_OUT}struck text"
+HIDDEN = f"{LEFT_OUT}hidden cells or sheets"
 UNCOMPUTED = "formulas without a saved result were left out: save it again in a spreadsheet program"
 ERRORS = "some formulas show errors"
-DRAWINGS = "pictures, charts, text boxes and controls were not read"
-COMMENTS = "comments were not read"
+DRAWINGS = f"{LEFT_OUT}pictures or other drawings"
+COMMENTS = f"{LEFT_OUT}comments"
 CONDITIONAL = "text that only a conditional format strikes out was read as valid"
 UNFORMATTED = "some numbers or dates were read without their format"
 _DEFAULT_NAME = re.compile(r"(?i)(sheet|tabelle(nblatt)?|feuil(le)?|hoja|foglio|blad|planilha|arkusz|лист) ?\d*")
@@ -66,7 +67,7 @@ def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
         for band in _stacked(list(rows.items())):
             for side in _side_by_side(band):
                 blocks += [block for table in _stacked(side) for block in table_blocks(_dense(table))]
-    return Extracted(blocks, note="; ".join(sorted(filter(None, doubts))))
+    return Extracted(blocks, note=joined_note(doubts))
 
 
 def _visible(start: int, length: int, hidden: list[int]) -> tuple[int, int]:

@@ -7,6 +7,7 @@ from html import escape
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.doubts import is_white
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, paragraph, tree, value
 from dcnr.data.documents.passages import Block, Extracted
@@ -16,6 +17,8 @@ from dcnr.data.documents.typography import advance, bullet, in_font, integer, nu
 _TITLES = "title", "ctrTitle"
 _SLIDE_LEVEL = 2
 _SHAPES = "(.|AlternateContent/Choice[1])/*[*/cNvPr]"
+_BACKDROPS = "//bgPr|//pic|//spPr/solidFill|//spPr/gradFill|//sp/style"
+"""What may lie behind white text."""
 _NUMERALS = {"alphaLc": "a", "alphaUc": "A", "romanLc": "i", "romanUc": "I", "circleNum": "①"}
 _PUNCTUATION = {"ParenBoth": "({})", "ParenR": "{})", "Plain": "{}"}
 _X, _Y = "x", "y"
@@ -46,7 +49,10 @@ def read_pptx(data: bytes) -> Extracted:
             body += slide.shapes(back.xpath("cSld/spTree/sp[not(*/nvPr/ph)]"))
         if package.part(related.get("notesSlide", "")).xpath("//sp[*/nvPr/ph/@type='body']//t[normalize-space()]"):
             body += "<x-unread>speaker notes</x-unread>"
-        pages.append((number, tree(body)))
+        page = tree(body)
+        if any(one.xpath(_BACKDROPS) for one in (root, *templates)):
+            page.set("bgcolor", "unknown")
+        pages.append((number, page))
     extracted = render(pages, package.title())
     blocks: list[Block] = []
     for block in extracted.blocks:
@@ -134,6 +140,7 @@ def _table(table: Element) -> str:
                 _joined(_paragraphs(one, [])),
                 integer(one.get("rowSpan"), 1),
                 integer(one.get("gridSpan"), 1),
+                value(one, "tcPr/solidFill/*/@val").replace("bg1", "white"),
                 is_header,
             )
             for one in row.iterfind("tc")
@@ -185,8 +192,10 @@ def _run(run: Element, defaults: list[Element]) -> str:
     text = "".join(
         one if one.isprintable() or one.isspace() else in_font(one, symbols) for one in run.findtext("t", "")
     )
+    color = value(run, "rPr/solidFill/*[not(*)]/@val")
     return formatted(
         escape(in_font(text, value(run, "rPr/latin/@typeface"))),
+        white=color == "bg1" or is_white(color),
         struck=style.get("strike", "noStrike") != "noStrike",
         bold=style.get("b", "0") not in OFF,
         rise=integer(style.get("baseline")),

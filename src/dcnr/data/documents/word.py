@@ -9,6 +9,7 @@ from html import escape
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.office import (
     OFF,
@@ -33,6 +34,7 @@ _FIXED = {
     **dict.fromkeys(("pPr", "rPr", "tcPr", "sdtPr", "del", "moveFrom", "Fallback"), ""),
 }
 """Translations that do not depend on an element's content. A ``Fallback`` is a copy for older programs."""
+_FIELDS_WITHOUT_TEXT = "FORMCHECKBOX", "FORMDROPDOWN", "FORMTEXT", "XE", "TC", "TA", "SET", "ADDIN", "NUMPAGES"
 _BODY_TEXT_LEVEL = 9
 _TITLE_LEVEL = -1
 _RISES = {"superscript": 1, "subscript": -1}
@@ -47,16 +49,23 @@ def read_docx(data: bytes) -> Extracted:
     translator = _Translator(package, related)
     body = translator.html(document, {})
     has_even_pages = is_on(properties(package.part(related.get("settings", "")), "*"), "evenAndOddHeaders")
-    has_first_page = any(is_on(properties(one, "*"), "titlePg") for one in document.iter("sectPr"))
-    shown = {"even": has_even_pages, "first": has_first_page}
 
     def margins(tag: str) -> tuple[str, ...]:
-        paths = (related.get(one.get("id"), "") for one in document.iter(tag) if shown.get(one.get("type"), True))
-        return tuple(translator.html(package.part(one), {}) for one in dict.fromkeys(paths))
+        ids = dict.fromkeys(_shown_margins(document, tag, has_even_pages))
+        return tuple(translator.html(package.part(related.get(one, "")), {}) for one in ids)
 
     root = tree(body, margins("headerReference"), margins("footerReference"))
     note = "" if translator.numbering.is_exact else "some list numbers were written as plain digits"
     return render([(0, root)], package.title(), note)
+
+
+def _shown_margins(document: Element, tag: str, has_even_pages: bool) -> Iterator[str]:
+    """Yields the ids of the headers or footers that each section uses. It inherits those that it does not name."""
+    ids: dict[str, str] = {}
+    for section in document.iter("sectPr"):
+        ids |= {one.get("type", "default"): one.get("id") for one in section.iterfind(tag)}
+        shown = {"first": is_on(properties(section, "*"), "titlePg"), "default": True, "even": has_even_pages}
+        yield from (ids[kind] for kind in shown if shown[kind] and kind in ids)
 
 
 @dataclass(slots=True)
@@ -66,6 +75,7 @@ class _Cell:
     content: str
     columns: int
     is_header: bool
+    fill: str = ""
     rows: int = 1
 
 
@@ -149,6 +159,7 @@ class _Translator:
         return formatted(
             content,
             hidden=is_on(style, "vanish"),
+            white=is_white(style.get("color", "")) and not is_colored(style.get("highlight", style.get("shd", ""))),
             struck=is_on(style, "strike") or is_on(style, "dstrike"),
             bold=is_on(style, "b"),
             rise=_RISES.get(style.get("vertAlign", ""), shift),
@@ -191,12 +202,15 @@ class _Translator:
                     cells[-1].columns += width
                 else:
                     is_placeholder = one.getparent().tag == "sdtContent" and one.xpath("../../sdtPr/showingPlcHdr")
-                    current[column] = _Cell("" if is_placeholder else self._content(one, {}), width, is_header)
+                    content = "" if is_placeholder else self._content(one, {})
+                    current[column] = _Cell(content, width, is_header, style.get("shd", ""))
                     cells.append(current[column])
                 column += width
             rows.append(cells)
             above = current
-        lines = ("".join(cell(one.content, one.rows, one.columns, one.is_header) for one in row) for row in rows)
+        lines = (
+            "".join(cell(one.content, one.rows, one.columns, one.fill, one.is_header) for one in row) for row in rows
+        )
         return f"<table><tr>{'</tr><tr>'.join(lines)}</tr></table>"
 
 
@@ -231,9 +245,6 @@ def _field_text(code: str, has_result: bool) -> str:
         case ["SYMBOL", number, *_] if number.isdecimal():
             font = re.search(r'\\f\s*"([^"]*)', code)
             return escape(in_font(chr(int(number)), font[1] if font else ""))
-        case [] | [
-            "FORMCHECKBOX" | "FORMDROPDOWN" | "FORMTEXT" | "XE" | "TC" | "TA" | "SET" | "ADDIN" | "NUMPAGES",
-            *_,
-        ]:
+        case words if not words or words[0] in _FIELDS_WITHOUT_TEXT:
             return ""
     return "<x-unread>fields without a saved value</x-unread>"

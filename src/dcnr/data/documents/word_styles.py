@@ -10,6 +10,7 @@ from lxml.etree import _Element as Element
 from dcnr.data.documents.office import OFF, Properties, value
 from dcnr.data.documents.typography import advance, bullet, integer, numeral
 
+_VALUE_ATTRIBUTES = {"rFonts": "ascii", "shd": "fill"}
 _NUMERALS = {
     **{"decimal": "1", "decimalFullWidth": "1", "decimalZero": "01", "decimalEnclosedCircle": "①", "none": ""},
     **{"lowerLetter": "a", "upperLetter": "A", "lowerRoman": "i", "upperRoman": "I"},
@@ -21,8 +22,9 @@ _NUMERALS = {
 
 
 def properties(element: Element, *paths: str) -> Properties:
-    """Returns the values of the elements at ``paths`` by their tags. That of ``rFonts`` is the font."""
-    return {one.tag: one.get("val", one.get("ascii", "on")) for path in paths for one in element.iterfind(path)}
+    """Returns the values of the elements at ``paths`` by their tags."""
+    elements = (one for path in paths for one in element.iterfind(path))
+    return {one.tag: one.get(_VALUE_ATTRIBUTES.get(one.tag, "val"), "on") for one in elements}
 
 
 def is_on(settings: Properties, name: str) -> bool:

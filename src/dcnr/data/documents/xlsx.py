@@ -19,6 +19,7 @@ from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH, from_ISO8601, to_e
 from openpyxl.utils.escape import unescape
 
 from dcnr.data.documents import sheets
+from dcnr.data.documents.doubts import COLORED_CELLS, WHITE_TEXT, is_color_coded, is_colored, is_white
 from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.office import ON, Package, check_entities
 from dcnr.data.documents.passages import Extracted
@@ -36,6 +37,9 @@ _FORMATS = {
     47: "mm:ss.0",
 }
 """The built-in number formats by id. Those that follow the reader's country have no currency, and an unambiguous date."""
+_FOREIGN_NAMES = re.compile(r"(?i)\[\$-(?!\w*09\]|F800|en|x-).*(mmm|ddd)")
+"""A date format with names in a stated language. The ids of English end in 09, and F800 is the reader's language."""
+_WHITES = {"theme": "0"}, {"indexed": "1"}, {"indexed": "9"}
 _UNREAD = {"drawing": sheets.DRAWINGS, "ctrlProp": sheets.DRAWINGS, "comments": sheets.COMMENTS}
 """The doubt for each type of a sheet's related parts."""
 
@@ -45,16 +49,29 @@ class _Style(NamedTuple):
     bold: bool = False
     struck: bool = False
     font: str = ""
+    color: str = ""
+    fill: str = ""
 
 
 def read_xlsx(data: bytes) -> Extracted:
     return _Workbook(data).read()
 
 
-def _font(font: Element) -> tuple[bool, bool, str]:
-    """Returns whether a font is bold, whether it is struck, and its name."""
+def _font(font: Element) -> _Style:
     values = {etree.QName(one).localname: one.get("val", "1") for one in font.iterchildren("{*}*")}
-    return values.get("b") in ON, values.get("strike") in ON, values.get("name", values.get("rFont", ""))
+    return _Style(
+        bold=values.get("b") in ON,
+        struck=values.get("strike") in ON,
+        font=values.get("name", values.get("rFont", "")),
+        color=_color(font.find("{*}color")),
+    )
+
+
+def _color(color: Element | None) -> str:
+    """Returns ARGB, "white", or a text that tells a color of the theme or palette from others."""
+    if color is None:
+        return ""
+    return "white" if color.attrib in _WHITES else str(color.get("rgb", color.attrib))
 
 
 class _Workbook:
@@ -87,12 +104,15 @@ class _Workbook:
         own = {int(one.get("numFmtId")): one.get("formatCode") for one in root.iterfind("numFmts/numFmt")}
         codes = _FORMATS | own
         fonts = dict(enumerate(map(_font, root.iterfind("fonts/*"))))
-        if any(struck for _, struck, _ in map(_font, root.iterfind("dxfs/dxf/font"))):
+        if any(_font(one).struck for one in root.iterfind("dxfs/dxf/font")):
             self._doubts.add(sheets.CONDITIONAL)
-        return {
-            number: _Style(codes.get(int(one.get("numFmtId", 0))), *fonts.get(int(one.get("fontId", 0)), ()))
-            for number, one in enumerate(root.iterfind("cellXfs/*"))
-        }
+        colors = (one.find("patternFill[@patternType='solid']/fgColor") for one in root.iterfind("fills/*"))
+        fills = dict(enumerate(map(_color, colors)))
+        styles = {}
+        for number, one in enumerate(root.iterfind("cellXfs/*")):
+            font, code, fill = (int(one.get(name, 0)) for name in ("fontId", "numFmtId", "fillId"))
+            styles[number] = fonts.get(font, _Style())._replace(code=codes.get(code), fill=fills.get(fill, ""))
+        return styles
 
     def _sheet(self, name: str, path: str) -> sheets.Sheet:
         sheet, row = sheets.Sheet(name=name), 0
@@ -121,12 +141,17 @@ class _Workbook:
         return sheet
 
     def _read_row(self, element: Element, row: int, sheet: sheets.Sheet) -> None:
-        column = 0
+        column, fills = 0, []
         for cell in element.iterchildren("{*}c"):
             column = coordinate_to_tuple(cell.get("r"))[1] if cell.get("r") else column + 1
-            if len(cell):
-                style = self._styles.get(int(cell.get("s", 0)), _Style())
-                sheet.add(row, column, Cell(self._text(cell, style), header=style.bold))
+            style = self._styles.get(int(cell.get("s", 0))) or _Style()
+            if text := self._text(cell, style) if len(cell) else "":
+                sheet.add(row, column, Cell(text, header=style.bold))
+                if is_white(style.color) and not is_colored(style.fill):
+                    self._doubts.add(WHITE_TEXT)
+            fills.append((text, style.fill))
+        if is_color_coded(fills):
+            self._doubts.add(COLORED_CELLS)
 
     def _text(self, cell: Element, style: _Style) -> str:
         kind, value, item = cell.get("t", "n"), cell.findtext("{*}v", ""), cell.find("{*}is")
@@ -156,7 +181,7 @@ class _Workbook:
         text = ""
         for run in (item, *item.iterchildren("{*}r")):
             font, piece = run.find("{*}rPr"), unescape(run.findtext("{*}t", ""))
-            own = style if font is None else _Style(style.code, *_font(font))
+            own = style if font is None else _font(font)
             if font is not None and font.find("{*}vertAlign[@val='superscript']") is not None:
                 piece = script(piece, "^")
             text += self._valid(in_font(piece, own.font), own.struck)
@@ -170,6 +195,8 @@ class _Workbook:
 
     def _shown(self, value: float | str, code: str | None) -> str:
         if code is not None:
+            if not isinstance(value, str) and _FOREIGN_NAMES.match(code):
+                self._doubts.add("months and weekdays were written in English")
             with suppress(ValueError, ArithmeticError):
                 return shown(value, code, self._epoch)
         self._doubts.add(sheets.UNFORMATTED)
