@@ -42,6 +42,9 @@ PAGES = {
     "<link rel=stylesheet href=a.css><div style=display:flex><i>1</i><i>2</i></div>": "1 2 {linked style sheets}",
 }
 TEXTS = {
+    ("a.md", "---\ntitle: Board\ndate: '2025-08-19'\n---\n## Nets\nBuy"): "2025-08-19 / <Nets> Buy",
+    ("a.txt", "Who\tMon\tTue\nAnnabella\t5\nBen\t\t6"): "Who: Annabella | Mon: 5\nWho: Ben | Tue: 6",
+    ("a.txt", "Piłki: 5 zł".encode("cp1250")): "Piłki: 5 zł {its encoding was guessed as cp1250}",
     (
         "a.md",
         "Use <script> or </script>.\n\n<style> and <name> *stay*, `<x>` too",
@@ -191,3 +194,11 @@ def test_office_files_are_refused_with_their_cause(name, monkeypatch):
     for cause, data in causes.items():
         with pytest.raises(InvalidData, match=cause):
             extract(name, data)
+
+
+def test_text_boxes_in_a_grid_are_a_table():
+    deck = pptx.Presentation()
+    shapes = deck.slides.add_slide(deck.slide_layouts[6]).shapes
+    for number, text in enumerate(["Sail", "Row", "Dive", "80", "", "120", "Welcome"]):
+        shapes.add_textbox(number % 3 * 200, number // 3 * 200, 100, 100).text = text
+    assert seen("a.pptx", saved(deck)) == "Sail | Row | Dive\nSail: 80 | Dive: 120 / Welcome"

@@ -25,9 +25,11 @@ def aligned_table(text: str, *, is_monospaced: bool = True) -> list[Block]:
     if is_monospaced:
         candidates.append(_split_at_gaps([line.expandtabs() for line in lines]))
     for rows in candidates:
-        columns = [column for column in zip(*rows, strict=False) if "".join(column).strip()]
-        is_regular = len(set(map(len, rows))) == 1 and all(column[0].strip() for column in columns[1:])
-        if is_regular and len(columns) >= _COLUMNS_LEAST:
+        columns = [column for column in zip_longest(*rows, fillvalue="") if "".join(column).strip()]
+        # Nobody types the tabs of the last empty cells. But then no tabs may be doubled to bridge a wide column.
+        may_be_ragged = all(map(str.strip, rows[0][1:])) and min(map(len, rows)) > 1
+        is_regular = may_be_ragged or len(set(map(len, rows))) == 1
+        if is_regular and len(columns) >= _COLUMNS_LEAST and all(column[0].strip() for column in columns[1:]):
             return table_blocks([list(map(Cell, row)) for row in rows], "\n".join(caption))
     return []
 

@@ -52,7 +52,7 @@ def read_rst(data: bytes) -> Extracted:
 
 def read_markdown(data: bytes) -> Extracted:
     text, note = decoded(data)
-    text = _FRONT_MATTER.sub("<x-unread>front matter</x-unread>\n\n", text)
+    text = _FRONT_MATTER.sub(_title_and_date, text)
     closed = set(re.findall(r"</([\w-]+)", text.lower())) | ({"!--"} if "-->" in text else set())
 
     def markup_or_prose(tag: re.Match[str]) -> str:
@@ -68,6 +68,14 @@ def read_markdown(data: bytes) -> Extracted:
         if token.type == "html_inline" and _RAW_TEXT_TAG.match(token.content):
             token.content = html.escape(token.content)
     return _of_html(parser.renderer.render(tokens, parser.options, {}), note)
+
+
+def _title_and_date(front_matter: re.Match[str]) -> str:
+    """Returns as Markdown what site generators show of YAML front matter."""
+    fields = {name: text.strip("\"' \r") for name, text in re.findall(r"(?m)^([\w-]+):(.*)", front_matter[0])}
+    title, date = fields.pop("title", ""), fields.pop("date", "")
+    rest = "<x-unread>front matter</x-unread>" if fields else ""
+    return "\n\n".join([title and f"# {title}", date, rest, ""])
 
 
 def read_html(data: bytes) -> Extracted:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Iterable
 from html import escape
 from urllib.parse import unquote
 
@@ -103,6 +104,10 @@ def formatted(content: str, *, hidden: bool = False, white: bool, struck: bool, 
 def cell(content: str, rows: int, columns: int, fill: str, is_header: bool = False) -> str:
     tag = "th" if is_header else "td"
     return f'<{tag} rowspan="{rows}" colspan="{columns}" bgcolor="{escape(fill)}">{content}</{tag}>'
+
+
+def table(rows: Iterable[str]) -> str:
+    return f"<table><tr>{'</tr><tr>'.join(rows)}</tr></table>"
 
 
 def tree(body: str, headers: tuple[str, ...] = (), footers: tuple[str, ...] = ()) -> Element:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from functools import cache
 from html import escape
+from itertools import groupby
 
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents.doubts import is_white
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, paragraph, table, tree, value
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.typography import advance, bullet, in_font, integer, numeral
@@ -22,6 +24,8 @@ _BACKDROPS = "//bgPr|//pic|//spPr/solidFill|//spPr/gradFill|//sp/style"
 _NUMERALS = {"alphaLc": "a", "alphaUc": "A", "romanLc": "i", "romanUc": "I", "circleNum": "①"}
 _PUNCTUATION = {"ParenBoth": "({})", "ParenR": "{})", "Plain": "{}"}
 _X, _Y = "x", "y"
+_Boxes = dict[Element, dict[str, range]]
+"""The extents of shapes along both axes."""
 
 
 def read_pptx(data: bytes) -> Extracted:
@@ -70,8 +74,32 @@ class _Slide:
         """Translates the shapes of a slide or group: the title first, and the others in reading order."""
         titles = [one for one in shapes if _role(one) in _TITLES]
         texts = [one for one in shapes if one not in titles and value(one, ".//t")]
-        ordered = _reading_order({one: self._extents(one) for one in texts})
-        return "".join(map(self._shape, dict.fromkeys([*titles, *ordered, *shapes])))
+        others = [one for one in shapes if one not in titles and not value(one, ".//t")]
+        body = self._arranged({one: self._extents(one) for one in texts})
+        return "".join([*map(self._shape, titles), body, *map(self._shape, others)])
+
+    def _arranged(self, boxes: _Boxes) -> str:
+        """Translates shapes by recursive XY-cut: columns of paragraphs from the left, but single lines row by row."""
+        are_lines = all(len(one.findall(".//p")) == 1 and _role(one) != "body" for one in boxes)
+        rows, columns = _bands(boxes, _Y), _bands(boxes, _X)
+        if are_lines and len(rows) > 1:
+            runs = groupby(rows, lambda row: len(row) > 1)
+            return "".join(self._grid(list(run)) for _, run in runs)
+        for bands in (columns, rows):
+            if len(bands) > 1:
+                return "".join(map(self._arranged, bands))
+        return "".join(map(self._shape, sorted(boxes, key=lambda one: (boxes[one][_Y].start, boxes[one][_X].start))))
+
+    def _grid(self, rows: list[_Boxes]) -> str:
+        """Translates rows of shapes, as a table if they form columns, such as prices below their names."""
+        columns = _bands({shape: box for row in rows for shape, box in row.items()}, _X)
+        if len(rows) == 1 or len(columns) == 1 or len(columns) != max(map(len, rows)):
+            return "".join(map(self._arranged, rows))
+        lines = []
+        for row in rows:
+            contents = ("".join(self._shape(one) for one in row if one in column) for column in columns)
+            lines.append("".join(f"<td>{content}</td>" for content in contents))
+        return table(lines)
 
     def _lineage(self, shape: Element) -> list[Element]:
         """Returns a shape, and the placeholders of the layout and the master from which it inherits."""
@@ -119,35 +147,30 @@ def _is_set(element: Element, path: str) -> bool:
     return value(element, path) in ON
 
 
-def _reading_order(boxes: dict[Element, dict[str, range]]) -> list[Element]:
-    """Orders shapes by recursive XY-cut: columns of paragraphs from the left, but single lines row by row."""
-    are_lines = all(len(one.findall(".//p")) == 1 and _role(one) != "body" for one in boxes)
-    for axis in (_Y, _X) if are_lines else (_X, _Y):
-        ordered = sorted(boxes, key=lambda one: boxes[one][axis].start)
-        for index in range(1, len(ordered)):
-            if max(boxes[one][axis].stop for one in ordered[:index]) <= boxes[ordered[index]][axis].start:
-                halves = ({one: boxes[one] for one in half} for half in (ordered[:index], ordered[index:]))
-                return [one for half in halves for one in _reading_order(half)]
-    return sorted(boxes, key=lambda one: (boxes[one][_Y].start, boxes[one][_X].start))
+def _bands(boxes: _Boxes, axis: str) -> list[_Boxes]:
+    """Divides shapes at every gap along an axis."""
+    bands: list[_Boxes] = []
+    end = -math.inf
+    for shape in sorted(boxes, key=lambda one: boxes[one][axis].start):
+        extent = boxes[shape][axis]
+        if extent.start >= end:
+            bands.append({})
+        bands[-1][shape], end = boxes[shape], max(end, extent.stop)
+    return bands
 
 
-def _table(table: Element) -> str:
-    rows = []
-    for number, row in enumerate(table.iterfind("tr")):
-        is_header = number == 0 and _is_set(table, "tblPr/@firstRow")
-        cells = (
-            cell(
-                _joined(_paragraphs(one, [])),
-                integer(one.get("rowSpan"), 1),
-                integer(one.get("gridSpan"), 1),
-                value(one, "tcPr/solidFill/*/@val").replace("bg1", "white"),
-                is_header,
-            )
-            for one in row.iterfind("tc")
-            if not _is_set(one, "@hMerge") and not _is_set(one, "@vMerge")
-        )
-        rows.append(f"<tr>{''.join(cells)}</tr>")
-    return f"<table>{''.join(rows)}</table>"
+def _table(element: Element) -> str:
+    has_header = _is_set(element, "tblPr/@firstRow")
+    rows = enumerate(element.iterfind("tr"))
+    return table("".join(_cell(one, has_header and not number) for one in row.iterfind("tc")) for number, row in rows)
+
+
+def _cell(element: Element, is_header: bool) -> str:
+    if _is_set(element, "@hMerge") or _is_set(element, "@vMerge"):
+        return ""
+    rows, columns = integer(element.get("rowSpan"), 1), integer(element.get("gridSpan"), 1)
+    fill = value(element, "tcPr/solidFill/*/@val").replace("bg1", "white")
+    return cell(_joined(_paragraphs(element, [])), rows, columns, fill, is_header)
 
 
 def _joined(lines: list[tuple[str, str]]) -> str:

@@ -20,6 +20,7 @@ from dcnr.data.documents.office import (
     cell,
     formatted,
     paragraph,
+    table,
     tree,
     value,
 )
@@ -180,12 +181,12 @@ class _Translator:
             self._fields.append(None)
         return _field_text(code, kind == "separate") if code and not any(self._fields) else ""
 
-    def _table(self, table: Element) -> str:
+    def _table(self, element: Element) -> str:
         rows: list[list[_Cell]] = []
         above: dict[int, _Cell] = {}
-        table_style = self._styles.get(value(table, "tblPr/tblStyle/@val"), {})
-        has_header = "firstRow" in table_style and value(table, "tblPr/tblLook/@firstRow") not in OFF
-        for row in _children(table, "tr"):
+        table_style = self._styles.get(value(element, "tblPr/tblStyle/@val"), {})
+        has_header = "firstRow" in table_style and value(element, "tblPr/tblLook/@firstRow") not in OFF
+        for row in _children(element, "tr"):
             row_style = properties(row, "trPr/*")
             if "del" in row_style:
                 continue
@@ -211,7 +212,7 @@ class _Translator:
         lines = (
             "".join(cell(one.content, one.rows, one.columns, one.fill, one.is_header) for one in row) for row in rows
         )
-        return f"<table><tr>{'</tr><tr>'.join(lines)}</tr></table>"
+        return table(lines)
 
 
 def _children(parent: Element, tag: str) -> Iterator[Element]:
