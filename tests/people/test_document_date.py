@@ -72,7 +72,13 @@ CASES = [
     ("a.md", "Bins", "7 March 2025\n14 March 2025\n21 March 2025", ""),
     ("a.md", "Water shut-off 12 June 2026", "The water will be off.", ""),
     ("a.md", "AGM 12 June 2026", "It will be held in the hall.", ""),
+    ("a.md", "Flohmarkt", "Sonntag, 18. Mai 2025\n\n10 bis 16 Uhr auf dem Hof", ""),
+    ("a.md", "Sommerfest", "12. Juli 2025\n\nab 15 Uhr\n\nLiebe Mitglieder,", ""),
+    ("a.md", "Öffnungszeiten", "1. März 2025\n\nMontag 9:00 bis 12:00", "2025-03-01"),
+    ("a.md", "AGM", "12 March 2026\n\nAll are asked to attend.", ""),
+    ("a.md", "Einladung", "Am Park 3, 12345 Au Au, 02.02.2026\n\nKommt am 6. März 2026.", "2026-02-02"),
     # The order of day and month.
+    ("a.md", "Quote", "Aggiornamento: 05/02/2025\n\n180 €", "2025-02-05"),
     ("a.md", "Minutes 03/07/2025", "Hello.", "2025"),
     ("a.md", "Minutes 03/07/2025", "Pay by 25/07/2025.", "2025-07-03"),
     ("a.md", "Minutes 03/07/2025", "Pay by 3/25/2025.", "2025-03-07"),

@@ -33,7 +33,7 @@ class DateOrder:
                 in_words.add(spelling[0].isdecimal())
             elif (first := re.match(r"\d\d?(?=[-/_.])", spelling)) and mention.day != mention.month:
                 in_digits.add(int(first[0]) == mention.day)
-        if "£" in text:
+        if "£" in text or "€" in text:
             in_words.add(True)
         if len(set(re.findall(_DAY_FIRST, text))) >= len(set(re.findall(_ENGLISH, text))) + _LANGUAGE_MARGIN:
             in_words = {True}

@@ -7,6 +7,7 @@ import unicodedata
 from collections.abc import Iterator
 from enum import IntEnum, auto
 from functools import cache
+from itertools import pairwise
 from typing import NamedTuple
 
 from dcnr.people.date_order import DateOrder
@@ -26,6 +27,8 @@ _CONTEXT_CHARACTERS = 100
 _DATES_PER_LINE = 6
 _LABEL_WORDS = 4
 """A word such as "founded" or "deadline" applies to a date within this many words."""
+_POSTER_WORDS = 8
+"""A longer line with a time is prose, and need not belong to the date above it."""
 _OLDEST_BARE_YEAR = 1990
 """An earlier year without a month or a label is taken for a founding year or a topic."""
 _WORDS = load("document_date")
@@ -33,6 +36,8 @@ _BARE_YEAR = re.compile(rf"(?<![\d€$£#])(?<!\d[.,-]){YEAR}(?!\d|[.,]\d| ?[€
 _WEEKDAY = re.compile("|".join(WEEKDAYS))
 _TIME = re.compile(r"\d[:h]\d\d|\d ?(?:[ap]\.?m|uhr|uur|h)\b")
 _SENTENCE_END = re.compile(r"(?:\w{3}|\d)[.!?。]\Z")
+_PLACE = re.compile(r"(?:(?:.*\b\d{5} )?[^\d,:|]{1,30},)?[ ,]*")
+"""What precedes the date of a dateline. An address with a postal code may share its line."""
 _FIELD_SEPARATOR = re.compile(r" [|·•—-] |[;(]")
 
 
@@ -134,6 +139,14 @@ class _Beginning:
         self._announces = not (self._is_minutes or self._is_periodical) and (
             invites or _has("invitation", *subject) or _has("event", *subject)
         )
+        self._posted_days = set(self._days_above_a_time())
+
+    def _days_above_a_time(self) -> Iterator[Date]:
+        """Yields the days whose time of day follows in the next line, as on a poster."""
+        for line, following in pairwise(self._lines[:_SUBTITLE_LINES]):
+            has_own_day = find_dates(following) or _WEEKDAY.search(following)
+            if _TIME.search(following) and not has_own_day and len(following.split()) <= _POSTER_WORDS:
+                yield from (one.date for one in self._dates(line))
 
     def candidates(self) -> Iterator[tuple[_Source, Date]]:
         """Yields the dates that may be the document's."""
@@ -219,6 +232,8 @@ class _Beginning:
         same_day = [one for one in self._days if one.date[1:] == date[1:]]
         if any(_TIME.search(one.after) or _has("event", one.before) for one in same_day):
             return True
+        if date in self._posted_days:
+            return True
         if not self._announces or any(self._heads_letter(one) for one in same_day):
             return False
         has_later = any(one.date._replace(year=one.date.year or date.year) > date for one in self._days)
@@ -246,4 +261,4 @@ def _is_dateline(dated: _Dated) -> bool:
     before, after = _without_fillers(dated.before), _without_fillers(dated.after)
     if CELL_SEPARATOR in dated.after:
         return False
-    return bool(_pattern("field").match(before) or (re.fullmatch(r"(?:[^\d,:|]{1,30},)?[ ,]*", before) and not after))
+    return bool(_pattern("field").match(before) or (_PLACE.fullmatch(before) and not after))
