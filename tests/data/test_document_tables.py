@@ -48,6 +48,11 @@ CASES = {
         "Item: Rent | 2024: 1950;Item: Gas | 2024: 30;Item: Tax | 2024: 9",
     ),
     "two pairs": ("Chair,Helen;Members,200", "Chair | Helen;Members | 200"),
+    "French weekdays": ("Lundi,Judo,Dojo;Mardi,Yoga,Salle", "Lundi | Judo | Dojo;Mardi | Yoga | Salle"),
+    "months": ("Januar,Ott,Li;März,Alt,Öz", "Januar | Ott | Li;März | Alt | Öz"),
+    "offices": ("Chair,Ann,Bath;Treasurer,Tom,Wells", "Chair | Ann | Bath;Treasurer | Tom | Wells"),
+    "numbered keys": ("Court 1,Ann,clay;Court 2,Tom,grass", "Court 1 | Ann | clay;Court 2 | Tom | grass"),
+    "form": ("Name,Ott,Vorname,Eva;Straße,Ring,Ort,Ulm", "Name | Ott | Vorname | Eva;Straße | Ring | Ort | Ulm"),
     "frame": ("One.;Two.", "One.;Two."),
 }
 

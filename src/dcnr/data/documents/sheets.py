@@ -10,7 +10,7 @@ from itertools import groupby
 
 from dcnr.data.documents.doubts import LEFT_OUT, joined_note
 from dcnr.data.documents.passages import Block, Extracted
-from dcnr.data.documents.table_headers import COLUMN_WORD, value_kind
+from dcnr.data.documents.table_headers import is_column_name, value_kind
 from dcnr.data.documents.tables import Cell, check_slots, table_blocks
 from dcnr.data.documents.typography import BOXES
 from dcnr.people.documents import check_size
@@ -126,7 +126,7 @@ def _continues(table: _Rows, band: _Rows) -> bool:
         return True
     if any(cells.get(column) == cell for cells in body for column, cell in first.items()):
         return True
-    has_names = any(COLUMN_WORD.fullmatch(cell.text) for cell in first.values())
+    has_names = any(is_column_name(cell.text) for cell in first.values())
     has_numbers = any(value_kind(cell.text) for cells in body[-1:] + rest for cell in cells.values())
     has_title = len(band[0][1]) == 1
     return not rest or all(cell.header for cell in header.values()) or not (has_names or has_numbers or has_title)

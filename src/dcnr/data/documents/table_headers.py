@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from itertools import pairwise
 from statistics import mode
+
+from dcnr.people.dates import WEEKDAYS, month_number
+from dcnr.people.words import any_of, fold_in_place, load
 
 _DEPTH_MOST = 4
 _NAME_CHARACTERS = 120
@@ -12,17 +16,13 @@ _NAME_CHARACTERS = 120
 _SAMPLE_ROWS = 50
 """Number of rows with which a possible header is compared."""
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
-_VALUE_WORD = re.compile(r"(?i)free|closed|none|n/a|[-–—]|frei|kostenlos|geschlossen|gratis|gratuit|fermé|cerrado")
-"""Words that stand in place of a price or time."""
-_WEEKDAY = re.compile(r"(?i)(mon|tues|wednes|thurs|fri|satur|sun)day|(mon|diens|donners|frei|sams|sonn)tag|mittwoch")
-COLUMN_WORD = re.compile(
-    r"(?i)(name|nom|nombre|nome|naam|value|wert|valeur|valor|description|beschreibung|descripción|meaning|bedeutung"
-    r"|definition|detail|answer|antwort|réponse|respuesta|price|preis|prix|precio|prezzo|prijs|fee|cost|amount|betrag"
-    r"|date|datum|fecha|day|tag|time|zeit|hour|who|wer|person|contact|kontakt|role|task|aufgabe|responsible|zuständig"
-    r"|place|location|ort|lieu|lugar|type|status|note|comment|bemerkung|phone|telefon|e-?mail|event|owner"
-    r"|coach|trainer|leader|volunteer|room|raum|address|adresse|title|titel|topic|thema|(column|header) ?\d)s?"
-)
-"""Usual names of a second column. They tell ``Role | Name`` from the first pair of a key-value list, ``Chair | Helen``."""
+_WORDS = load("tables")
+_COLUMN_NAME = re.compile(rf"({'|'.join(_WORDS['columns'].split())}|(column|header) ?\d)s?")
+_VALUE_WORDS = frozenset(_WORDS["values"].split())
+_SERIES = [
+    *(re.compile(any_of(entries)) for entries in _WORDS["series"].values()),
+    re.compile("|".join([*WEEKDAYS, r"^(mo|di|mi|do|fr|sa|so)\b"])),
+]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -102,9 +102,8 @@ def column_names(header: list[Row], width: int) -> list[str]:
     """Returns each column's name, which joins those of its header rows."""
     levels = [texts(row) for row in header]
     for number, row in enumerate(header[1:]):
-        if (
-            _repeats_names(row) or not row[0].text
-        ):  # Without merged cells, a group's name stands above its first column only.
+        # Without merged cells, a group's name stands above its first column only.
+        if _repeats_names(row) or not row[0].text:
             group, names = "", texts(row)
             for column, name in enumerate(names):
                 group = levels[number][column] or group
@@ -123,9 +122,9 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
         return True
     if _has_data(row, below) or (row[0].text.endswith(":") and below[0][0].text.endswith(":")):
         return False
-    if len(row) != 2 or any(map(COLUMN_WORD.fullmatch, row[1].text.partition("(")[0].split()[-1:])):
+    if len(row) != 2 or any(map(is_column_name, row[1].text.partition("(")[0].split()[-1:])):
         return True
-    if has_values(row) or _VALUE_WORD.fullmatch(row[1].text):
+    if has_values(row) or fold_in_place(row[1].text) in _VALUE_WORDS:
         return False
     values = texts(filled([other[1] for other in below]))
     if row[1].text not in values and len(set(values)) <= len(values) / 2:
@@ -137,7 +136,7 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
 
 def _has_data(row: Row, below: list[Row]) -> bool:
     """Whether more of a row's cells resemble those below them than are words above numbers."""
-    if all(_WEEKDAY.fullmatch(one[0].text) for one in (row, *below[:1])):
+    if below and _is_series(row[0].text, below[0][0].text) and not any(map(is_column_name, texts(row[1:2]))):
         return True
     votes = 0
     below = [other for other in below if texts(other) != texts(row)]
@@ -150,13 +149,26 @@ def _has_data(row: Row, below: list[Row]) -> bool:
             continue  # Amounts that happen to look like years.
         if kind:  # "1 day" differs from "5 euros" and "8 euros".
             has_other_unit = len(units) == 1 < len(values) and re.sub(r"[\W\d]", "", slot.text) not in units
-            if not (value_kind(slot.text) or _VALUE_WORD.fullmatch(slot.text)):
+            if not (value_kind(slot.text) or fold_in_place(slot.text) in _VALUE_WORDS):
                 votes -= 1
             elif value_kind(slot.text) == kind and not has_other_unit:
                 votes += 1
         elif slot.text in values:
             votes += 1
     return votes > 0
+
+
+def _is_series(first: str, second: str) -> bool:
+    """Whether two keys are of one sort, such as months, offices, or "Court 1" and "Court 2"."""
+    keys = fold_in_place(first), fold_in_place(second)
+    if first == second or value_kind(first):
+        return False
+    differ_in_numbers = len({re.sub(r"\d+", "9", key) for key in keys}) == 1
+    return differ_in_numbers or all(map(month_number, keys)) or any(all(map(one.search, keys)) for one in _SERIES)
+
+
+def is_column_name(text: str) -> bool:
+    return bool(_COLUMN_NAME.fullmatch(fold_in_place(text)))
 
 
 def value_kind(text: str) -> str:
@@ -177,9 +189,9 @@ def _repeats_names(row: Row) -> bool:
 
 def _subdivides(row: Row, above: Row) -> bool:
     """Whether a row names the columns of the groups in the row above it."""
-    if any(slot in above for slot in filled(row)):
+    if not set(above).isdisjoint(filled(row)):
         return True
-    groups = [slot for slot in filled(above) if above.count(slot) > 1 and slot is not above[0]]
+    groups = [slot for slot, following in pairwise(above) if slot is following and slot.text and slot is not above[0]]
     has_gaps = any(slot.text and not upper.text for upper, slot in zip(above[1:], row[1:], strict=True))
     if not (row[0].text and above[0].text) and groups:
         return True
