@@ -202,3 +202,8 @@ def test_text_boxes_in_a_grid_are_a_table():
     for number, text in enumerate(["Sail", "Row", "Dive", "80", "", "120", "Welcome"]):
         shapes.add_textbox(number % 3 * 200, number // 3 * 200, 100, 100).text = text
     assert seen("a.pptx", saved(deck)) == "Sail | Row | Dive\nSail: 80 | Dive: 120 / Welcome"
+
+
+def test_irregular_tabs_are_a_doubt():
+    rota = line("Week,,Fri,,Sat") + line("18 September,,,Cy")
+    assert "lost their empty cells" in seen("a.docx", word(rota.replace(",", "</t><tab/><t>")))

@@ -11,6 +11,7 @@ from dcnr.data.documents.tables import Cell, table_blocks
 _COLUMNS_LEAST = 3
 """Aligned text with fewer columns is more often a list than a table."""
 _RULE = re.compile(r"[-=+|:_\s]*")
+_WIDE_GAP = re.compile(r"(?:\t| {3})\s*")
 _GAP = re.compile(r"[|\t]|  ")
 
 
@@ -32,6 +33,13 @@ def aligned_table(text: str, *, is_monospaced: bool = True) -> list[Block]:
         if is_regular and len(columns) >= _COLUMNS_LEAST and all(column[0].strip() for column in columns[1:]):
             return table_blocks([list(map(Cell, row)) for row in rows], "\n".join(caption))
     return []
+
+
+def column_doubt(text: str) -> str:
+    """Returns a note if a paragraph that was not read as a table seems to have columns with empty cells."""
+    widths = [len(_WIDE_GAP.split(line.strip())) for line in text.splitlines() if _WIDE_GAP.search(line.strip())]
+    has_gaps = widths and min(widths) < widths[0] >= _COLUMNS_LEAST and ("\t\t" in text or "\t" not in text)
+    return "columns that are typed with tabs or spaces may have lost their empty cells" if has_gaps else ""
 
 
 def _split_at_gaps(lines: list[str]) -> list[list[str]]:

@@ -10,7 +10,7 @@ from docutils.utils import Reporter, SystemMessage
 from lxml import etree
 from markdown_it import MarkdownIt
 
-from dcnr.data.documents.aligned import aligned_table
+from dcnr.data.documents.aligned import aligned_table, column_doubt
 from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.doubts import joined_note
 from dcnr.data.documents.passages import Block, Extracted
@@ -37,7 +37,8 @@ _NO_MARKUP = "\u200b"
 def read_text(data: bytes) -> Extracted:
     text, note = decoded(data)
     paragraphs = re.split(r"\n\s*\n", "\n".join(text.splitlines()))
-    return Extracted([block for one in paragraphs for block in aligned_table(one) or [Block(one)]], note=note)
+    blocks = [block for one in paragraphs for block in aligned_table(one) or [Block(one)]]
+    return Extracted(blocks, note=joined_note([note, *(column_doubt(one.text) for one in blocks)]))
 
 
 def read_rst(data: bytes) -> Extracted:

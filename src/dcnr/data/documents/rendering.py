@@ -14,7 +14,7 @@ from itertools import groupby
 from lxml import etree
 from lxml.etree import _Element as Element
 
-from dcnr.data.documents.aligned import aligned_table
+from dcnr.data.documents.aligned import aligned_table, column_doubt
 from dcnr.data.documents.css import GAPS, OFFSETS, Style, computed_styles
 from dcnr.data.documents.doubts import (
     COLORED_CELLS,
@@ -80,9 +80,7 @@ def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = ""
     for page, root in pages:
         renderer.styles = computed_styles(root)
         for has_tabs, group in groupby(renderer.flow(root).blocks, lambda one: "\t" in one.text and not one.level):
-            paragraphs = list(group)
-            table = aligned_table("\n".join(one.text for one in paragraphs), is_monospaced=False) if has_tabs else []
-            blocks += [one._replace(page=page) for one in table or paragraphs]
+            blocks += [one._replace(page=page) for one in (renderer.tabbed(list(group)) if has_tabs else group)]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
         renderer.left_out.add("unknown symbols")
     omissions = (LEFT_OUT + kind for kind in renderer.left_out)
@@ -129,6 +127,14 @@ class _Renderer:
                 self._write(element.text, element, flow)
         flow.end_paragraph()
         return flow
+
+    def tabbed(self, paragraphs: list[Block]) -> list[Block]:
+        """Returns paragraphs that have tabs as a table, if they are one."""
+        text = "\n".join(one.text for one in paragraphs)
+        if table := aligned_table(text, is_monospaced=False):
+            return table
+        self.doubts.add(column_doubt(text))
+        return paragraphs
 
     def _close(self, element: Element, flow: _Flow, start: int) -> None:
         flow.line += self._generated(element, "after")
