@@ -94,14 +94,8 @@ def _kind_of_latest(question: Question) -> str:
 
 def _latest_of_kind(db: Connection, kind: str, newest: list[str]) -> str | None:
     """Returns the first of the documents whose name, title or beginning has the words of ``kind``. Any minutes are those of a meeting."""
-    is_meeting, heads = bool(_MEETING.search(kind)), {}
-    for id in newest[:_NEWEST_DOCUMENTS]:
-        if first := opening(db, id):
-            label = fold_in_place(f"{first.name}\n{first.passage.title}\n{first.passage.heading}")
-            head = f"{label}\n{fold_in_place(first.passage.text[:_HEAD_CHARACTERS])}"
-            announces = _INVITATION.search(label) or _PERIODICAL.search(label)
-            if not is_meeting or ((_MEETING.search(head) or _ATTENDANCE.search(head)) and not announces):
-                heads[id] = head
+    is_meeting = bool(_MEETING.search(kind))
+    heads = _heads(db, newest[:_NEWEST_DOCUMENTS], only_minutes=is_meeting)
     if is_meeting:
         kind = _ANY_MEETING.sub("", kind)
     shares = read_question(_GENERAL_MEETING.sub(" agm ", kind)).terms
@@ -113,3 +107,21 @@ def _latest_of_kind(db: Connection, kind: str, newest: list[str]) -> str | None:
     if not is_meeting and best < _KIND_SHARE:
         return None
     return next((id for id, score in scores.items() if score >= _KIND_SHARE * best), None)
+
+
+def _heads(db: Connection, ids: list[str], *, only_minutes: bool) -> dict[str, str]:
+    """Returns the folded name, title and beginning of each indexed document, by its id."""
+    heads = {}
+    for id in ids:
+        if first := opening(db, id):
+            label = fold_in_place(f"{first.name}\n{first.passage.title}\n{first.passage.heading}")
+            head = f"{label}\n{fold_in_place(first.passage.text[:_HEAD_CHARACTERS])}"
+            if not only_minutes or _is_minutes(label, head):
+                heads[id] = head
+    return heads
+
+
+def _is_minutes(label: str, head: str) -> bool:
+    if _INVITATION.search(label) or _PERIODICAL.search(label):  # These only announce or mention a meeting.
+        return False
+    return bool(_MEETING.search(head) or _ATTENDANCE.search(head))

@@ -38,6 +38,11 @@ class Query:
     """Whether the question cannot stand without the topic."""
 
     @property
+    def leading(self) -> Part:
+        """The question, or the topic if the question has no terms, like "why?"."""
+        return self.topic if self.topic and not self.question.questions[0].terms else self.question
+
+    @property
     def texts(self) -> list[str]:
         return self.question.texts + (self.topic.texts if self.topic else [])
 

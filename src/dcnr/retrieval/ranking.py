@@ -58,16 +58,25 @@ class _Match(NamedTuple):
         return self.semantic + keyword_weight * self.bm25
 
 
+class _Score(NamedTuple):
+    """The scores of a passage that may be returned."""
+
+    question: float
+    """For the last question, with the bonuses of dates."""
+    topic: float
+    fits_alone: bool
+    """Whether the passage fits the last question without its topic."""
+    is_named: bool
+    """Whether the query names its document by the date."""
+
+
 def rank(
     db: Connection, query: Query | None, documents: Mapping[str, str], limit: int, meaning: Meaning | None = None
 ) -> list[Source]:
     """Returns the best passages; none if nothing fits. ``documents``: the dates of those that may be returned, by id."""
     if query is None:
         return []
-    named = named_documents(db, query.question.questions[0], documents)
-    if not named and query.topic and query.refers_back:
-        inherited = named_documents(db, query.topic.questions[0], documents)
-        named = {id: _FOLLOW_UP_TOPIC_WEIGHT * certainty for id, certainty in inherited.items()}
+    named = _named_by_date(db, query, documents)
     candidates, vectors = _candidates(db, query, documents, named, limit, meaning)
     if not candidates:
         return []
@@ -77,31 +86,60 @@ def rank(
 
     own = matches(query.question)
     topic = matches(query.topic) if query.topic else {}
-    deciding = [*own.items(), *topic.items()] if query.refers_back else list(own.items())
     dated = {one for one in candidates if named.get(one.document, 0) >= _FIT_CERTAINTY}
-    if not dated and not any(match.fits for _, match in deciding):
+    related = _related([own, topic] if query.refers_back else [own], dated)
+    if not related:
         return []
-    leading = query.topic if query.topic and not query.question.questions[0].terms else query.question
-    keyword_weight = _KEYWORD_WEIGHT * (leading.keywords.specificity if vectors else 1)
-    scores = {one: own[one].score(keyword_weight) + bonus for one, bonus in _date_bonuses(db, own, documents, named)}
-    related = dated | {one for one, match in deciding if match.related}
 
-    def ordered(topic_weight: float) -> list[Source]:
-        joint = {one: score for one, score in scores.items() if one in related}
-        for one in joint.keys() & topic.keys():
-            joint[one] += topic_weight * topic[one].score(keyword_weight)
-        least = max(joint.values()) - _MARGIN if vectors else -math.inf
-        return sorted((one for one in joint if joint[one] >= least or one in dated), key=lambda one: -joint[one])
-
-    # Wording is no proof of a follow-up, so the best passage of the other reading is kept.
-    if query.refers_back:
-        best = ordered(_FOLLOW_UP_TOPIC_WEIGHT)
-        alone = ordered(0)[0]
-        if leading is query.question and own[alone].fits:
-            best.insert(2, alone)
-    else:
-        best = ordered(_TOPIC_WEIGHT)[:1] + ordered(0)
+    keyword_weight = _KEYWORD_WEIGHT * (query.leading.keywords.specificity if vectors else 1)
+    scores = {
+        one: _Score(
+            question=own[one].score(keyword_weight) + bonus,
+            topic=topic[one].score(keyword_weight) if topic else 0,
+            fits_alone=query.leading is query.question and own[one].fits,
+            is_named=one in dated,
+        )
+        for one, bonus in _date_bonuses(db, own, documents, named)
+        if one in related
+    }
+    best = _merge_readings(query, scores, _MARGIN if vectors else math.inf)
     return [replace(one, date=documents[one.document]) for one in islice(_distinct(best), limit)]
+
+
+def _named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dict[str, float]:
+    """Returns the certainties of the documents that the question names. A follow-up that names none inherits those of its topic."""
+    named = named_documents(db, query.question.questions[0], dates)
+    if not named and query.topic and query.refers_back:
+        inherited = named_documents(db, query.topic.questions[0], dates)
+        return {id: _FOLLOW_UP_TOPIC_WEIGHT * certainty for id, certainty in inherited.items()}
+    return named
+
+
+def _related(parts: Iterable[Mapping[Source, _Match]], dated: set[Source]) -> set[Source]:
+    """Returns the passages that may be returned: none, unless one fits a part of the query or is named by its date."""
+    matches = [pair for part in parts for pair in part.items()]
+    if not dated and not any(match.fits for _, match in matches):
+        return set()
+    return dated | {one for one, match in matches if match.related}
+
+
+def _merge_readings(query: Query, scores: Mapping[Source, _Score], margin: float) -> list[Source]:
+    """Orders passages with the topic and without it. Wording is no proof of a follow-up, so the other reading keeps its best passage."""
+    alone = _ordered(scores, 0, margin)
+    if not query.refers_back:
+        return _ordered(scores, _TOPIC_WEIGHT, margin)[:1] + alone
+    best = _ordered(scores, _FOLLOW_UP_TOPIC_WEIGHT, margin)
+    if scores[alone[0]].fits_alone:
+        best.insert(2, alone[0])
+    return best
+
+
+def _ordered(scores: Mapping[Source, _Score], topic_weight: float, margin: float) -> list[Source]:
+    """Returns the passages that are within ``margin`` of the best or named by their date, the best first."""
+    joint = {one: score.question + topic_weight * score.topic for one, score in scores.items()}
+    least = max(joint.values()) - margin
+    kept = [one for one in joint if joint[one] >= least or scores[one].is_named]
+    return sorted(kept, key=lambda one: -joint[one])
 
 
 def _candidates(
