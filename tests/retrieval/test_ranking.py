@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.retrieval.dated import named_documents
 from dcnr.retrieval.index import FORMAT, Index
 from dcnr.retrieval.query import read_query
 from dcnr.retrieval.question import read_question
@@ -251,3 +252,10 @@ def minutes(tmp_path_factory):
 )
 def test_documents_are_found_by_their_dates(minutes, question, first):
     assert minutes(question)[0] == first
+
+
+@pytest.mark.parametrize("text", ["2025-07-03 or July 2025", "July 2025 or 2025-07-03"])
+def test_the_most_exact_date_of_a_question_counts(text):
+    named = named_documents(None, read_question(text), {"day": "2025-07-03", "month": "2025-07-20", "year": "2025"})
+    assert sorted(named, key=named.get) == ["month", "day"]
+    assert named["day"] > named["month"]

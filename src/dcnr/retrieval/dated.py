@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from itertools import pairwise, takewhile
+from itertools import pairwise, product, takewhile
 from sqlite3 import Connection
 
 from dcnr.people.dates import AMBIGUOUS_NAMES, YEAR, Date, find_dates, month_number
@@ -36,11 +36,16 @@ _KIND_SHARE = 0.7
 
 def named_documents(db: Connection, question: Question, dates: Mapping[str, str]) -> dict[str, float]:
     """Returns the ids of the documents that a question may mean, the newest first, each with a certainty up to 1. ``dates``: by id."""
-    wanted, kind = _dates_in(question.text), _kind_of_latest(question)
+    wanted, kind = set(_dates_in(question.text)), _kind_of_latest(question)
     if not wanted and not kind:
         return {}
     newest = sorted(filter(dates.__getitem__, dates), key=dates.__getitem__, reverse=True)
-    named = {id: _certainty(date, question) for id in newest for date in wanted if _lies_in(dates[id], date)}
+    text = fold_in_place(question.text)
+    about_meeting = bool(_MEETING.search(text) or _DELIBERATION.search(text))
+    named = {}
+    for id in newest:
+        if periods := wanted & _periods_of(dates[id]):
+            named[id] = max(_certainty(period, about_meeting) for period in periods)
     if kind and (latest := _latest_of_kind(db, kind, list(named) if wanted else newest)):
         return {latest: 1.0}
     return named
@@ -58,16 +63,16 @@ def _dates_in(text: str) -> list[Date]:
     return [Date(year.year, month.month) for year in years for month in months] or years or months
 
 
-def _lies_in(date: str, period: Date) -> bool:
-    given = Date(*map(int, date.split("-")))
-    return all(wanted in (0, part) for wanted, part in zip(period, given, strict=True))
+def _periods_of(date: str) -> set[Date]:
+    """Returns the dates that name a document's date: each of its parts may be left out."""
+    choices = [(int(part), 0) for part in date.split("-")]
+    return {Date(*parts) for parts in product(*choices)}
 
 
-def _certainty(date: Date, question: Question) -> float:
+def _certainty(date: Date, about_meeting: bool) -> float:
     if date.day:
         return _DAY_CERTAINTY
-    text = fold_in_place(question.text)
-    if date.month and (date.year or _MEETING.search(text) or _DELIBERATION.search(text)):
+    if date.month and (date.year or about_meeting):
         return _MONTH_CERTAINTY
     return _VAGUE_CERTAINTY
 
