@@ -5,6 +5,7 @@ import json
 import math
 import os
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -65,6 +66,15 @@ async def test_a_download_is_resumed_and_only_installed_when_it_is_complete(file
     assert sorted(os.listdir(folder)) == [other.name, "encoder.lock"]
     with pytest.raises(ProtocolError):
         await fetch_encoder(client, "../other", folder)
+
+
+async def test_a_download_does_not_fill_the_disk_of_the_index(file, tmp_path, monkeypatch):
+    client, folder = Client(), tmp_path / "search"
+    id = await client.set_encoder(file)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=len(CONTENT)))
+    with pytest.raises(Unavailable, match="MiB of free space"):
+        await fetch_encoder(client, id, folder)
+    assert not any(one.stat().st_size for one in folder.iterdir())
 
 
 async def test_adding_an_encoder_again_uploads_only_its_damaged_piece(file, tmp_path):

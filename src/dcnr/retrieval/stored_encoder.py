@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from dcnr.config import LIMITS
 from dcnr.errors import ProtocolError, Unavailable
 from dcnr.ids import is_sha256, sha256_of
 from dcnr.people.document_calls import Calls
@@ -73,9 +75,17 @@ async def _download(calls: Calls, id: str, partial: Path) -> None:
         while done < min(len(present), len(wanted) - 1) and present[done] == wanted[done]:
             done += 1
         file.truncate(done * PIECE_BYTES)
+        _check_space(partial.parent, len(wanted[done:]) * PIECE_BYTES)
         file.seek(0, os.SEEK_END)
         for sha256 in wanted[done:]:
             await asyncio.to_thread(file.write, await _piece(calls, sha256))
+
+
+def _check_space(folder: Path, size_bytes: int) -> None:
+    """Refuses a download that would fill the disk, on which search by keywords would fail too."""
+    needed_bytes = size_bytes + LIMITS.home_free_least_bytes
+    if shutil.disk_usage(folder).free < needed_bytes:
+        raise Unavailable(f"the encoder needs {needed_bytes / 2**20:.0f} MiB of free space in {folder}")
 
 
 async def _piece(calls: Calls, sha256: str) -> bytes:
