@@ -114,6 +114,26 @@ async def test_failures_are_named_and_repaired_while_keywords_work(store, backgr
             assert (library.notice, library.progress, len(background.passages)) == ("", (3, 3), 3)
 
 
+@pytest.mark.trial
+async def test_a_burst_of_queries_does_not_queue_up_at_the_encoder(store, background, tmp_path):
+    async with aclosing(Library(store, tmp_path / "search")) as library:
+        await settle(library)
+        for text, all_encoded in (("Who is the treasurer? " * 50, False), ("Who is the treasurer?", True)):
+            meanings = await asyncio.gather(*(library._embeddings.meaning([text]) for _ in range(30)))
+            assert (any(meanings), all(meanings), library.notice) == (True, all_encoded, "")
+
+
+@pytest.mark.trial
+async def test_passages_get_vectors_after_another_process_has_rebuilt_the_index(store, background, tmp_path):
+    async with aclosing(Library(store, tmp_path / "search")) as library:
+        with pytest.MonkeyPatch.context() as emptied:
+            emptied.setattr("dcnr.retrieval.index.Index.passages", lambda index, ids: [])
+            await settle(library)
+        assert library.progress == (0, 3)
+        await settle(library)
+        assert library.progress == (3, 3)
+
+
 def test_the_cache_reveals_no_vector_without_its_text_and_keeps_few_unused_ones(tmp_path, monkeypatch):
     monkeypatch.setattr(vectors, "_UNUSED_PASSAGES", 1)
     passages = [Passage(title="", text=text) for text in CLUB.values()]

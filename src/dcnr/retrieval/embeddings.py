@@ -20,7 +20,9 @@ from dcnr.retrieval.vectors import Matrix, Quantized, VectorCache, quantize, tex
 logger = logging.getLogger(__name__)
 
 _QUERY_TIMEOUT_S = 10.0
-"""Time for encoding a query, with a restart of the encoder's process. After it, that search is by keywords."""
+"""Time for encoding a query, with a restart of the encoder's process. After it, search is by keywords until the next update."""
+_BACKLOG_CHARACTERS = 5000
+"""Length of the queries that may wait for the encoder: a few seconds of work. Further searches are by keywords meanwhile."""
 _LOADED_PASSAGES, _ENCODED_PASSAGES = 2000, 8
 """Batch sizes for reading vectors from the cache, and for computing them."""
 
@@ -35,6 +37,7 @@ class Embeddings:
         self._matrix = Matrix()
         self._queries: Encoder | None = None
         """The encoder for queries. Passages have another process, whose low priority would delay a search."""
+        self._backlog_characters = 0
         self._task: asyncio.Task[None] | None = None
         self._documents: frozenset[str] | None = None
         """The documents of the last :meth:`update`; ``None`` = the next one must look at all passages again."""
@@ -62,7 +65,7 @@ class Embeddings:
 
     def update(self, documents: frozenset[str]) -> None:
         """Starts to encode what is missing, if the index's ``documents`` have changed or something has failed."""
-        is_complete = self.busy or (self._cache.file.exists() and not self.problem)
+        is_complete = self.busy or (self.done == self.total and self._cache.file.exists() and not self.problem)
         if self._closed or (documents == self._documents and is_complete):
             return
         self._documents, self._outdated = documents, True
@@ -76,8 +79,10 @@ class Embeddings:
     async def meaning(self, texts: Sequence[str]) -> Meaning | None:
         """Returns the vectors for a query with these texts; ``None`` if it must be searched by keywords."""
         general = self._general
-        if self._queries is None or general is None or not self.done:
+        if self._queries is None or general is None or not self.done or self._backlog_characters >= _BACKLOG_CHARACTERS:
             return None
+        characters = sum(map(len, texts))
+        self._backlog_characters += characters
         try:
             async with asyncio.timeout(_QUERY_TIMEOUT_S):
                 vectors = await self._queries.encode(texts)
@@ -86,6 +91,8 @@ class Embeddings:
             self.invalidate()
             self._report(str(error) or f"the encoder has not answered in {_QUERY_TIMEOUT_S:g} s")
             return None
+        finally:
+            self._backlog_characters -= characters
         return Meaning(dict(zip(texts, vectors, strict=True)), general, self._matrix, self._lookup)
 
     async def wait(self) -> None:
