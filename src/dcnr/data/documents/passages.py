@@ -14,11 +14,11 @@ from itertools import groupby
 from typing import NamedTuple
 
 from dcnr.people.documents import Passage
+from dcnr.people.sentences import CELL_SEPARATOR
 
 TOKENS_LEAST, TOKENS_MOST = 200, 300
 HEADING_CHARACTERS = 200
 """Length limit of a heading. A longer one is treated as a paragraph."""
-CELL_SEPARATOR = " | "
 _CONTEXT_TOKENS = 50
 """Length limit of each text that a table's passages repeat: that above it, that below it, and the first cell of a divided row."""
 _CONTEXT_PARAGRAPHS = 2

@@ -26,9 +26,10 @@ from dcnr.data.documents.doubts import (
     joined_note,
 )
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.passages import CELL_SEPARATOR, HEADING_CHARACTERS, Block, Extracted, clean
+from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
 from dcnr.data.documents.tables import Cell, table_blocks
 from dcnr.data.documents.typography import BOXES, TICKED, UNKNOWN, UNTICKED, in_font, integer, numeral, script
+from dcnr.people.sentences import CELL_SEPARATOR
 
 _HEADINGS = {f"h{level}": level for level in range(1, 11)}
 _NO_CONTENT = {"title", "script", "style", "template", "noscript", "nav", "datalist", "rp"}
@@ -261,9 +262,8 @@ class _Renderer:
         rows = integer(cell.get("rowspan"), 1) or 1 + len(cell.xpath("../following-sibling::tr"))
         if is_on_top:  # Every row would repeat the footnotes of a header.
             captions += [one.text for one in flow.blocks if _FOOTNOTE.match(one.text)]
-            text = " ".join(
-                _joined([one]) if one.row else one.text for one in flow.blocks if not _FOOTNOTE.match(one.text)
-            )
+            names = (one for one in flow.blocks if not _FOOTNOTE.match(one.text))
+            text = " ".join(_joined([one]) if one.row else one.text for one in names)
         else:
             text = _joined(flow.blocks)
         return Cell(text, rows, integer(cell.get("colspan"), 1), is_header)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from dcnr.data.documents.passages import CELL_SEPARATOR, Block, clean
+from dcnr.data.documents.passages import Block, clean
 from dcnr.data.documents.table_headers import (
     EMPTY,
     Row,
@@ -23,6 +23,7 @@ from dcnr.data.documents.table_headers import (
 )
 from dcnr.errors import InvalidData
 from dcnr.people.documents import check_size
+from dcnr.people.sentences import CELL_SEPARATOR
 
 SLOTS_MOST = 2_000_000
 """Limit of a table's rows times its columns."""
