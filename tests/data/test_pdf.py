@@ -202,3 +202,21 @@ def test_a_table_goes_on_past_a_footnote_and_a_header_of_two_lines():
 def test_a_header_without_inner_rules_is_not_merged():
     content = table(ROTA, "-") + "".join(rule(x, 700 if x in (60, 360) else 670, x, 580) for x in (60, 160, 260, 360))
     assert texts(content) == ROTA_LINES
+
+
+def test_the_time_and_address_that_a_browser_prints_are_left_out():
+    margins = at(25, 820, "12/31/26, 5:02 AM Fees", 8) + at(25, 17, "https://club.example/fees 1/1", 8)
+    assert texts(at(60, 700, "3/5/26, 9:00 Race") + margins) == ["3/5/26, 9:00 Race"]
+
+
+def test_a_number_on_the_right_of_its_cell_stays_apart_from_the_next_cell():
+    content = at(60, 700, "Day") + at(153, 700, "No") + at(180, 700, "Who") + at(260, 700, "Fee")
+    content += at(60, 685, "Mon") + at(155, 685, "11") + at(172, 685, "Ann") + at(260, 685, "50")
+    content += at(60, 670, "Tue") + at(155, 670, "12") + at(260, 670, "60")
+    assert texts(content)[0] == "Day: Mon | No: 11 | Who: Ann | Fee: 50"
+
+
+def test_short_columns_of_unequal_length_are_no_table():
+    parts = [(60, 700 - 12 * n, "Boote und Riemen liegen neben den") for n in range(5)]
+    parts += [(300, 700 - 12 * n, "alten Stegen am Ufer und bei den") for n in range(3)]
+    assert " ".join(texts("".join(at(*part) for part in parts))) == " ".join(part[2] for part in parts)

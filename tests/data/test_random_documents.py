@@ -13,7 +13,6 @@ from tests.fonts import font_variables
 from tests.llama_cpp import program
 
 SEEDS = range(int(os.environ.get("DOCUMENT_SEEDS", "8")))
-STRUCK_GAP = pytest.mark.xfail(strict=True, reason="the PDF reader takes the gap of struck text for a column gap")
 
 
 def check(seed, extension, data):
@@ -43,7 +42,7 @@ def test_passages_say_what_a_reader_sees(extension):
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("target", ["odt", "docx", pytest.param("pdf", marks=STRUCK_GAP)])
+@pytest.mark.parametrize("target", ["odt", "docx", "pdf"])
 def test_they_say_the_same_after_libreoffice_has_saved_the_file(tmp_path, target):
     for seed in SEEDS:
         (tmp_path / f"{seed}.docx").write_bytes(as_docx(random_document(seed)))

@@ -23,6 +23,7 @@ _PROSE_WORDS = 4
 _PROSE_EM = 9
 """Least width of a line of prose."""
 _PROSE_LINES = 7
+_PARAGRAPH_LINES = 3
 _ROW_DISTANCE_EM = 4
 """Greatest distance between the lines of a table."""
 _DISTANCE_GROWTH = 1.8
@@ -64,17 +65,23 @@ def _flows(lines: list[Line]) -> list[list[Span]]:
     """Divides a page where its text goes on at the top of another column."""
     runs: list[list[Span]] = []
     for line in lines:
-        if not runs or line[0].baseline > runs[-1][-1].baseline + _PROSE_LINES * line[0].size:
+        if not runs or line[0].baseline > runs[-1][-1].baseline + _ROW_DISTANCE_EM * line[0].size:
             runs.append([])
         runs[-1] += line
     flows = runs[:1]
     for before, run in pairwise(runs):
         beside = [one for one in before if one.baseline <= run[0].baseline + one.size]
-        if sum(map(_is_prose, beside)) >= _PROSE_LINES or sum(map(_is_prose, run[:_PROSE_LINES])) == _PROSE_LINES:
+        prose_lines = max(sum(map(_is_prose, beside)), sum(map(_is_prose, run[:_PROSE_LINES])))
+        if prose_lines >= _PROSE_LINES or (_is_paragraph(beside) and _is_paragraph(run)):
             flows.append(run)
         else:
             flows[-1] = flows[-1] + run
     return flows
+
+
+def _is_paragraph(spans: list[Span]) -> bool:
+    """Whether spans begin with several lines of prose."""
+    return sum(map(_is_prose, spans[:_PARAGRAPH_LINES])) == _PARAGRAPH_LINES
 
 
 def _has_columns(line: Line) -> bool:
@@ -180,7 +187,7 @@ def _table(lines: list[Line], rules: list[Rule], continued: list[_Column]) -> Ta
     misfits = len(spans) - sum(_aligned(column) for column in members)
     gaps = [(right.left - left.right) / left.size for line in lines for left, right in pairwise(line)]
     if misfits > _MISFIT_SHARE * len(spans) + (len(lines[0]) if median(gaps) > _WIDE_GAP_EM else 0):
-        is_tabular = sum(len(line) > 2 for line in lines) > 2 and median(gaps) > _WIDE_GAP_EM
+        is_tabular = sum(len(line) > 2 for line in lines) > 1 and median(gaps) > _WIDE_GAP_EM
         return _DOUBT if is_tabular else None
     is_list = any(len(column) > 1 and all(_BULLET.fullmatch(one.text) for one in column) for column in members)
     if len(columns) < 2 or is_list:

@@ -15,6 +15,8 @@ COLUMN_GAP_EM = 0.75
 """A wider gap between words ends a span."""
 PAGE_BREAK_SHARE = 0.25
 """A page ends in a forced break if more than this share of its height is empty below the text."""
+STRUCK = "\u200b"
+"""The text of a struck word. It keeps its place until spans are formed, so that it leaves no gap between columns."""
 
 
 class Box(NamedTuple):

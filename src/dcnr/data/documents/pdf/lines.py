@@ -6,12 +6,12 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Iterable
-from itertools import groupby
+from itertools import groupby, pairwise
 from operator import attrgetter
 
 from dcnr.data.documents.pdf.bidi import RIGHT_TO_LEFT, logical
 from dcnr.data.documents.pdf.graphics import Graphics, between
-from dcnr.data.documents.pdf.layout import BASELINE_EM, COLUMN_GAP_EM, Box, Line, Rule, Span
+from dcnr.data.documents.pdf.layout import BASELINE_EM, COLUMN_GAP_EM, STRUCK, Box, Line, Rule, Span
 from dcnr.data.documents.typography import TICKED, UNTICKED, script
 
 _SPACE_EM = 0.17
@@ -54,10 +54,18 @@ def _cell_starts(lines: list[Line]) -> set[Span]:
     placed = [word for line in lines for word in line if word.text[0] == "\t"]
     lefts = Counter(round(word.left, 1) for word in placed)
     aligned = {word for word in placed if lefts[round(word.left, 1)] > 1}
-    if len(aligned) < len(placed) / 2:  # Some producers place every word.
+    numbers = {word for word in placed if word.text[1:].isdecimal()}  # They are aligned on the right.
+    if len(aligned | numbers) < len(placed) / 2:  # Some producers place every word.
         return set()
     headers = {word for line in lines if all(one.bold and one.text[0] != " " for one in line) for word in line}
-    return aligned | {word for word in placed if word in headers}
+    rights = Counter(round(word.right) for line in lines for word in line if word.text[-1].isdecimal())
+    after_numbers = {
+        word
+        for line in lines
+        for number, word in pairwise(line)
+        if number.text[-1].isdecimal() and rights[round(number.right)] > 1 and word.text[1:2].isupper()
+    }
+    return aligned | (headers | after_numbers).intersection(placed)
 
 
 def _share_line(one: Span, other: Span) -> bool:
@@ -104,7 +112,7 @@ def _spans(words: list[Span], vertical: list[Rule], starts: set[Span]) -> Line:
                 last = word
         if last and word.left - last.right < word.size:  # A space that is far from the text belongs to no span.
             groups[-1].append(word)
-    return [_span(group) for group in groups]
+    return [_span(group) for group in groups if any(word.text.strip() not in ("", STRUCK) for word in group)]
 
 
 def _with_marks(words: list[Span]) -> list[Span]:
@@ -126,7 +134,8 @@ def _script_sign(word: Span, main: Span) -> str:
     return "^" if word.baseline > main.baseline else "_"
 
 
-def _span(words: list[Span]) -> Span:
+def _span(group: list[Span]) -> Span:
+    words = [word for word in group if word.text != STRUCK]
     # The first or last word may be a bullet or a footnote mark, with another size.
     main = sorted(words, key=attrgetter("size"))[len(words) // 2]
     if main.text.isdecimal() or (words[0].text.strip().isalpha() and words[0].baseline != main.baseline):
@@ -149,4 +158,4 @@ def _span(words: list[Span]) -> Span:
     if not text.isascii():
         text = text.encode("utf-16", "surrogatepass").decode("utf-16", "ignore").replace("\ufffe", "-")
         text = _LOOSE_ACCENT.sub(lambda match: match[2] + _ACCENTS[match[1]], text)
-    return Span(text, words[0].left, right, main.baseline, main.size, words[0].bold and main.bold)
+    return Span(text, group[0].left, max(right, group[-1].right), main.baseline, main.size, words[0].bold and main.bold)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator
 
@@ -15,10 +16,16 @@ _ROW_GAP_EM = 4
 """The least such distance from text that has columns too."""
 _LETTER_PAGES = 3
 """A document up to this long keeps the header of its first page, which may be all that names its sender or date."""
+_BROWSER_LINE = re.compile(r"\d+[-./]\d+[-./]\d+,? \d\d?:\d\d\b.*|(https?|file)://\S+ \d+/\d+")
+"""What a browser adds when it prints: the time with the title, and the address with the page's number."""
+_BROWSER_SHARE = 0.04
+"""Share of a page's height at its top and bottom in which those lines stand."""
 
 
 def drop_running_lines(pages: list[Page], body: int) -> None:
     """Removes headers, footers and page numbers."""
+    for page in pages:
+        page.lines = [line for line in page.lines if not _is_from_browser(line, page)]
     margins = [list(_margins(page, number)) for number, page in enumerate(pages, 1)]
     counts = Counter(key for page in margins for key in {key for key, _ in page})
     for number, (page, candidates) in enumerate(zip(pages, margins, strict=True), 1):
@@ -28,6 +35,11 @@ def drop_running_lines(pages: list[Page], body: int) -> None:
         if number == 1 and len(pages) <= _LETTER_PAGES:
             running = [line for line in running if height(line, page) < 1 / 2]
         page.lines = [line for line in page.lines if line not in running] or page.lines
+
+
+def _is_from_browser(line: Line, page: Page) -> bool:
+    is_at_edge = not _BROWSER_SHARE < height(line, page) < 1 - _BROWSER_SHARE
+    return is_at_edge and bool(_BROWSER_LINE.fullmatch(text_line(line).text))
 
 
 def _margins(page: Page, number: int) -> Iterator[tuple[str, Line]]:

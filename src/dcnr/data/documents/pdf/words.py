@@ -15,7 +15,7 @@ from pypdfium2 import raw
 
 from dcnr.data.documents.pdf.bidi import RIGHT_TO_LEFT, ligature
 from dcnr.data.documents.pdf.graphics import Graphics, between, with_addresses
-from dcnr.data.documents.pdf.layout import COLUMN_GAP_EM, Box, Rule, Span
+from dcnr.data.documents.pdf.layout import COLUMN_GAP_EM, STRUCK, Box, Rule, Span
 from dcnr.data.documents.typography import UNKNOWN, in_font
 
 _WORD = re.compile(r"\d+|_+|[^\s\d_\ufffe]+\ufffe?|\ufffe")
@@ -130,8 +130,8 @@ class Words:
                 else:
                     for _, group in groupby(range(start, end), self._format):
                         run = list(group)
-                        if not self._is_struck(run[0]):
-                            yield from self._visible(run[0], run[-1] + 1, self._style(run[0]))
+                        for word in self._visible(run[0], run[-1] + 1, self._style(run[0])):
+                            yield word._replace(text=STRUCK) if self._is_struck(run[0]) else word
             if turned:  # Such as a column's header or a watermark. It counts as one word at its start.
                 first = turned[0]
                 yield first._replace(text="".join(one.text for one in turned), right=first.left + first.size)
