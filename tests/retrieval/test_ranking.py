@@ -147,6 +147,7 @@ def test_a_long_message_is_bounded_and_its_question_is_found(club: Search) -> No
         (["Where is the swimming pool?", "Closing time?"], "pool"),
         (["Where is the swimming pool?", "Thanks!", "What does it cost?", "And when does it close?"], "pool"),
         (["Where is the swimming pool?", "Is it heated?"], "pool"),
+        (["Where is the swimming pool?", "Is it ok to bring my puppy?"], None),
         (["Where is the swimming pool?", "Tell me more"], "pool"),
         (["Where is the swimming pool?", "How much?"], "pool"),
         (["Where is the swimming pool?", "Who are you?"], None),

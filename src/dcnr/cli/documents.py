@@ -217,7 +217,7 @@ def search(
     async def show() -> None:
         async with (
             connect_async(find_network(network)) as client,
-            aclosing(Library(client, state_folder() / "search")) as library,
+            aclosing(Library(client, state_folder() / "search", background=False)) as library,
         ):
             count = len(await client.documents())
             await library.refresh(wait=True)

@@ -30,7 +30,8 @@ _LOADED_PASSAGES, _ENCODED_PASSAGES = 2000, 8
 class Embeddings:
     """The vectors of the passages in ``index``, by the community's encoder with the id ``encoder``."""
 
-    def __init__(self, calls: Calls, index: Index, encoder: str, threads: Threads) -> None:
+    def __init__(self, calls: Calls, index: Index, encoder: str, threads: Threads, *, background: bool = True) -> None:
+        self._background = background
         self.encoder = encoder
         self._calls, self._index, self._threads = calls, index, threads
         self._cache = VectorCache(index.folder, encoder)
@@ -128,7 +129,7 @@ class Embeddings:
                     if not self.ready:
                         self._general = await self._queries.encode(GENERAL_REQUESTS)
                     self.problem = ""
-                    async with aclosing(Encoder(file, background=True)) as encoder:
+                    async with aclosing(Encoder(file, background=self._background)) as encoder:
                         await self._encode(encoder, missing)
             if self.ready:
                 self.problem = ""

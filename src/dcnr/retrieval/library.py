@@ -38,7 +38,9 @@ _AFTER_ALL = 2**53
 class Library:
     """The documents of the network that ``calls`` reaches. The index is in ``folder``, and is rebuilt if ``network`` is another one."""
 
-    def __init__(self, calls: Calls, folder: Path, network: str = "") -> None:
+    def __init__(self, calls: Calls, folder: Path, network: str = "", *, background: bool = True) -> None:
+        self._background = background
+        """Whether passages are encoded at the lowest priority, which is wrong for a command that its user waits for."""
         self._calls, self._index = calls, Index(folder, network)
         self._threads = Threads()
         self._approved: Mapping[str, str] | None = None
@@ -249,7 +251,9 @@ class Library:
             await self._embeddings.aclose()
             self._embeddings = None
         if encoder:
-            self._embeddings = self._embeddings or Embeddings(self._calls, self._index, encoder, self._threads)
+            self._embeddings = self._embeddings or Embeddings(
+                self._calls, self._index, encoder, self._threads, background=self._background
+            )
             self._embeddings.update(await self._threads.run(self._index.documents))
         elif self._encoder_off:  # An older orchestrator names no encoder either, which must not discard hours of work.
             await self._threads.run(delete_encoders, self._index.folder)

@@ -12,8 +12,10 @@ from dcnr.people.documents import Passage
 from dcnr.retrieval.encoder import Vectors
 from dcnr.retrieval.vectors import Matrix, Quantized, dot, normalize
 
-_SENTENCE_SHARE = 0.7
+_SENTENCE_SHARE = 0.75
 """Weight of a passage's best sentence. One vector for a whole passage blurs its several topics."""
+_SENTENCE_PENALTY = 0.06
+"""Lead that the best sentence must give to count. Otherwise one stray sentence would beat a passage that matches as a whole."""
 _CENTERING = 0.95
 """Share of the candidates' mean that is subtracted from all vectors. Unrelated texts have a cosine near 0.75, and what they share hides
 their differences. It is below 1, so that a single candidate keeps a direction."""
@@ -76,6 +78,7 @@ class Meaning:
         compared, end = {}, 0
         for passage, its_rows in candidates.items():
             start, end = end, end + len(its_rows)
-            score = (1 - _SENTENCE_SHARE) * centered[start] + _SENTENCE_SHARE * centered[start + 1 : end].max()
+            whole, best_sentence = centered[start], centered[start + 1 : end].max()
+            score = whole + max(_SENTENCE_SHARE * (best_sentence - whole) - _SENTENCE_PENALTY, 0)
             compared[passage] = Similarity(float(score), float(plain[start:end].max() - unrelated))
         return compared

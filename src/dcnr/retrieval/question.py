@@ -23,6 +23,8 @@ _BARE_FOLLOW_UP_WORDS = 4
 """A question of stop words alone, such as "why not?", is a follow-up if it has at most this many, and none of them is "you"."""
 _COMPOUNDING = "de", "nl"
 """The listed languages that write compounds as one word. In others, "rent" would find "different"."""
+_DUMMY_PRONOUN = re.compile(r"\b(?:is it \w+ (?:to|if)|gibt es|il y a|y a-t-il)\b")
+"""Phrases whose pronoun refers to nothing, as in "is it possible to park?"."""
 _LISTS = {
     name: listed.split()
     for name, listed in tomllib.loads(fold((files(__package__) / "function_words.toml").read_text("utf-8"))).items()
@@ -49,7 +51,8 @@ class Question(NamedTuple):
 
 def read_question(text: str) -> Question:
     text = text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]} {text[-_CHARACTERS:]}"
-    given = dict.fromkeys(words(_ATTACHED.sub(r" \1 ", fold(text))))
+    spaced = _ATTACHED.sub(r" \1 ", fold(text))
+    given = dict.fromkeys(words(spaced))
     stop_words = {name: given.keys() & listed for name, listed in _LISTS.items()}
     language = max(stop_words.values(), key=len)
     has_compounds = any(len(stop_words[name]) == len(language) for name in _COMPOUNDING)
@@ -64,7 +67,8 @@ def read_question(text: str) -> Question:
     for mention in find_dates(text):
         for term in (term for date in mention.readings for term in date_terms(date)):
             weights[term] = 1 / len(mention.readings)
-    telling = given.keys() - language  # "es" is a pronoun in German, but not in Spanish.
+    # "es" is a pronoun in German, but not in Spanish.
+    telling = set(words(_DUMMY_PRONOUN.sub(" ", spaced))) - language
     pronoun, continuation, courtesy = (
         telling.intersection(listed) for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY)
     )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -29,7 +28,7 @@ _DATE_WEIGHT = 0.6
 """Bonus of a document that the question surely names by its date."""
 _OPENING_WEIGHT = 0.1
 """Further bonus of that document's first passage, which tells when a meeting was and who came."""
-_RECENCY_WEIGHT = 0.25
+_RECENCY_WEIGHT = 0.4
 """Lead of the newest candidate over the oldest, times its BM25: of two decisions on the same matter, the later comes first."""
 _TOPIC_WEIGHT, _FOLLOW_UP_TOPIC_WEIGHT = 0.35, 0.7
 """Weight of the topic relative to the last question: usually, and if that refers back."""
@@ -41,8 +40,6 @@ _FIT_CERTAINTY = 0.5
 """All passages of a document fit if the question names its date with this certainty."""
 _PARTIAL_FIT = 0.5
 """If one passage fits, those without vectors are returned too if they contain this share of the required keywords."""
-_MARGIN = 0.4
-"""With vectors, a passage is dropped if its score is this far behind the best."""
 
 
 class _Match(NamedTuple):
@@ -66,8 +63,6 @@ class _Score(NamedTuple):
     topic: float
     fits_alone: bool
     """Whether the passage fits the last question without its topic."""
-    is_named: bool
-    """Whether the query names its document by the date."""
 
 
 def rank(
@@ -97,12 +92,11 @@ def rank(
             question=own[one].score(keyword_weight) + bonus,
             topic=topic[one].score(keyword_weight) if topic else 0,
             fits_alone=query.leading is query.question and own[one].fits,
-            is_named=one in dated,
         )
         for one, bonus in _date_bonuses(db, own, documents, named)
         if one in related
     }
-    best = _merge_readings(query, scores, _MARGIN if vectors else math.inf)
+    best = _merge_readings(query, scores)
     return [replace(one, date=documents[one.document]) for one in islice(_distinct(best), limit)]
 
 
@@ -123,23 +117,19 @@ def _related(parts: Iterable[Mapping[Source, _Match]], dated: set[Source]) -> se
     return dated | {one for one, match in matches if match.related}
 
 
-def _merge_readings(query: Query, scores: Mapping[Source, _Score], margin: float) -> list[Source]:
+def _merge_readings(query: Query, scores: Mapping[Source, _Score]) -> list[Source]:
     """Orders passages with the topic and without it. Wording is no proof of a follow-up, so the other reading keeps its best passage."""
-    alone = _ordered(scores, 0, margin)
+    alone = _ordered(scores, 0)
     if not query.refers_back:
-        return _ordered(scores, _TOPIC_WEIGHT, margin)[:1] + alone
-    best = _ordered(scores, _FOLLOW_UP_TOPIC_WEIGHT, margin)
+        return _ordered(scores, _TOPIC_WEIGHT)[:1] + alone
+    best = _ordered(scores, _FOLLOW_UP_TOPIC_WEIGHT)
     if scores[alone[0]].fits_alone:
         best.insert(2, alone[0])
     return best
 
 
-def _ordered(scores: Mapping[Source, _Score], topic_weight: float, margin: float) -> list[Source]:
-    """Returns the passages that are within ``margin`` of the best or named by their date, the best first."""
-    joint = {one: score.question + topic_weight * score.topic for one, score in scores.items()}
-    least = max(joint.values()) - margin
-    kept = [one for one in joint if joint[one] >= least or scores[one].is_named]
-    return sorted(kept, key=lambda one: -joint[one])
+def _ordered(scores: Mapping[Source, _Score], topic_weight: float) -> list[Source]:
+    return sorted(scores, key=lambda one: -(scores[one].question + topic_weight * scores[one].topic))
 
 
 def _candidates(
