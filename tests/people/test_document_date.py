@@ -77,6 +77,14 @@ CASES = [
     ("a.md", "Öffnungszeiten", "1. März 2025\n\nMontag 9:00 bis 12:00", "2025-03-01"),
     ("a.md", "AGM", "12 March 2026\n\nAll are asked to attend.", ""),
     ("a.md", "Einladung", "Am Park 3, 12345 Au Au, 02.02.2026\n\nKommt am 6. März 2026.", "2026-02-02"),
+    # A subject before a comma is not the place of a dateline.
+    ("agm.md", "Annual General Meeting, 20 February 2027", "All members are invited.", ""),
+    ("a.md", "Quiz night, 20 February 2027", "Come along.", ""),
+    ("a.md", "Water shut-off, 12 June 2026", "The water will be off.", ""),
+    ("a.md", "RV Nord", "Sommerfest, 12. Juli 2025\n\nLiebe Mitglieder,\n\nwir laden euch ein.", ""),
+    ("a.md", "AGM, 20 February 2027", "Leeds, 5 January 2027\n\nAll are invited.", "2027-01-05"),
+    ("a.md", "AGM, 20 February 2027", "The fee was raised.", "2027-02-20"),
+    ("a.md", "Leeds, 5 January 2027", "Dear members,\n\nPlease join us next week.", "2027-01-05"),
     # The order of day and month.
     ("a.md", "Quote", "Aggiornamento: 05/02/2025\n\n180 €", "2025-02-05"),
     ("a.md", "Minutes 03/07/2025", "Hello.", "2025"),

@@ -120,6 +120,8 @@ class _Beginning:
         self._order = DateOrder(f"{path}\n\n{title}\n\n{folded}", path)
         self._days = [one for line in lines for one in self._dates(line) if one.date.day][:_EVIDENCE_DAYS]
         self._lines = lines = lines[:_FIRST_LINES]
+        self._title_dates = list(self._dates(title))
+        self._salutation = next((number for number, line in enumerate(lines) if _pattern("salutation").match(line)), 0)
         self._titles: list[str] = []
         for line in lines[:_SUBTITLE_LINES]:
             if line != title and _SENTENCE_END.search(line):
@@ -194,9 +196,9 @@ class _Beginning:
             return self._source_in_minutes(dated, line)
         if not date.year or self._is_event(dated):
             return None
-        if date.month and _is_dateline(dated):
-            return _Source.DATELINE
         is_topic = date.day and (self._announces or _has("on", last_words) or _has("future", *self._opening))
+        if date.month and _is_dateline(dated) and not (is_topic and self._follows_subject(dated)):
+            return _Source.DATELINE
         return _Source.TITLE if line in self._titles and (self._is_periodical or not is_topic) else None
 
     def _source_in_minutes(self, dated: _Dated, line: str) -> _Source | None:
@@ -242,9 +244,15 @@ class _Beginning:
     def _heads_letter(self, dated: _Dated) -> bool:
         """Whether a date is a dateline with a place, as in "Kiel, den 7. März 2025", or the first date and above a salutation."""
         has_place = "," in dated.before and not _WEEKDAY.search(dated.before)
-        greeted = next((number for number, line in enumerate(self._lines) if _pattern("salutation").match(line)), 0)
-        is_above = dated == self._days[0] and any(map(find_dates, self._lines[:greeted]))
-        return _is_dateline(dated) and (has_place or is_above)
+        is_above = dated == self._days[0] and any(map(find_dates, self._lines[: self._salutation]))
+        return _is_dateline(dated) and (has_place or is_above) and not self._follows_subject(dated)
+
+    def _follows_subject(self, dated: _Dated) -> bool:
+        """Whether the words before a date are a subject and no place, as in "Summer party, 7 June 2025"."""
+        if self._is_periodical or "," not in dated.before:
+            return False
+        is_headline = dated in self._title_dates and not self._salutation
+        return is_headline or _has("meeting", dated.before) or _has("event", dated.before)
 
 
 def _last_words(before: str) -> str:
