@@ -113,7 +113,7 @@ def test_a_date_is_found_corrected_and_kept_by_newer_readers(run, tmp_path, monk
     club = write(tmp_path / "club", {"may.md": "# Minutes of the meeting on 7 May 2025\nOars are oiled."})
     added(run, club)
     assert "2025-05-07" in run("documents", "list")
-    assert "such as 2025-07-31" in run("documents", "date", "may.md", "8.5.2025", code=1)
+    assert "such as 2025-07-31" in run("documents", "date", "may.md", "8.5.2025", code=2)
     run("documents", "date", "may.md", "2025-05-08")
     monkeypatch.setattr("dcnr.data.documents.reader.READER_VERSION", READER_VERSION + 1)
     assert [added(run, club)["club/may.md"] for _ in range(2)] == ["reread", "unchanged"]

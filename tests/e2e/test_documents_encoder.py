@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -78,16 +79,23 @@ def test_the_first_add_offers_the_encoder_and_goes_on_without_it(address, model,
         assert BY_KEYWORDS in run(address, *add)
         run(address, *remove)
         declined = run(address, *add, typed="\n")
-        assert [text for text in ("encoder (about", "[y/N]", BY_KEYWORDS) if text not in declined] == []
+        assert [text for text in (f"{DEFAULT_ENCODER}, about", "[y/N]", BY_KEYWORDS) if text not in declined] == []
         assert "needs --yes" in run(address, "documents", "encoder", code=2)
         assert (hub.downloads, encoder_of(address)) == ([], "")
 
         run(address, *remove)
-        assert "by meaning and keywords" in run(address, *add, typed="y\n")
+        accepted = run(address, *add, typed="y\n")
+        assert "by meaning and keywords" in accepted
+        asked, announced = re.findall(r"[\d.]+\s\wiB", accepted)
+        assert asked == announced
         assert encoder_of(address) == run(address, "documents", "encoder", model, "--json")["encoder"]
         run(address, "documents", "encoder", "--off")
         assert "encoder" not in run(address, *add, "--yes")
         assert not encoder_of(address)
+
+
+def test_an_impossible_date_is_a_usage_error(address):
+    assert "expected a date" in run(address, "documents", "date", 7, "2025-02-30", code=2)
 
 
 @pytest.mark.trial

@@ -21,7 +21,7 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_result, print_table, size, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.errors import InvalidData, UnknownName
+from dcnr.errors import InvalidData, UnknownName, UsageError
 from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
@@ -160,7 +160,13 @@ def set_date(
     json: JsonOption = False,
 ) -> None:
     """Correct or clear the date of a document, by which search tells newer from older ones."""
+    from dcnr.people.documents import check_date
+
     date = "" if date.lower() == "none" else date
+    try:
+        check_date(date)
+    except InvalidData as error:
+        raise UsageError(str(error)) from error
     with open_client(network) as net:
         for one in _meant(name, net.documents()):
             net.set_document_date(one.id, date)

@@ -46,10 +46,12 @@ def encoder(
 
 def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
     """Installs the default encoder if the user agrees, and says how documents are searched. A failure is only a warning."""
+    from dcnr.retrieval.encoder import DEFAULT_ENCODER
+
     outcome = _BY_KEYWORDS
     if yes or may_ask:
         try:
-            ask(f"Download an encoder ({_DEFAULT_SIZE}), so that documents are also found by meaning?", yes)
+            ask(f"Download an encoder ({DEFAULT_ENCODER}, {_DEFAULT_SIZE}) to search by meaning, too?", yes)
             _install(net, "", yes=True)
             outcome = _BY_MEANING
         except typer.Exit:  # The user has declined.
@@ -69,8 +71,9 @@ def _install(net: Client, model: str, *, yes: bool) -> str:
     source = hub.located(model or DEFAULT_ENCODER)
     if not isinstance(source, Path):
         found = hub.find(*source)
-        facts = f"{size(found.size_bytes)} of weights, license: {found.licence or 'not known'}"
-        warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and each gateway keep a copy.")
+        download = f"{size(found.size_bytes)} plus its tokenizer" if model else _DEFAULT_SIZE
+        facts = f"a download of {download}, license: {found.licence or 'not known'}"
+        warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and gateways keep a smaller copy.")
         if hub.left_bytes(found):
             ask("Download it?", yes)
         read_encoder_config(hub.describe(found))  # The weights of an unsupported model need not be downloaded.
