@@ -159,7 +159,7 @@ def set_date(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Correct or clear the date of a document, by which search tells newer from older ones."""
+    """Correct or clear the date of a document."""
     from dcnr.people.documents import check_date
 
     date = "" if date.lower() == "none" else date

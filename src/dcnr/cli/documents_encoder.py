@@ -36,7 +36,7 @@ def encoder(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Turn on search by meaning: put an encoder into the store, from which all gateways get it."""
+    """Turn on search by meaning, with an encoder for all gateways."""
     if off and model:
         raise UsageError("expected a model or --off, found both")
     with open_client(network) as net:
