@@ -219,7 +219,7 @@ def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, w
     assert home.run(". ~/.bashrc; dcnr --version").startswith("dcnr ")
     if FULL:
         assert not list(root.glob("current/lib/*/*/torch"))
-        assert int(home.run(f"du -sk '{root}'").split()[0]) * 1024 < 500e6
+        assert int(home.run(f"du -sk '{root}'").split()[0]) * 1024 <= 450e6
         add_torch = home.run("~/.local/bin/dcnr demo 2>&1", code=1).partition("installed here: ")[2]
         assert add_torch.endswith("install' --extras pnode\n")
         home.run(add_torch)
