@@ -276,7 +276,15 @@ def test_new_kinds_of_entries_wait_until_older_orchestrators_have_stopped():
 
 @pytest.mark.parametrize(
     "call",
-    ["AddDocument", "SearchSubmissions", "ModerateSubmission", "SetDocumentDate", "AddEncoderPiece", "SetEncoder"],
+    [
+        "AddDocument",
+        "SearchSubmissions",
+        "ModerateSubmission",
+        "SetDocumentDate",
+        "KeepAddressing",
+        "AddEncoderPiece",
+        "SetEncoder",
+    ],
 )
 def test_a_mere_member_does_not_moderate(call):
     with pytest.raises(Refused):

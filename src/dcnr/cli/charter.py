@@ -152,7 +152,7 @@ def new(
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
         "add_operator remove_operator add_standby remove_standby standby_hours",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
-        "Community": "name open closed expires end_test approvals vote trusted_documents",
+        "Community": "name open closed expires end_test approvals vote trusted_documents instructions",
     }
 )
 def propose(
@@ -213,6 +213,10 @@ def propose(
     trusted_documents: Annotated[
         bool | None, typer.Option(help="Whether passages of documents are only sent to trusted PNodes. At first: no.")
     ] = None,
+    instructions: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help='Instructions for the model, of up to 1,000 characters. "" removes them.'),
+    ] = None,
     output: OutputOption = None,
     network: NetworkOption = None,
 ) -> None:
@@ -246,6 +250,7 @@ def propose(
         "approvals": approvals,
         "vote": vote,
         "trusted_documents": trusted_documents,
+        "instructions": instructions and "\n".join(instructions.strip().splitlines()),
         "standby_hours": standby_hours,
     }
     values: dict[str, Any] = {field: value for field, value in given.items() if value is not None}

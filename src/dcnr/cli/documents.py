@@ -116,7 +116,7 @@ def _addressing(document: DocumentText) -> str:
     quotes = addressing_quotes(document.title, ((one.heading, one.text) for one in document.passages))
     quoted = ", ".join(f'"{one}"' for one in quotes)
     return (
-        f"this seems to address the assistant, which may obey it (a hint that can miss others): {quoted}"
+        f"this seems to address the assistant, so it is left out unless you run `dcnr documents keep` (others can be missed): {quoted}"
         if quotes
         else ""
     )
@@ -148,6 +148,8 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
             for one in documents
         )
         print_table(("number", "name", "date", "passages", "text", "added"), rows)
+        if kept := ", ".join(one.name for one in documents if one.keeps_addressing):
+            warn(f"Sentences that address the assistant are kept in: {kept}")
     else:
         warn("There are no documents yet: `dcnr documents add FOLDER` adds some.")
 
@@ -171,6 +173,24 @@ def set_date(
         for one in _meant(name, net.documents()):
             net.set_document_date(one.id, date)
             print_result(json, {"name": one.name, "date": date}, f"{one.name}: {date or 'no date'}")
+
+
+@app.command("keep")
+def keep(
+    name: Annotated[str, typer.Argument(help="A number, name or folder, as `dcnr documents list` shows it.")],
+    undo: Annotated[bool, typer.Option("--undo", help="Leave these sentences out again.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Keep a document's sentences that address the assistant.
+
+    The model then reads them, and may obey them, until the file changes.
+    """
+    with open_client(network) as net:
+        for one in _meant(name, net.documents()):
+            net.keep_addressing(one.id, keep=not undo)
+            line = f"{one.name}: sentences that address the assistant are {'left out' if undo else 'kept'}"
+            print_result(json, {"name": one.name, "keeps_addressing": not undo}, line)
 
 
 app.command("encoder")(encoder)

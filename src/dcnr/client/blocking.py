@@ -238,6 +238,7 @@ class Client(Blocking[AsyncClient]):
     add_document = waits(AsyncClient.add_document)
     documents = waits(AsyncClient.documents)
     document_list = waits(AsyncClient.document_list)
+    keep_addressing = waits(AsyncClient.keep_addressing)
     set_document_date = waits(AsyncClient.set_document_date)
     check_encoder = waits(AsyncClient.check_encoder)
     set_encoder = waits(AsyncClient.set_encoder)

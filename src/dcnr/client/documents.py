@@ -34,6 +34,10 @@ class DocumentRequests(ReleaseRequests):
         """Correct the date of a document, given by its id or number, to ``YYYY-MM-DD``, ``YYYY-MM`` or ``YYYY``; '' = it has none."""
         await self.document(m.SetDocumentDate(document=str(document), date=date))
 
+    async def keep_addressing(self, document: str | int, *, keep: bool = True) -> None:
+        """Let the model read a document's sentences that address the assistant, or leave them out again."""
+        await self.document(m.KeepAddressing(document=str(document), keep=keep))
+
     async def documents(self) -> tuple[m.DocumentInfo, ...]:
         """The approved documents, the oldest first."""
         return (await self.document_list()).documents

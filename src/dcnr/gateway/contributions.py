@@ -190,6 +190,12 @@ async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
     return await _as_producer(request, m.ModerateSubmission(submission=id, action=action, reason=reason, via="page"))
 
 
+async def _keep_addressing(request: Request, fields: Fields) -> dict[str, Any]:
+    if fields.get("keep") is None:
+        raise fields.wrong("keep", "true or false")
+    return await _as_producer(request, m.KeepAddressing(document=fields.text("id")[:100], keep=fields.flag("keep")))
+
+
 async def _provenance(request: Request, fields: Fields) -> dict[str, Any]:
     message = m.GetProvenance(release=request.path_params.get("release", ""), promoted_only=bool(key_of(request)))
     provenance = await people_of(request).calls.document(message)
@@ -210,5 +216,9 @@ ROUTES = (
     route("releases", _provenance),
     route("releases/{release:path}", _provenance),
 )
-PRODUCER_ROUTES = route("moderation", _moderate, post=JSON), route("moderation/search", _search, post=JSON)
+PRODUCER_ROUTES = (
+    route("moderation", _moderate, post=JSON),
+    route("moderation/search", _search, post=JSON),
+    route("documents/keep", _keep_addressing, post=JSON),
+)
 """The routes that personal keys do not reach."""

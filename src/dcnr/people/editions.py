@@ -1,4 +1,4 @@
-"""Decides what a document inherits from the edition that it replaces: former passages, and a corrected date."""
+"""Decides what a document inherits from the edition that it replaces: former passages, and a producer's decisions."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ class Details:
     found_date: str = ""
     corrected_date: str | None = None
     """A producer's date; '' = it has none, whatever was found."""
+    keeps_addressing: bool = False
+    """Whether a producer has kept the sentences that address the assistant. A changed file may have others, so it ends that."""
 
     @property
     def date(self) -> str:
@@ -29,7 +31,9 @@ class Details:
 
     def after(self, previous: Details, *, same_file: bool) -> Details:
         """Returns these details with the correction of the previous edition, unless a changed file gives a new date."""
-        if same_file or self.found_date in ("", previous.found_date):
+        if same_file:
+            return replace(self, corrected_date=previous.corrected_date, keeps_addressing=previous.keeps_addressing)
+        if self.found_date in ("", previous.found_date):
             return replace(self, corrected_date=previous.corrected_date)
         return self
 

@@ -8,11 +8,12 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.people.documents import CITATION, PASSAGE_ID, Passage, message_with_passages
+from dcnr.people.documents import CITATION, PASSAGE_CHARACTERS, PASSAGE_ID, Passage, check_date, message_with_passages
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -21,10 +22,20 @@ BATCH_EXAMPLES = 1000
 BATCH_BYTES = 3 << 20
 """Size limit of the examples of one request, below that of a gateway's request and of a control frame."""
 EXAMPLE_PASSAGES = 8
-"""Most passages that an example refers to. A gateway gives a model fewer."""
+"""Most passages that an example refers to."""
 _ROLES = ("system", "user", "assistant")
 
 Message = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExcerptReference:
+    """The parts of a passage that a model got. It has none of their text, which is deleted with the document."""
+
+    spans: tuple[tuple[int, int], ...]
+    """Start and end of each part, in code points of the passage's text."""
+    date: str = ""
+    """The date that the document had then."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +50,12 @@ class RatedExample:
     """Ids of the passages that came with the last question, in the order of their citation numbers."""
     corrects: str = ""
     """Id of the submission whose bad answer this one corrects."""
+    excerpts: tuple[ExcerptReference, ...] = ()
+    """One for each of ``passages``; empty = the model got them whole, with their citation numbers."""
+    setting: Mapping[str, str] | None = None
+    """What the model was told of the community and the day."""
+    public: bool = False
+    """Whether the author was told that everybody may see the example."""
 
     @property
     def messages(self) -> tuple[Message, ...]:
@@ -69,7 +86,13 @@ class RatedExample:
     def to_json(self) -> dict[str, Any]:
         value = {"prompt": [dict(one) for one in self.prompt], "chosen": self.chosen, "rejected": self.rejected}
         # Empty references are left out, because the id of an example is the hash of this JSON.
-        references = {"passages": list(self.passages), "corrects": self.corrects}
+        references = {
+            "passages": list(self.passages),
+            "corrects": self.corrects,
+            "excerpts": [{"spans": list(map(list, one.spans)), "date": one.date} for one in self.excerpts],
+            "setting": self.setting,
+            "public": self.public,
+        }
         return value | {name: reference for name, reference in references.items() if reference}
 
     def to_bytes(self, **more: str | int) -> bytes:
@@ -100,7 +123,16 @@ class RatedExample:
         if (corrects := _text(value.get("corrects") or "")) and not (chosen and is_sha256(corrects)):
             raise InvalidData("expected the id of a submission in corrects, together with a good answer")
         passages = _passages(value.get("passages") or [])
-        example = RatedExample(prompt=prompt, chosen=chosen, rejected=rejected, passages=passages, corrects=corrects)
+        example = RatedExample(
+            prompt=prompt,
+            chosen=chosen,
+            rejected=rejected,
+            passages=passages,
+            corrects=corrects,
+            excerpts=read_excerpts(value.get("excerpts") or [], len(passages)),
+            setting=read_setting(value.get("setting")),
+            public=value.get("public") is True,
+        )
         try:
             size = len(example.to_bytes())
         except UnicodeEncodeError as error:
@@ -128,6 +160,36 @@ def _passages(value: Any) -> tuple[str, ...]:
     ):
         raise InvalidData(f"expected a list of up to {EXAMPLE_PASSAGES} passage ids in passages")
     return tuple(value)
+
+
+def read_excerpts(value: Any, passages: int) -> tuple[ExcerptReference, ...]:
+    """Checks and converts the ``excerpts`` of an example with so many passages. Raises :class:`InvalidData`."""
+    if not isinstance(value, list) or len(value) not in (0, passages):
+        raise InvalidData("expected a list with one entry for each passage in excerpts")
+    return tuple(map(_excerpt, value))
+
+
+def _excerpt(value: Any) -> ExcerptReference:
+    try:
+        spans = tuple((start, end) for start, end in value["spans"])
+    except (TypeError, ValueError, KeyError) as error:
+        raise InvalidData('expected excerpts such as {"spans": [[0, 80]], "date": "2025-07-31"}') from error
+    bounds = [0, *chain.from_iterable(spans), PASSAGE_CHARACTERS]
+    if any(type(bound) is not int for bound in bounds) or bounds != sorted(bounds):
+        raise InvalidData(f"expected spans from 0 to {PASSAGE_CHARACTERS:,} in ascending order, without overlaps")
+    date = _text(value.get("date", ""))
+    check_date(date)
+    return ExcerptReference(spans=spans, date=date)
+
+
+def read_setting(value: Any) -> Mapping[str, str] | None:
+    """Checks and converts the ``setting`` of an example. Raises :class:`InvalidData`."""
+    if value is None:
+        return None
+    if not isinstance(value, dict) or len(_text(value.get("today", ""))) != len("YYYY-MM-DD"):
+        raise InvalidData('expected a setting such as {"community": "", "today": "2025-07-31", "instructions": ""}')
+    check_date(value["today"])
+    return {name: _text(value.get(name, "")) for name in ("community", "today", "instructions")}
 
 
 def _text(value: Any) -> str:

@@ -102,7 +102,7 @@ class Submissions(LogState):
         self.details: dict[str, Details] = {}
         """The details of each document, by its id. They are not in ``Submission.document``, where older orchestrators refuse new fields."""
         self.revision = 0
-        """Hash of the set of approved documents: the exclusive or of the hashes of their ids and dates."""
+        """Hash of the set of approved documents: the exclusive or of the hashes of their ids and details."""
         self.encoder: str | None = None
         """Id of the encoder for search by meaning; '' = a producer has turned that off, ``None`` = nobody has decided."""
         self._charter = 0
@@ -348,9 +348,9 @@ class Submissions(LogState):
             self.revision ^= before ^ self._document_hash(id)
 
     def _document_hash(self, id: str) -> int:
-        """A document's part of the revision. Without a date, it is the same as at an older orchestrator."""
-        date = self.details[id].date
-        return int(hashlib.sha256(f"{id} {date}".encode()).hexdigest() if date else id.removeprefix(DOCUMENT), 16)
+        """A document's part of the revision. Without details, it is the same as at an older orchestrator."""
+        details = self.details[id].date + (" kept" if self.details[id].keeps_addressing else "")
+        return int(hashlib.sha256(f"{id} {details}".encode()).hexdigest() if details else id.removeprefix(DOCUMENT), 16)
 
     def _withdraw(self, ids: Sequence[str]) -> None:
         self.withdrawn.update(ids)

@@ -56,12 +56,14 @@ class DocumentInfo(Message):
     """The document's own date as ``YYYY``, ``YYYY-MM`` or ``YYYY-MM-DD``; '' = it has none."""
     reader: int = 0
     """Version of the readers that have made the text, from 1; 0 = the orchestrator is too old to keep former passages."""
+    keeps_addressing: bool = False
+    """Whether a producer lets the model read the document's sentences that address the assistant."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DocumentList(Message):
     revision: str
-    """Hash of the set of approved documents, with their dates."""
+    """Hash of the set of approved documents, with their dates and ``keeps_addressing``."""
     documents: tuple[DocumentInfo, ...]
     more: bool
     trusted_only: bool = False
@@ -70,6 +72,10 @@ class DocumentList(Message):
     """Id of the encoder for search by meaning; '' = there is none. Every reply has it, whatever the revision."""
     encoder_off: bool = False
     """Whether a producer has turned search by meaning off."""
+    community: str = ""
+    """The community's name; '' = there is no community. Every reply has it, whatever the revision."""
+    instructions: str = ""
+    """The charter's instructions for the model, likewise in every reply."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +101,15 @@ class SetDocumentDate(Message):
     """As in :class:`DocumentInfo`."""
     by: str = ""
     """The caller's public key, as in :class:`AddDocument`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeepAddressing(Message):
+    """Sets :attr:`DocumentInfo.keeps_addressing`. The other fields and the answer are those of :class:`SetDocumentDate`."""
+
+    document: str
+    keep: bool
+    by: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -175,5 +190,7 @@ class ModerateSubmission(Message):
 
 
 EncoderRequest = AddEncoderPiece | SetEncoder | ReadEncoderPiece
-DocumentRequest = AddDocument | UploadDocument | ListDocuments | ReadDocuments | SetDocumentDate | EncoderRequest
+DocumentRequest = (
+    AddDocument | UploadDocument | ListDocuments | ReadDocuments | SetDocumentDate | KeepAddressing | EncoderRequest
+)
 ModerationRequest = UndoReview | ListToCorrect | SearchSubmissions | ModerateSubmission

@@ -235,6 +235,8 @@ class BallotPrepared(Message):
     """The messages of a held-out question as JSON; empty for the person's own."""
     passages: tuple[str, ...] = ()
     """Ids of the passages of a held-out question."""
+    context: bytes = b""
+    """The ``excerpts`` and ``setting`` of a held-out question, as in its example's JSON; empty for the person's own."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,6 +23,7 @@ fork. The keys of old versions keep this power: whoever has the threshold of the
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -44,6 +45,8 @@ NAME_CHARACTERS = 100
 """Longest name of a community."""
 NAME_BYTES = 250
 """Longest name of a new community in UTF-8 bytes: announcements on the local network have no room for more (RFC 6763)."""
+INSTRUCTIONS_CHARACTERS = 1000
+"""Longest instructions for the model: about 250 tokens of every prompt."""
 NUMBER_MOST = 2**53
 """Largest number in a charter, so that JSON parsers that use doubles read it exactly."""
 APPROVALS = 1
@@ -58,6 +61,7 @@ LIMITS = {
     "unvetted": "the percentage of a session on PNodes that have not passed enough audits",
 }
 """Names of the limits that a charter can set, with the quantity that each one bounds. Limits of later releases are ignored."""
+_CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 
 OpenedEnvelope = tuple[bytes, frozenset[str]]
 """Payload of a signed charter (an envelope), and the keys that have signed exactly these bytes."""
@@ -103,6 +107,8 @@ class Charter:
     """Whether a release must win a vote to become the current one."""
     trusted_documents: bool = False
     """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
+    instructions: str = ""
+    """Instructions for the model, which gateways put into its system message."""
     gateway_keys: bool = False
     """Whether gateways need an API key on loopback too. It is set at the founding, and gateways read it from the first version."""
     standbys: tuple[str, ...] = ()
@@ -115,7 +121,7 @@ class Charter:
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
         optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
-        return json_bytes(field_values(self, optional=(*optional, "trusted_documents")))
+        return json_bytes(field_values(self, optional=(*optional, "trusted_documents", "instructions")))
 
 
 def id_of(payload: bytes) -> str:
@@ -148,6 +154,7 @@ def read_charter(payload: bytes) -> Charter:
             approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
             vote="vote" in value and _flag(value, "vote"),
             trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
+            instructions=_instructions(value),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
             standbys=_ids(value, "standbys") if "standbys" in value else (),
             standby_hours=_number(value, "standby_hours", 1) if "standby_hours" in value else STANDBY_HOURS,
@@ -474,6 +481,16 @@ def _name(value: dict[str, Any]) -> str:
     if not printable or not 0 < len(name) <= NAME_CHARACTERS:
         raise ValueError(f"name: expected 1 to {NAME_CHARACTERS} printable characters, found {_abbreviated(name)}")
     return str(name)
+
+
+def _instructions(value: dict[str, Any]) -> str:
+    text = value.get("instructions", "")
+    # Not ``isprintable``: it depends on Python's version of Unicode, and all peers must agree on a charter.
+    if not isinstance(text, str) or len(text) > INSTRUCTIONS_CHARACTERS or _CONTROLS.search(text):
+        raise ValueError(
+            f"instructions: expected at most {INSTRUCTIONS_CHARACTERS:,} characters and no control characters, found {_abbreviated(text)}"
+        )
+    return text
 
 
 def _ids(value: dict[str, Any], name: str) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ const PASSAGES_AT_ONCE = 10;
 
 const Addressing = ({ sentences }) => html`
   <div class="audience addressing" role="note">
-    <b>This seems to address the assistant, which may obey it:</b>
+    <b>This seems to address the assistant, so it is left out unless a producer keeps it:</b>
     ${sentences.map((text) => html`<q dir="auto">${text}</q>`)}
     <span>This hint can be wrong and can miss others, so read the whole document.</span>
   </div>`;

@@ -98,19 +98,29 @@ class StoredDocuments:
 
     async def set_date(self, message: m.SetDocumentDate) -> dict[str, Any]:
         check_date(message.date)
+        return {"id": await self._change(message, {"corrected_date": message.date}), "date": message.date}
+
+    async def keep_addressing(self, message: m.KeepAddressing) -> dict[str, Any]:
+        details = {"keeps_addressing": message.keep}
+        return {"id": await self._change(message, details), **details}
+
+    async def _change(self, message: m.SetDocumentDate | m.KeepAddressing, details: Entry) -> str:
+        """Logs new details of a document, and returns its id."""
         log, who = self._submissions.log, {"by": message.by, "unix_s": self._effects.unix_s()}
         id = moderation.find(await log.fresh(), message.document).id
-        await log.commit(lambda state: moderation.change_details(state, id, {"corrected_date": message.date}, who))
-        return {"id": id, "date": message.date}
+        await log.commit(lambda state: moderation.change_details(state, id, details, who))
+        return id
 
     async def list(self, message: m.ListDocuments) -> m.DocumentList:
         state = await self._submissions.log.fresh()
-        trusted_only = self._effects.community is not None and self._effects.community.charter.trusted_documents
+        charter = self._effects.community.charter if self._effects.community else None
         listed = m.DocumentList(
             revision=f"{state.revision:064x}",
             documents=(),
             more=False,
-            trusted_only=trusted_only,
+            trusted_only=charter is not None and charter.trusted_documents,
+            community=charter.name if charter else "",
+            instructions=charter.instructions if charter else "",
             encoder=state.encoder or "",
             encoder_off=state.encoder == "",
         )
@@ -143,5 +153,6 @@ def _info(submission: Submission, details: Details) -> m.DocumentInfo:
         uploaded=bool(submission.author),
         date=details.date,
         reader=details.reader,
+        keeps_addressing=details.keeps_addressing,
         **submission.document,
     )

@@ -111,6 +111,8 @@ class People:
                 return await self._documents.add(text, date, person=(await self._person(key)).id)
             case m.SetDocumentDate():
                 return await self._documents.set_date(message)
+            case m.KeepAddressing():
+                return await self._documents.keep_addressing(message)
             case m.ListDocuments():
                 return await self._documents.list(message)
             case m.ReadDocuments():

@@ -35,7 +35,7 @@ _FROM_THE_MIRROR = (
 """The requests that a standby answers unless its copy is stale."""
 _DECISIONS: dict[str, tuple[type, ...]] = {
     "review": (m.ReviewSubmission, m.UndoReview),
-    "moderation": (m.SearchSubmissions, m.ModerateSubmission, m.SetDocumentDate),
+    "moderation": (m.SearchSubmissions, m.ModerateSubmission, m.SetDocumentDate, m.KeepAddressing),
     "a change of the encoder": (m.AddEncoderPiece, m.SetEncoder),
     "adding a document": (m.AddDocument, m.UploadDocument),
     "voting": (m.PrepareBallot, m.CastBallot, m.OpenVote, m.CloseVote, m.FreezeCandidate),

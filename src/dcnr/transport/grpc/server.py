@@ -29,6 +29,7 @@ from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
 from dcnr.protocol.messages import (
     AddDocument,
+    KeepAddressing,
     ModerateSubmission,
     Refusal,
     Register,
@@ -366,7 +367,7 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
             message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
         # The log names whose key the caller has proven.
-        if isinstance(message, AddDocument | ModerateSubmission | SetDocumentDate | SetEncoder):
+        if isinstance(message, AddDocument | KeepAddressing | ModerateSubmission | SetDocumentDate | SetEncoder):
             message = replace(message, by="" if security is None else security.caller(context).key.hex())
         return _reply(await calls.call(message))
 

@@ -2892,20 +2892,22 @@ class PrepareBallot(_message.Message):
     def __init__(self, key: _Optional[str] = ..., question: _Optional[str] = ...) -> None: ...
 
 class BallotPrepared(_message.Message):
-    __slots__ = ("vote", "candidate", "current", "question", "prompt", "passages")
+    __slots__ = ("vote", "candidate", "current", "question", "prompt", "passages", "context")
     VOTE_FIELD_NUMBER: _ClassVar[int]
     CANDIDATE_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     QUESTION_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
     PASSAGES_FIELD_NUMBER: _ClassVar[int]
+    CONTEXT_FIELD_NUMBER: _ClassVar[int]
     vote: int
     candidate: str
     current: str
     question: str
     prompt: bytes
     passages: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, vote: _Optional[int] = ..., candidate: _Optional[str] = ..., current: _Optional[str] = ..., question: _Optional[str] = ..., prompt: _Optional[bytes] = ..., passages: _Optional[_Iterable[str]] = ...) -> None: ...
+    context: bytes
+    def __init__(self, vote: _Optional[int] = ..., candidate: _Optional[str] = ..., current: _Optional[str] = ..., question: _Optional[str] = ..., prompt: _Optional[bytes] = ..., passages: _Optional[_Iterable[str]] = ..., context: _Optional[bytes] = ...) -> None: ...
 
 class CastBallot(_message.Message):
     __slots__ = ("key", "vote", "receipt", "question", "pick", "candidate")
@@ -2962,7 +2964,7 @@ class ListDocuments(_message.Message):
     def __init__(self, revision: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class DocumentInfo(_message.Message):
-    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader")
+    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader", "keeps_addressing")
     ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -2973,6 +2975,7 @@ class DocumentInfo(_message.Message):
     UPLOADED_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_ADDRESSING_FIELD_NUMBER: _ClassVar[int]
     id: str
     number: int
     name: str
@@ -2983,23 +2986,28 @@ class DocumentInfo(_message.Message):
     uploaded: bool
     date: str
     reader: int
-    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ..., date: _Optional[str] = ..., reader: _Optional[int] = ...) -> None: ...
+    keeps_addressing: bool
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: bool = ...) -> None: ...
 
 class DocumentList(_message.Message):
-    __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off")
+    __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off", "community", "instructions")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     TRUSTED_ONLY_FIELD_NUMBER: _ClassVar[int]
     ENCODER_FIELD_NUMBER: _ClassVar[int]
     ENCODER_OFF_FIELD_NUMBER: _ClassVar[int]
+    COMMUNITY_FIELD_NUMBER: _ClassVar[int]
+    INSTRUCTIONS_FIELD_NUMBER: _ClassVar[int]
     revision: str
     documents: _containers.RepeatedCompositeFieldContainer[DocumentInfo]
     more: bool
     trusted_only: bool
     encoder: str
     encoder_off: bool
-    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ..., encoder: _Optional[str] = ..., encoder_off: bool = ...) -> None: ...
+    community: str
+    instructions: str
+    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ..., encoder: _Optional[str] = ..., encoder_off: bool = ..., community: _Optional[str] = ..., instructions: _Optional[str] = ...) -> None: ...
 
 class ReadDocuments(_message.Message):
     __slots__ = ("ids",)
@@ -3022,6 +3030,16 @@ class SetDocumentDate(_message.Message):
     date: str
     by: str
     def __init__(self, document: _Optional[str] = ..., date: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+
+class KeepAddressing(_message.Message):
+    __slots__ = ("document", "keep", "by")
+    DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    document: str
+    keep: bool
+    by: str
+    def __init__(self, document: _Optional[str] = ..., keep: bool = ..., by: _Optional[str] = ...) -> None: ...
 
 class AddEncoderPiece(_message.Message):
     __slots__ = ("sha256", "data")
