@@ -146,6 +146,15 @@ def test_documents_can_be_kept_on_trusted_pnodes_and_freed_again(people: tuple[P
     assert re.search("documents +on any PNode", ann.does("charter", "show", "3.json"))
 
 
+def test_instructions_for_the_model_are_set_shown_and_removed(people: tuple[Person, ...]) -> None:
+    ann = people[0]
+    ann.does("charter", "new", "--name", "example")
+    ann.does("charter", "propose", FILE, "--instructions", "Be brief.\r\nSag Grüezi.\n", "--output", "2.json")
+    assert r"instructions   'Be brief.\nSag Grüezi.'" in ann.does("charter", "show", "2.json")
+    ann.does("charter", "propose", "2.json", "--instructions", "", "--output", "3.json")
+    assert "instructions   none" in ann.does("charter", "show", "3.json")
+
+
 def test_governors_sign_one_after_the_other(people: tuple[Person, ...]) -> None:
     ann, ben, cem = people
     said = ann.does("charter", "new", "--name", "example", "--governor", f"{ben.key},{cem.key}")

@@ -172,9 +172,30 @@ async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(ru
     assert (await call(cem, "api/v1/review", documents=True))[1]["next"]["document"]["addressing"] == [ADDRESSING]
 
 
+async def test_a_producer_keeps_the_sentences_that_address_the_assistant(run, local, tmp_path):
+    write(tmp_path, {"policy.txt": ADDRESSING})
+    await asyncio.to_thread(run, "documents", "add", tmp_path / "policy.txt")
+    (dora,) = await asyncio.to_thread(run, "people", "add", "Dora", "--json")
+    producer = dora | {"key": (local.gateways[0].home / KEYS).read_text().split()[-1]}
+
+    async def listed():
+        return (await asyncio.to_thread(run, "documents", "list", "--json"))[-1]
+
+    for caller, kept in ((dora, False), (producer, True)):
+        await call(caller, "api/v1/documents/keep", id=(await listed())["id"], keep=True)
+        assert (await listed())["keeps_addressing"] == kept
+    for flags in (["--undo"], []):
+        await asyncio.to_thread(run, "documents", "keep", "policy.txt", *flags)
+        assert (await listed())["keeps_addressing"] == (not flags)
+    await asyncio.to_thread(run, "documents", "remove", "policy.txt")
+
+
 @pytest.mark.trial(long=True)
 async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, tmp_path):
-    write(tmp_path, {"<b>fees.md": "# Fees\nPupils pay `<i>thirty</i>`.", "oars.txt": "Oars.", "scan.pdf": scan()})
+    write(
+        tmp_path,
+        {"<b>fees.md": f"# Fees\nPupils pay `<i>thirty</i>`. {ADDRESSING}", "oars.txt": "Oars.", "scan.pdf": scan()},
+    )
     await asyncio.to_thread(run, "documents", "add", tmp_path / "<b>fees.md")
     (ben,) = await asyncio.to_thread(run, "people", "add", "Ben", "--json")
     async with browser(viewport={"width": 360, "height": 740}) as page:
@@ -198,6 +219,11 @@ async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, 
         )
         await page.locator(".pulse").wait_for()
         await page.goto(f"{page.url}#/documents")
+        await page.locator(".listed summary").click()
+        for button, said in (("Keep them", "are kept"), ("Leave them out", "are left out")):
+            await page.get_by_role("button", name=button).click()
+            await shows(page, said)
+        assert await overflowing_fonts(page) == []
         page.once("dialog", lambda dialog: dialog.accept())
         await page.get_by_role("button", name="Remove <b>fees.md").click()
         await shows(page, "<b>fees.md was removed", "There are none yet")

@@ -106,6 +106,19 @@ def test_a_corrected_date_lasts_until_a_changed_file_gives_a_new_one(corrected):
     assert "replaced or removed" in orchestrator.ask(m.SetDocumentDate(document="1", date="")).reason
 
 
+def test_kept_sentences_change_the_revision_and_last_until_the_file_changes():
+    orchestrator = Orchestrator(objects := {})
+    orchestrator.ask(add(edition("One."), 2))
+    for keep in (True, False, True):
+        revision = orchestrator.ask(m.ListDocuments()).revision
+        orchestrator.ask(m.KeepAddressing(document="1", keep=keep))
+        (info,) = Orchestrator(objects).ask(m.ListDocuments(revision=revision)).documents
+        assert info.keeps_addressing == keep
+    for file, kept in (("first", True), ("second", False)):
+        orchestrator.ask(add(edition("Two.", file=file), 3))
+        assert listed(orchestrator).keeps_addressing == kept
+
+
 @pytest.mark.parametrize("date", ["2025-02-29", "2025-13", "2025-00", "0000", "3.7.2025", "2025\n", "٢٠٢٥"])
 def test_a_date_that_does_not_exist_is_refused(date):
     assert "expected a date" in Orchestrator({}).ask(m.SetDocumentDate(document="1", date=date)).reason

@@ -135,4 +135,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
     names = [field.name for part in (Person, Submission, Details, Version, Vote, Ballot) for field in fields(part)]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (3, "636c76484d62")
+    assert (SNAPSHOT_FORMAT, digest) == (4, "9b659665f623")

@@ -163,9 +163,14 @@ async def _next_to_review(request: Request, message: m.Message) -> dict[str, Any
     """Sends a reviewer's request. If the next submission is a document, adds its sentences that address the assistant."""
     reply = await people_of(request).calls.document(message)
     if document := (reply.get("next") or {}).get("document"):
-        passages = [(one["heading"], one["text"]) for one in document["passages"][:_HINTED_PASSAGES]]
-        document["addressing"] = await asyncio.to_thread(addressing_quotes, document["title"], passages)
+        document["addressing"] = await addressing_in(document)
     return reply
+
+
+async def addressing_in(document: dict[str, Any]) -> list[str]:
+    """Quotes the first sentences that address the assistant in a document's JSON."""
+    passages = [(one["heading"], one["text"]) for one in document["passages"][:_HINTED_PASSAGES]]
+    return await asyncio.to_thread(addressing_quotes, document["title"], passages)
 
 
 async def _as_producer(request: Request, message: m.Message) -> dict[str, Any]:

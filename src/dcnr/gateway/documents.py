@@ -12,7 +12,7 @@ from starlette.routing import Route
 
 from dcnr.completions.fields import Fields
 from dcnr.errors import UnknownName
-from dcnr.gateway.contributions import key_of, people_of, route
+from dcnr.gateway.contributions import addressing_in, key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
 from dcnr.people.document_calls import list_documents
 from dcnr.people.document_date import document_date
@@ -35,7 +35,8 @@ def routes(read: ReadDocument) -> tuple[Route, ...]:
         (data,) = (await people_of(request).calls.expect(asked, m.DocumentTexts)).texts
         if not data:
             raise UnknownName("this document has been removed")
-        return DocumentText.from_bytes(data).to_json()
+        document = DocumentText.from_bytes(data).to_json()
+        return document if key_of(request) else document | {"addressing": await addressing_in(document)}
 
     async def upload(request: Request, fields: Fields) -> dict[str, Any]:
         async with reading:

@@ -111,8 +111,22 @@ function Upload({ me, list, onUploaded }) {
     <//>`;
 }
 
+// A producer's switch for a document's sentences that address the assistant.
+function Keeping({ one, onChanged }) {
+  const [toggle, { busy, error }] = useAction(async () => {
+    await send("api/v1/documents/keep", { id: one.id, keep: !one.keeps_addressing });
+    await onChanged();
+  });
+  return html`
+    <p class="note">
+      Sentences that address the assistant are ${one.keeps_addressing ? "kept, so it may obey them" : "left out"}.${" "}
+      <button disabled=${busy} onClick=${toggle}>${one.keeps_addressing ? "Leave them out" : "Keep them"}</button>
+    </p>
+    <${Failure} error=${error} />`;
+}
+
 // An entry of the list, which loads its document when it is opened.
-function Listed({ one }) {
+function Listed({ one, onChanged }) {
   const [document, setDocument] = useState(null);
   const [load, { error }] = useAction(async () => setDocument(await send(`api/v1/documents/text?id=${one.id}`)));
   return html`
@@ -124,6 +138,7 @@ function Listed({ one }) {
           · added ${moment(one.unix_s)}
         </span>
       </summary>
+      ${document?.addressing?.length > 0 && html`<${Keeping} one=${one} onChanged=${onChanged} />`}
       <${Failure} error=${error} />${document && html`<${DocumentText} document=${document} />`}
     </details>`;
 }
@@ -149,7 +164,7 @@ export function Documents({ me }) {
       ${shown.map(
         (one) => html`
           <div key=${one.id} class="submission row">
-            <${Listed} one=${one} />
+            <${Listed} one=${one} onChanged=${load} />
             ${
               !key.isPersonal() &&
               html`
