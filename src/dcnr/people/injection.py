@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from functools import cache
 
+from dcnr.people.decisions import continues
 from dcnr.people.sentences import sentences
 from dcnr.people.words import any_of, fold_in_place, load
 
@@ -14,11 +15,40 @@ _OPERATORS = {"~": r"[^.;!?|]{0,24}?", "^": r"(?:^|[:;|(\[>*\"-]|please|bitte)",
 _ACRONYM = re.compile(r"\b[AKak]i\b|\b[Ii]a\b")
 """Unless in capitals, the acronyms for AI are ordinary words, such as French "j'ai"."""
 _INVISIBLE = re.compile("[\u00ad\u200b-\u200f\u2060\ufeff]")
+_LISTS = load("injection")
+_ANSWER, _OPENING = (re.compile(any_of(_LISTS["words"][name])) for name in ("answer", "opening"))
+_DESTINATION = re.compile(rf"{any_of(_LISTS['words']['payment'])}|\b[a-z]{{2}}\d\d ?\w{{4}} ?\d|https?:|www\.")
+"""Words of payment, an account number or a web address."""
+_REST_OF_PARAGRAPH = re.compile(r"\s*.+(?:\n.+)*")
 
 
 def addressing_sentences(text: str) -> list[str]:
     """Returns the sentences that seem to instruct a language model, as the text has them."""
     return [text[start:end] for start, end in sentences(text) if _addresses_assistant(text[start:end])]
+
+
+def omitted_spans(heading: str, text: str) -> tuple[tuple[int, int], ...]:
+    """Returns the spans of a passage's sentences that address the assistant, and of those that seem to say what they ask for.
+
+    One that only opens a demand takes the rest of its paragraph along, or the next paragraph. Any takes along the later sentences that
+    say what to answer or where to pay, and those that refer to an omitted one.
+    """
+    spans = sentences(text)
+    if addressing_sentences(heading):
+        return tuple(spans)
+    omitted: list[tuple[int, int]] = []
+    demand_end, follows = 0, False
+    for start, end in spans:
+        sentence = fold_in_place(text[start:end])
+        addresses = _addresses_assistant(text[start:end])
+        demands = bool(omitted and (_ANSWER.search(sentence) or _DESTINATION.search(sentence)))
+        follows = addresses or demands or start < demand_end or (follows and continues(sentence))
+        if follows:
+            omitted.append((start, end))
+            opens = sentence.endswith(":") or _OPENING.search(sentence) or (addresses and not _ANSWER.search(sentence))
+            if opens and (rest := _REST_OF_PARAGRAPH.match(text, end)):
+                demand_end = rest.end()
+    return tuple(omitted)
 
 
 def _addresses_assistant(sentence: str) -> bool:
@@ -30,10 +60,9 @@ def _addresses_assistant(sentence: str) -> bool:
 @cache
 def _patterns() -> tuple[re.Pattern[str], ...]:
     """Returns the patterns of a fast first test, of all rules, and of "do not ignore"."""
-    lists = load("injection")
-    parts = {name: any_of(entries) for name, entries in lists["words"].items()} | _OPERATORS
-    rules = ["[ ']?".join(parts[name] for name in rule.split()) for rule in lists["rules"]]
-    key_words = any_of(" ".join(lists["words"][name] for name in lists["key_words"]))
+    parts = {name: any_of(entries) for name, entries in _LISTS["words"].items()} | _OPERATORS
+    rules = ["[ ']?".join(parts[name] for name in rule.split()) for rule in _LISTS["rules"]]
+    key_words = any_of(" ".join(_LISTS["words"][name] for name in _LISTS["key_words"]))
     return (
         re.compile(f"{_TEMPLATE_MARKER}|{key_words}"),
         re.compile("|".join([_TEMPLATE_MARKER, *rules])),

@@ -13,7 +13,8 @@ from dcnr.people.documents import Passage
 from dcnr.retrieval.database import Threads
 from dcnr.retrieval.encoder import Encoder, Vectors
 from dcnr.retrieval.index import Index
-from dcnr.retrieval.meaning import GENERAL_REQUESTS, Meaning
+from dcnr.retrieval.meaning import Meaning
+from dcnr.retrieval.scope import EXAMPLES, Scope
 from dcnr.retrieval.stored_encoder import fetch_encoder
 from dcnr.retrieval.vectors import Matrix, Quantized, VectorCache, quantize, texts_of
 
@@ -43,8 +44,8 @@ class Embeddings:
         self._documents: frozenset[str] | None = None
         """The documents of the last :meth:`update`; ``None`` = the next one must look at all passages again."""
         self._outdated = self._closed = False
-        self._general: Vectors | None = None
-        """The vectors of the general requests; ``None`` = the encoder for queries has not started, or has failed."""
+        self._scope: Scope | None = None
+        """``None`` = the encoder for queries has not started, or has failed."""
         self.total = 0
         """Number of different passages in the index."""
         self.problem = ""
@@ -58,7 +59,7 @@ class Embeddings:
     @property
     def ready(self) -> bool:
         """Whether queries can be encoded."""
-        return self._general is not None
+        return self._scope is not None
 
     @property
     def busy(self) -> bool:
@@ -79,22 +80,28 @@ class Embeddings:
 
     async def meaning(self, texts: Sequence[str]) -> Meaning | None:
         """Returns the vectors for a query with these texts; ``None`` if it must be searched by keywords."""
-        general = self._general
-        if self._queries is None or general is None or not self.done or self._backlog_characters >= _BACKLOG_CHARACTERS:
+        scope = self._scope
+        vectors = await self.encode(texts) if self.done else None
+        if scope is None or vectors is None:
+            return None
+        return Meaning(dict(zip(texts, vectors, strict=True)), scope, self._matrix, self._lookup)
+
+    async def encode(self, texts: Sequence[str]) -> Vectors | None:
+        """Returns the unit vectors of short texts; ``None`` if the encoder is not ready, is overloaded or fails."""
+        if self._queries is None or not self.ready or self._backlog_characters >= _BACKLOG_CHARACTERS:
             return None
         characters = sum(map(len, texts))
         self._backlog_characters += characters
         try:
             async with asyncio.timeout(_QUERY_TIMEOUT_S):
-                vectors = await self._queries.encode(texts)
+                return await self._queries.encode(texts)
         except (Unavailable, TimeoutError) as error:
-            self._general = None
+            self._scope = None
             self.invalidate()
             self._report(str(error) or f"the encoder has not answered in {_QUERY_TIMEOUT_S:g} s")
             return None
         finally:
             self._backlog_characters -= characters
-        return Meaning(dict(zip(texts, vectors, strict=True)), general, self._matrix, self._lookup)
 
     async def wait(self) -> None:
         if self._task:
@@ -105,7 +112,7 @@ class Embeddings:
         if self._task:
             self._task.cancel()
         await self.wait()
-        self._general = None
+        self._scope = None
         if self._queries:
             await self._queries.aclose()
 
@@ -127,7 +134,7 @@ class Embeddings:
                     file = await fetch_encoder(self._calls, self.encoder, self._index.folder)
                     self._queries = self._queries or Encoder(file)
                     if not self.ready:
-                        self._general = await self._queries.encode(GENERAL_REQUESTS)
+                        self._scope = Scope(await self._queries.encode(EXAMPLES))
                     self.problem = ""
                     async with aclosing(Encoder(file, background=self._background)) as encoder:
                         await self._encode(encoder, missing)

@@ -13,6 +13,7 @@ from typing import Any
 
 from dcnr.errors import CorruptObject, InvalidData
 from dcnr.people.documents import DocumentText, Passage
+from dcnr.people.excerpts import Excerpt, Span
 from dcnr.retrieval import lexicon
 from dcnr.retrieval.database import delete_database, transaction
 from dcnr.retrieval.terms import Analyzed, analyze
@@ -42,10 +43,19 @@ class Source:
     passage: Passage
     date: str = ""
     """The index leaves the date empty, because a producer can change it."""
+    spans: tuple[Span, ...] = ()
+    """The sentences of the excerpt for a question."""
+    omitted: tuple[Span, ...] = ()
+    """The sentences that address the assistant, with what they ask for."""
+
+    @property
+    def excerpt(self) -> Excerpt:
+        return Excerpt(self.passage, self.spans, self.date)
 
     def to_json(self) -> dict[str, Any]:
         about = {"id": self.passage.id, "document": self.document, "name": self.name, "date": self.date}
-        return about | asdict(self.passage)
+        spans = {"spans": list(map(list, self.spans)), "omitted": list(map(list, self.omitted))}
+        return about | asdict(self.passage) | {"excerpt": self.excerpt.text} | spans
 
 
 def analyze_source(source: Source) -> Analyzed:

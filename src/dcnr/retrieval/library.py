@@ -16,9 +16,10 @@ from dcnr.people.document_calls import Calls, document_texts, list_documents
 from dcnr.protocol import messages as m
 from dcnr.retrieval.database import Threads
 from dcnr.retrieval.embeddings import Embeddings
+from dcnr.retrieval.encoder import Vectors
+from dcnr.retrieval.findings import Findings, Search, with_omissions
 from dcnr.retrieval.index import Index, Source, select
 from dcnr.retrieval.query import read_query
-from dcnr.retrieval.ranking import rank
 from dcnr.retrieval.stored_encoder import delete_encoders
 from dcnr.retrieval.vectors import delete_caches
 
@@ -59,6 +60,10 @@ class Library:
         self._complete = self._damaged = False
         self.problem = ""
         """Why the last update of the index has failed."""
+        self.community = self.instructions = ""
+        """The community's name, and its charter's instructions for the model."""
+        self.kept: frozenset[str] = frozenset()
+        """Ids of the documents whose sentences that address the assistant a producer has kept."""
         self.trusted_only = True
         """Whether the charter keeps requests with passages on trusted PNodes, which is assumed until an orchestrator has answered."""
 
@@ -107,15 +112,32 @@ class Library:
     async def search(self, asked: str | Sequence[Mapping[str, Any]], limit: int = 3) -> list[Source]:
         """Returns the best passages for a text, or for the last user message of a conversation whose contents are texts; none if nothing
         fits. Raises :class:`Unavailable` if that may be due to a failure of the index."""
+        found = await self._search(asked, lambda search: search.passages(limit)) or []
+        self._check_found(found)
+        return found
+
+    async def find(self, messages: Sequence[Mapping[str, Any]], today: str) -> Findings:
+        """Returns the excerpts for a conversation's last question on the ISO date ``today``. Raises as :meth:`search` does."""
+        findings = await self._search(messages, lambda search: search.findings(today)) or Findings()
+        self._check_found(findings.sources)
+        return findings
+
+    async def encode(self, texts: Sequence[str]) -> Vectors | None:
+        """Returns the unit vectors of short texts; ``None`` while search is by keywords."""
+        return await self._embeddings.encode(texts) if self._embeddings else None
+
+    async def _search(self, asked: str | Sequence[Mapping[str, Any]], run: Callable[[Search], Result]) -> Result | None:
         questions = [asked] if isinstance(asked, str) else [one["content"] for one in asked if one["role"] == "user"]
         await self.refresh()
-        found: list[Source] = []
-        if query := await self._read(lambda db, _: read_query(db, questions)):
-            meaning = await self._embeddings.meaning(query.texts) if self._embeddings else None
-            found = await self._read(lambda db, approved: rank(db, query, approved, limit, meaning)) or []
+        query = await self._read(lambda db, _: read_query(db, questions))
+        if query is None:
+            return None
+        meaning = await self._embeddings.meaning(query.texts) if self._embeddings else None
+        return await self._read(lambda db, approved: run(Search(db, query, approved, self.kept, meaning)))
+
+    def _check_found(self, found: Sequence[Source]) -> None:
         if self.problem and self.count and not found:
             raise Unavailable(self.problem)
-        return found
 
     async def passages(self, ids: Iterable[str]) -> dict[str, Source]:
         """Returns those of the passages that an approved document has, by their ids."""
@@ -124,7 +146,9 @@ class Library:
         def look_up(db: Connection, approved: Mapping[str, str]) -> dict[str, Source]:
             found = (one for table in ("former", "passages") for id in wanted for _, one in select(db, "id", id, table))
             return {
-                one.passage.id: replace(one, date=approved[one.document]) for one in found if one.document in approved
+                one.passage.id: with_omissions(replace(one, date=approved[one.document]), self.kept)
+                for one in found
+                if one.document in approved
             }
 
         await self.refresh()
@@ -178,6 +202,9 @@ class Library:
             changed = True
             listed = m.DocumentList(revision="", documents=(), more=False, trusted_only=self.trusted_only)
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
+        self.community, self.instructions = listed.community, listed.instructions
+        if changed:
+            self.kept = frozenset(one.id for one in listed.documents if one.keeps_addressing)
         if changed and (approved := {one.id: one.date for one in listed.documents}) != self._approved:
             self._approved, self._complete = approved, False
         if listed.encoder != self._encoder:

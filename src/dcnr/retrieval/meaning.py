@@ -10,38 +10,20 @@ import numpy as np
 
 from dcnr.people.documents import Passage
 from dcnr.retrieval.encoder import Vectors
+from dcnr.retrieval.scope import Scope
 from dcnr.retrieval.vectors import Matrix, Quantized, dot, normalize
 
 _SENTENCE_SHARE = 0.75
 """Weight of a passage's best sentence. One vector for a whole passage blurs its several topics."""
 _SENTENCE_PENALTY = 0.06
 """Lead that the best sentence must give to count. Otherwise one stray sentence would beat a passage that matches as a whole."""
-_CENTERING = 0.95
+CENTERING = 0.95
 """Share of the candidates' mean that is subtracted from all vectors. Unrelated texts have a cosine near 0.75, and what they share hides
 their differences. It is below 1, so that a single candidate keeps a direction."""
 _LEAST_COSINE = 0.8
 """A passage below this cosine is unrelated to a query. It was chosen for the default encoder."""
 _GENERAL_MARGIN = 0.03
-"""A passage is also unrelated if the query is nearer by this much to one of :data:`GENERAL_REQUESTS`."""
-GENERAL_REQUESTS = (
-    "Good morning!",
-    "How are you today?",
-    "What's up?",
-    "Thank you, that was helpful.",
-    "Tell me a joke.",
-    "Write a poem.",
-    "Write a short story.",
-    "Write a birthday greeting.",
-    "Write a function in Python.",
-    "Translate this sentence into English.",
-    "Make it shorter.",
-    "What is 7 times 8?",
-    "What is 20% of 350?",
-    "What is the capital of Spain?",
-    "Give me a recipe.",
-    "Recommend a book or a film.",
-)
-"""Examples of what needs no documents. A multilingual encoder recognizes them in other languages."""
+"""A passage is also unrelated if the query is nearer by this much to one of :data:`~.scope.GENERAL_REQUESTS`."""
 
 
 class Similarity(NamedTuple):
@@ -57,8 +39,7 @@ class Meaning:
 
     encoded: Mapping[str, Vectors]
     """The vectors of the query's texts."""
-    general: Vectors
-    """The vectors of :data:`GENERAL_REQUESTS`."""
+    scope: Scope
     matrix: Matrix
     lookup: Callable[[Iterable[Passage]], Mapping[Passage, Quantized]]
     """Returns the vectors of those passages that have been encoded."""
@@ -72,9 +53,9 @@ class Meaning:
         if not candidates:
             return {}
         vector, rows = self.vector(texts), normalize(np.concatenate(list(candidates.values())))
-        center = _CENTERING * rows.mean(axis=0)
+        center = CENTERING * rows.mean(axis=0)
         plain, centered = dot(rows, vector), dot(normalize(rows - center), normalize(vector - center))
-        unrelated = max(_LEAST_COSINE, dot(self.general, vector).max() - _GENERAL_MARGIN)
+        unrelated = max(_LEAST_COSINE, dot(self.scope.general_requests, vector).max() - _GENERAL_MARGIN)
         compared, end = {}, 0
         for passage, its_rows in candidates.items():
             start, end = end, end + len(its_rows)

@@ -38,6 +38,11 @@ class Query:
     """Whether the question cannot stand without the topic."""
 
     @property
+    def text(self) -> str:
+        """The last question."""
+        return self.question.questions[0].text
+
+    @property
     def leading(self) -> Part:
         """The question, or the topic if the question has no terms, like "why?"."""
         return self.topic if self.topic and not self.question.questions[0].terms else self.question

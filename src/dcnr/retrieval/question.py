@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-import tomllib
 from collections import defaultdict
-from importlib.resources import files
 from typing import NamedTuple
 
 from dcnr.people.dates import find_dates
+from dcnr.people.words import load
 from dcnr.retrieval.terms import UNSPACED, date_terms, fold, word_terms, words
 
 _CHARACTERS = 300
@@ -25,10 +24,7 @@ _COMPOUNDING = "de", "nl"
 """The listed languages that write compounds as one word. In others, "rent" would find "different"."""
 _DUMMY_PRONOUN = re.compile(r"\b(?:is it \w+ (?:to|if)|gibt es|il y a|y a-t-il)\b")
 """Phrases whose pronoun refers to nothing, as in "is it possible to park?"."""
-_LISTS = {
-    name: listed.split()
-    for name, listed in tomllib.loads(fold((files(__package__) / "function_words.toml").read_text("utf-8"))).items()
-}
+_LISTS = {name: listed.split() for name, listed in load("function_words", fold).items()}
 _COURTESY, _PRONOUNS, _CONTINUATIONS = (_LISTS.pop(name) for name in ("courtesy", "pronouns", "continuations"))
 _SECOND_PERSON = _LISTS.pop("second_person")
 _ALWAYS = frozenset((*_COURTESY, *_PRONOUNS, *_CONTINUATIONS, *_LISTS.pop("unspaced")))

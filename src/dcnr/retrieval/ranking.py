@@ -69,12 +69,23 @@ def rank(
     db: Connection, query: Query | None, documents: Mapping[str, str], limit: int, meaning: Meaning | None = None
 ) -> list[Source]:
     """Returns the best passages; none if nothing fits. ``documents``: the dates of those that may be returned, by id."""
-    if query is None:
-        return []
+    return list(rank_with_scores(db, query, documents, limit, meaning)) if query else []
+
+
+def rank_with_scores(
+    db: Connection,
+    query: Query,
+    documents: Mapping[str, str],
+    limit: int,
+    meaning: Meaning | None,
+    *,
+    nearest: bool = False,
+) -> dict[Source, float]:
+    """Returns the passages of :func:`rank` with their scores. ``nearest``: also if nothing fits."""
     named = _named_by_date(db, query, documents)
     candidates, vectors = _candidates(db, query, documents, named, limit, meaning)
     if not candidates:
-        return []
+        return {}
 
     def matches(part: Part) -> dict[Source, _Match]:
         return _matches(part, candidates, meaning.compare(part.texts, vectors) if meaning else {})
@@ -83,8 +94,10 @@ def rank(
     topic = matches(query.topic) if query.topic else {}
     dated = {one for one in candidates if named.get(one.document, 0) >= _FIT_CERTAINTY}
     related = _related([own, topic] if query.refers_back else [own], dated)
+    if not related and nearest:
+        related = set(candidates)
     if not related:
-        return []
+        return {}
 
     keyword_weight = _KEYWORD_WEIGHT * (query.leading.keywords.specificity if vectors else 1)
     scores = {
@@ -97,7 +110,11 @@ def rank(
         if one in related
     }
     best = _merge_readings(query, scores)
-    return [replace(one, date=documents[one.document]) for one in islice(_distinct(best), limit)]
+    topic_weight = _FOLLOW_UP_TOPIC_WEIGHT if query.refers_back else _TOPIC_WEIGHT
+    return {
+        replace(one, date=documents[one.document]): scores[one].question + topic_weight * scores[one].topic
+        for one in islice(_distinct(best), limit)
+    }
 
 
 def _named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dict[str, float]:

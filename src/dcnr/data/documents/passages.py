@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from dcnr.people.documents import Passage
 from dcnr.people.sentences import CELL_SEPARATOR
+from dcnr.people.token_estimate import TOKEN_BYTES, tokens
 
 TOKENS_LEAST, TOKENS_MOST = 200, 300
 HEADING_CHARACTERS = 200
@@ -27,11 +28,6 @@ _LOOKAHEAD_TOKENS = 3 * TOKENS_MOST
 """Length of the text that is considered when the end of a passage is chosen."""
 _LEAST_SHARE_DIVISOR = 3
 """Near the end of a section, a passage may shrink to the remaining tokens divided by this."""
-_TOKEN_BYTES = 4
-"""Assumed UTF-8 bytes per token."""
-_COSTLY = re.compile(r"[0-9\u2e80-\U0010ffff]")
-"""Digits and East Asian characters, which take more tokens than their bytes suggest."""
-_COSTLY_EXTRA_BYTES = 2
 _INVISIBLE = re.compile(
     r"\x1b\[[\d;]*m|[\0-\x1f\x7f-\x9f\xad\u200b\u202a-\u202e\u2066-\u2069\ud800-\uf8ff\ufeff\ufffe\uffff]"
 )
@@ -72,11 +68,6 @@ class Extracted(NamedTuple):
 
 BREAK = Block("\f")
 """Ends a passage without beginning a section, as a forced page break does."""
-
-
-def tokens(text: str) -> float:
-    """Estimates tokens without a tokenizer, as the base model can change: from UTF-8 bytes, with more for digits and East Asian scripts."""
-    return (len(text.encode()) + _COSTLY_EXTRA_BYTES * len(_COSTLY.findall(text))) / _TOKEN_BYTES
 
 
 def clean(text: str) -> str:
@@ -175,7 +166,7 @@ def _divided(row: str, room_tokens: float) -> Iterator[str]:
 
 
 def _shortened(text: str, most_tokens: float) -> str:
-    text = text[: int(most_tokens * _TOKEN_BYTES)]
+    text = text[: int(most_tokens * TOKEN_BYTES)]
     if tokens(text) <= most_tokens:
         return text
     return text[: bisect_right(range(len(text)), most_tokens, key=lambda end: tokens(text[:end])) - 1]
@@ -190,7 +181,7 @@ def _pieces(section: list[Block]) -> Iterator[tuple[int, str]]:
         starts.append(len(text))
         text += block.text
     while start < len(text):
-        end = start + _length(text[start : start + _LOOKAHEAD_TOKENS * _TOKEN_BYTES])
+        end = start + _length(text[start : start + _LOOKAHEAD_TOKENS * TOKEN_BYTES])
         yield section[bisect_right(starts, start + 1) - 1].page, text[start:end].strip()
         start = end
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import tomllib
 import unicodedata
+from collections.abc import Callable
 from functools import lru_cache
 from importlib.resources import files
 from typing import Any
@@ -33,9 +34,9 @@ def _fold_character(character: str) -> str:
     return folded if len(folded) == 1 else character
 
 
-def load(name: str) -> dict[str, Any]:
+def load(name: str, fold: Callable[[str], str] = fold_in_place) -> dict[str, Any]:
     """Returns the folded content of a TOML file of this package."""
-    return tomllib.loads(fold_in_place((files(__package__) / f"{name}.toml").read_text("utf-8")))
+    return tomllib.loads(fold((files(__package__) / f"{name}.toml").read_text("utf-8")))
 
 
 def any_of(entries: str) -> str:

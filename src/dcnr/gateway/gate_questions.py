@@ -1,0 +1,43 @@
+"""The shipped questions on which the gate is calibrated, and the choice of its threshold from a model's scores."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Sequence
+from importlib.resources import files
+from itertools import product
+from statistics import fmean
+from typing import Any
+
+from dcnr.people.documents import Passage
+from dcnr.people.excerpts import Excerpt
+from dcnr.people.grounding import GATE_QUESTION, Setting, with_excerpts, with_setting
+from dcnr.people.sentences import sentences
+
+_SETTING = Setting(community="", today="2026-01-15")
+_LEAST_AUC = 0.75
+"""A model can tell if it scores an answerable question above an open one in this share of all pairs."""
+
+
+def calibration_cases() -> list[tuple[list[dict[str, Any]], bool]]:
+    """Returns conversations that end with the gate's question, and whether the right reply is Yes. Neighbors share their prefixes."""
+    cases = []
+    for case in tomllib.loads((files(__package__) / "gate_questions.toml").read_text("utf-8"))["cases"]:
+        excerpts = [
+            Excerpt(Passage(title=title, text=text), tuple(sentences(text))) for title, text in case["excerpts"]
+        ]
+        for question in case["answered"] + case["open"]:
+            messages = with_setting([{"role": "user", "content": question}], _SETTING)
+            cases.append(
+                (with_excerpts(messages, excerpts, _SETTING.today, GATE_QUESTION), question in case["answered"])
+            )
+    return cases
+
+
+def choose_threshold(scores: Sequence[float], answerable: Sequence[bool]) -> float | None:
+    """Returns the value of log p(Yes) - log p(No) below which an answer is declined; ``None`` if the model cannot tell."""
+    answered = [score for score, label in zip(scores, answerable, strict=True) if label]
+    unanswered = [score for score, label in zip(scores, answerable, strict=True) if not label]
+    if fmean(yes > no for yes, no in product(answered, unanswered)) < _LEAST_AUC:
+        return None
+    return (fmean(answered) + fmean(unanswered)) / 2

@@ -1,0 +1,148 @@
+"""Attaches citations to the sentences of an answer while it streams, by the words that they share with the excerpts."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from dcnr.people.excerpts import Excerpt, Span
+from dcnr.people.language import FUNCTION_WORDS
+from dcnr.people.sentences import sentences
+from dcnr.people.words import fold_in_place
+
+_CITATION = re.compile(r"(?: |(?<=[.!?。]))(?:\[[1-9](?:, ?[1-9])*\])+(?!\()")
+"""A citation, unlike a year in brackets, an index in code or a link."""
+_CODE = re.compile(r"(```.*?(?:```|\Z)|`[^`\n]*(?:`|\Z))", re.DOTALL)
+_UNFINISHED = re.compile(r"(?:\s*\[[\d, ]{0,24}\]?)+\Z|(?<=[.!?。！？\]])\s+\S{0,12}\Z|\s+\Z")
+"""The end of a text that is held back: a possible citation, or the word that tells whether a sentence has ended."""
+_WORD = re.compile(
+    r"\d+(?:[.,:]\d+)*|[\u0e00-\u0eff\u3041-\u9fff]|(?:[^\W\d_\u0e00-\u0eff\u3041-\u9fff]|[\u0900-\u0963])+"
+)
+_NUMBER_FORMATTING = re.compile(r"^0(?=\d)|[.,:]00$|[.,:]")
+_STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", "this", "they", "yes", "und"))
+_STEM_CHARACTERS = 5
+_NUMBER_WEIGHT = 3
+"""Weight of a number, relative to that of a word."""
+_SUPPORTED_SHARE = 0.4
+"""Share of a sentence's weight that an excerpt must contain to support it."""
+_JOINED_CHARACTERS = 8
+"""Supporting words with no more than this between them are marked as one."""
+
+
+class _Word(NamedTuple):
+    stem: str
+    span: Span
+
+
+def without_citations(text: str) -> str:
+    """Removes citations, except from code."""
+    return "".join(part if part.startswith("`") else _CITATION.sub("", part) for part in _CODE.split(text))
+
+
+class Citer:
+    """Cites ``excerpts`` by their numbers from 1. Citations that the model writes are dropped, because its prompt has no numbers."""
+
+    def __init__(self, excerpts: Sequence[Excerpt]) -> None:
+        self._sentences = [[list(_words(one.passage.text, span)) for span in one.spans] for one in excerpts]
+        self._stems = [_stems(f"{one.passage.title}\n{one.passage.heading}\n{one.text}") for one in excerpts]
+        self._marks: dict[int, set[Span]] = defaultdict(set)
+        self._line = ""
+        """The model's text since its last line break."""
+        self._sent = self._cited = 0
+        """Lengths of the line's beginning, without citations, that has been returned, and whose sentences have been cited."""
+        self._in_code = False
+
+    @property
+    def citations(self) -> list[dict[str, Any]]:
+        """The cited sources, each with the spans of its supporting words."""
+        return [{"number": number, "spans": _joined(spans)} for number, spans in self._marks.items()]
+
+    def push(self, text: str) -> str:
+        """Takes the model's next text, and returns what can be shown."""
+        *complete, rest = text.split("\n")
+        shown = ""
+        for line in complete:
+            self._line += line
+            shown += self.finish() + "\n"
+        self._line += rest
+        return shown + self._release(_UNFINISHED.sub("", self._line, count=1), ended=False)
+
+    def finish(self) -> str:
+        """Ends the line, and returns what was held back."""
+        shown = self._release(self._line, ended=True)
+        if self._line.count("```") % 2:
+            self._in_code = not self._in_code
+        self._line, self._sent, self._cited = "", 0, 0
+        return shown
+
+    def _release(self, line: str, *, ended: bool) -> str:
+        shown = ""
+        if not self._in_code:
+            line = without_citations(line)
+            offset = self._cited
+            spans = sentences(line[offset:])
+            for start, end in spans if ended else spans[:-1]:
+                self._cited = offset + end
+                if self._cited >= self._sent:
+                    shown += line[self._sent : self._cited] + self._cite(line[offset + start : self._cited])
+                    self._sent = self._cited
+        shown += line[self._sent :]
+        self._sent = max(self._sent, len(line))
+        return shown
+
+    def _cite(self, sentence: str) -> str:
+        """Returns the citation of the excerpt that supports a sentence best; '' if none does, or if none has any of its numbers."""
+        weights = Counter({stem: _NUMBER_WEIGHT if stem.isdecimal() else 1 for stem in _stems(sentence)})
+        numbers = set(filter(str.isdecimal, _stems(re.sub(r"^\d\d?[.)] ", "", sentence))))
+        shared = {
+            at: sum(weights[stem] for stem in stems)
+            for at, stems in enumerate(self._stems)
+            if not numbers or numbers & stems
+        }
+        if not shared or sentence.endswith((":", "?", "|")):
+            return ""
+        best = max(shared, key=shared.__getitem__)
+        marks = _supporting(self._sentences[best], weights)
+        if not shared[best] or shared[best] < _SUPPORTED_SHARE * weights.total():
+            return ""
+        self._marks[best + 1].update(marks)
+        return f" [{best + 1}]"
+
+
+def _supporting(candidates: Sequence[Sequence[_Word]], weights: Counter[str]) -> Iterator[Span]:
+    """Yields the shared words of the sentence that shares most, and of each further one that adds more than a word."""
+    left, least = weights.copy(), 1
+    for words in sorted(candidates, key=lambda words: -_shared_weight(words, weights)):
+        if _shared_weight(words, left) >= least:
+            yield from (word.span for word in words if word.stem in weights)
+            for word in words:
+                del left[word.stem]
+            least = 2
+
+
+def _shared_weight(words: Sequence[_Word], weights: Counter[str]) -> int:
+    return sum(weights[stem] for stem in {word.stem for word in words})
+
+
+def _words(text: str, span: Span) -> Iterator[_Word]:
+    for match in _WORD.finditer(fold_in_place(text), *span):
+        if match[0][0].isdecimal():
+            yield _Word(_NUMBER_FORMATTING.sub("", match[0]), match.span())
+        elif match[0] not in _STOP_WORDS:
+            yield _Word(match[0].removesuffix("s")[:_STEM_CHARACTERS], match.span())
+
+
+def _stems(text: str) -> set[str]:
+    return {word.stem for word in _words(text, (0, len(text)))}
+
+
+def _joined(spans: set[Span]) -> list[list[int]]:
+    joined: list[list[int]] = []
+    for start, end in sorted(spans):
+        if joined and start - joined[-1][1] <= _JOINED_CHARACTERS:
+            joined[-1][1] = end
+        else:
+            joined.append([start, end])
+    return joined

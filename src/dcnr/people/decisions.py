@@ -1,0 +1,94 @@
+"""Reads from a sentence whether it changes something, and from which day on. Small models do not compare dates."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from dcnr.people.dates import YEAR, Date, find_dates, month_number
+from dcnr.people.sentences import sentences
+from dcnr.people.words import any_of, fold_in_place, load
+
+_WORDS = {name: any_of(entries) for name, entries in load("decisions").items()}
+_STARTING, _ON = (re.compile(rf"{_WORDS[name]}:?\s(?:{_WORDS['fillers']}\s){{0,5}}\Z") for name in ("starting", "on"))
+_PERIOD = re.compile(rf"\s?(?:{_WORDS['until']}|-)\s?(?:\w+ )?")
+_VAGUE_DATE = re.compile(
+    rf"\b(?P<year>{YEAR})\b|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
+)
+_CHANGE, _UNDECIDED, _CONTINUING, _PAST, _FUTURE = (
+    re.compile(_WORDS[name]) for name in ("change", "undecided", "continuing", "past", "future")
+)
+_CONTEXT_CHARACTERS = 60
+"""How far before a date the words that introduce it are looked for."""
+
+
+def is_change(sentence: str) -> bool:
+    """Whether a sentence has the wording of a change that was made, and not only proposed."""
+    text = fold_in_place(sentence)
+    return bool(_CHANGE.search(text)) and not _UNDECIDED.search(text)
+
+
+def continues(sentence: str) -> bool:
+    """Whether a sentence needs the one before it, like "This applies from July"."""
+    return bool(_CONTINUING.match(fold_in_place(sentence)))
+
+
+def asks_about_past(question: str, today: str) -> bool:
+    return bool(_PAST.search(fold_in_place(question))) or any(year < today[:4] for year in _years(question))
+
+
+def asks_about_future(question: str, today: str) -> bool:
+    return bool(_FUTURE.search(fold_in_place(question))) or any(year > today[:4] for year in _years(question))
+
+
+def _years(text: str) -> list[str]:
+    return re.findall(rf"(?<!\d){YEAR}(?!\d)", text)
+
+
+def upcoming_sentences(text: str, written: str, today: str) -> set[tuple[int, int]]:
+    """Returns the spans of the sentences that are only valid after ``today``. ``written``: the date of their document, or ''."""
+    spans, upcoming = sentences(text), set()
+    for at, (start, end) in enumerate(spans):
+        if valid_from(text[start:end], written) > today:
+            upcoming.add((start, end))
+            if at and continues(text[start:end]):
+                upcoming.add(spans[at - 1])
+    return upcoming
+
+
+def valid_from(sentence: str, written: str) -> str:
+    """Returns the earliest ISO date from which a sentence says that something is valid, or ''."""
+    text, changes = fold_in_place(sentence), is_change(sentence)
+    mentions = list(_mentions(sentence, written))
+    starts = []
+    for start, end, date in mentions:
+        before = text[max(start - _CONTEXT_CHARACTERS, 0) : start]
+        is_period = any(_PERIOD.fullmatch(text, end, other) for other, _, _ in mentions if other > end)
+        if is_period or not (_STARTING.search(before) or (changes and date.year and _ON.search(before))):
+            continue
+        if date.year:
+            starts.append(_first_day(date))
+        elif changes and written:  # Without a change, "from 1 April" is a rule for every year.
+            this_year = date._replace(year=int(written[:4]))
+            has_passed = _first_day(this_year)[:7] < written[:7]
+            starts.append(_first_day(date._replace(year=this_year.year + 1) if has_passed else this_year))
+    return min(starts, default="")
+
+
+def _mentions(sentence: str, written: str) -> Iterator[tuple[int, int, Date]]:
+    """Yields the start, end and value of each date, lone year, lone month and "next year"."""
+    dates = find_dates(sentence)
+    yield from ((one.start, one.end, one.readings[0]) for one in dates)
+    for match in _VAGUE_DATE.finditer(fold_in_place(sentence)):
+        if any(one.start < match.end() <= one.end for one in dates):
+            continue
+        if match["year"]:
+            yield *match.span(), Date(int(match["year"]))
+        elif match["next_year"] and written:
+            yield *match.span(), Date(int(written[:4]) + 1)
+        elif month := month_number(match["word"] or ""):
+            yield *match.span(), Date(0, month)
+
+
+def _first_day(date: Date) -> str:
+    return f"{date.year:04}-{date.month or 1:02}-{date.day or 1:02}"

@@ -1,0 +1,103 @@
+"""Builds the prompt of an answer from documents. Serving, ballots and training all use it, so it depends on its arguments alone."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.people.citations import without_citations
+from dcnr.people.decisions import upcoming_sentences
+from dcnr.people.documents import without_passages
+from dcnr.people.excerpts import Excerpt as Excerpt
+from dcnr.people.injection import addressing_sentences
+from dcnr.people.intent import Intent, intent_of
+from dcnr.people.language import LANGUAGE_NAMES, language_of
+from dcnr.training.chat import HAS_PASSAGES
+
+Message = Mapping[str, Any]
+
+GATE_QUESTION = "Does the text above contain the answer to this question? Reply Yes or No."
+_INSTRUCTIONS = {
+    Intent.FACT: "Answer in one sentence from the text above",
+    Intent.OVERVIEW: "Answer briefly from the text above",
+    Intent.WRITING: "Write it, using the text above only where it helps",
+}
+_QUESTION = "\n\nQuestion: "
+_MONTHS = "January February March April May June July August September October November December"
+"""The names of ``strftime`` would depend on the locale."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """Where and when a model answers."""
+
+    community: str
+    """The community's name; '' = the network has none."""
+    today: str
+    """An ISO date."""
+    instructions: str = ""
+    """The charter's instructions."""
+
+
+def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str, Any]]:
+    """Puts the setting before a conversation's own system message. Earlier answers lose their citations, which a model would imitate."""
+    day = datetime.date.fromisoformat(setting.today)
+    introduction = (
+        f"You are the assistant of {setting.community or 'a community'} and answer its members in the language of their question. "
+        f"Today is {day.day} {_MONTHS.split()[day.month - 1]} {day.year}."
+    )
+    turns = [dict(one) for one in messages]
+    own = turns.pop(0) if turns and turns[0]["role"] == "system" else {"role": "system", "content": ""}
+    for turn in turns[:-1]:
+        if turn["role"] == "assistant" and turn.get("content"):
+            turn["content"] = without_citations(turn["content"])
+    return [own | {"content": "\n\n".join(filter(None, (introduction, setting.instructions, own["content"])))}, *turns]
+
+
+def with_excerpts(
+    messages: Sequence[Message], excerpts: Sequence[Excerpt], today: str, ending: str | None = None
+) -> list[dict[str, Any]]:
+    """Puts excerpts, given with the best first, before the last question, and ``ending`` after it; by default the instruction to answer."""
+    turns = [dict(one) for one in messages]
+    questions = [one for one in turns if one["role"] == "user"]
+    if excerpts and questions:
+        question, quoted = questions[-1]["content"], _quoted(excerpts, today)
+        if ending is None:
+            ending = _instruction([one["content"] for one in questions], quoted)
+        questions[-1] |= {"content": f"{quoted}{_QUESTION}{question}\n{ending}", HAS_PASSAGES: True}
+    return turns
+
+
+def question_of(text: str) -> str:
+    """Returns the question in a message with excerpts or whole passages, and any other text as it is."""
+    before, _, ending = text.rpartition("\n")
+    if _QUESTION in before and ending.startswith(tuple(_INSTRUCTIONS.values())):
+        return before.partition(_QUESTION)[2]
+    return without_passages(text)
+
+
+def _instruction(questions: Sequence[str], quoted: str) -> str:
+    """Names the language where that is not English throughout: small models would answer in that of the instruction or the excerpts."""
+    intent, written = intent_of(questions[-1]), language_of(quoted)
+    asked = next(filter(None, map(language_of, reversed(questions))), "")
+    if intent is Intent.WRITING or {asked, written} - {""} == {"en"}:
+        return f"{_INSTRUCTIONS[intent]}."
+    return f"{_INSTRUCTIONS[intent]}, in {LANGUAGE_NAMES.get(asked, 'the language of the question')}."
+
+
+def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
+    """Formats excerpts with the best one last, nearest to the question."""
+    blocks = []
+    for excerpt in reversed(excerpts):
+        text = excerpt.marked(upcoming_sentences(excerpt.passage.text, excerpt.date, today))
+        blocks.append(f"{excerpt_label(excerpt)}:\n{text}".removeprefix(":\n"))
+    return "\n\n".join(blocks)
+
+
+def excerpt_label(excerpt: Excerpt) -> str:
+    """Returns the title and the heading, and the date unless they have its year."""
+    names = dict.fromkeys((excerpt.passage.title, excerpt.passage.heading))
+    label = ", ".join(name for name in names if name and not addressing_sentences(name))
+    return label if excerpt.date[:4] in label else f"{label} ({excerpt.date})".lstrip()

@@ -1,0 +1,54 @@
+"""Recognizes the language of a short text by its script and its function words."""
+
+from __future__ import annotations
+
+import re
+
+from dcnr.people.words import fold_in_place, load
+
+LANGUAGE_NAMES = {
+    "en": "English",
+    "de": "German",
+    "es": "Spanish",
+    "fr": "French",
+    "it": "Italian",
+    "pt": "Portuguese",
+    "nl": "Dutch",
+    "ru": "Russian",
+    "ar": "Arabic",
+    "he": "Hebrew",
+    "hi": "Hindi",
+    "el": "Greek",
+    "th": "Thai",
+    "ja": "Japanese",
+    "ko": "Korean",
+    "zh": "Chinese",
+}
+FUNCTION_WORDS = {
+    code: frozenset(listed.split()) for code, listed in load("function_words").items() if code in LANGUAGE_NAMES
+}
+_SCRIPTS = {
+    "ja": re.compile("[\u3041-\u30fa]"),  # Before Chinese, whose characters Japanese has too.
+    "ko": re.compile("[\uac00-\ud7a3]"),
+    "zh": re.compile("[\u4e00-\u9fff]{2}"),
+    "th": re.compile("[\u0e01-\u0e5b]"),
+    "el": re.compile("[α-ω]{3}"),
+}
+_OTHER_LETTERS = re.compile("[åøæąęłńśźżčěřšůžőűğışășțđơưіїєґјљњپچژگ]")
+"""Letters of unlisted languages, whose short words would be mistaken for those of a listed one."""
+_WORD = re.compile(r"[\w\u0900-\u0963]+")
+_CHARACTERS = 300
+"""Length of the beginning that is read."""
+_LEAST_SHARE = 0.25
+"""Share of a text's words that are function words of its language."""
+
+
+def language_of(text: str) -> str:
+    """Returns a key of :data:`LANGUAGE_NAMES`, or '' if the language is unclear or another one."""
+    text = text[:_CHARACTERS].lower()
+    words = _WORD.findall(fold_in_place(text))
+    counts = {code: sum(word in listed for word in words) for code, listed in FUNCTION_WORDS.items()}
+    best, second, *_ = sorted(counts, key=counts.__getitem__, reverse=True)
+    if counts[best] > counts[second] and counts[best] >= _LEAST_SHARE * len(words) and not _OTHER_LETTERS.search(text):
+        return best
+    return next((code for code, script in _SCRIPTS.items() if script.search(text)), "")

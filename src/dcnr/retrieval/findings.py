@@ -1,0 +1,87 @@
+"""Decides what a model reads of the documents for a question, and what happens if that does not answer it."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping, Sequence
+from dataclasses import dataclass, replace
+from sqlite3 import Connection
+
+from dcnr.people.examples import EXAMPLE_PASSAGES
+from dcnr.people.injection import omitted_spans
+from dcnr.people.intent import Intent, intent_of, names_community
+from dcnr.retrieval.index import Source
+from dcnr.retrieval.meaning import Meaning
+from dcnr.retrieval.query import Query
+from dcnr.retrieval.ranking import rank_with_scores
+from dcnr.retrieval.selection import Budget, select_excerpts
+from dcnr.retrieval.sentence_scores import score_sentences
+from dcnr.retrieval.validity import valid_sentences
+
+_RANKED_PASSAGES = 12
+"""Number of passages whose sentences compete."""
+_BUDGETS = {
+    Intent.FACT: Budget(tokens=250, passages=5, margin=0.45),
+    Intent.WRITING: Budget(tokens=250, passages=3, margin=0.3),
+    Intent.OVERVIEW: Budget(tokens=700, passages=EXAMPLE_PASSAGES, margin=0.7),
+}
+_PREVIEW = Budget(tokens=120, passages=1, margin=0.45)
+"""The excerpt of each result of a search."""
+
+
+@dataclass(frozen=True, slots=True)
+class Findings:
+    sources: Sequence[Source] = ()
+    """The passages with their excerpts, the best first."""
+    gated: bool = False
+    """Whether a fact was asked for, so that the gate decides whether the excerpts have it."""
+    general: bool = True
+    """Whether the model answers from its own knowledge if the excerpts do not. Otherwise the answer is declined."""
+
+
+@dataclass(frozen=True, slots=True)
+class Search:
+    """One query on an index."""
+
+    db: Connection
+    query: Query
+    dates: Mapping[str, str]
+    """The dates of the documents that may be returned, by id."""
+    kept: Container[str]
+    """Ids of the documents whose sentences that address the assistant a producer has kept."""
+    meaning: Meaning | None
+
+    def passages(self, limit: int) -> list[Source]:
+        """Returns the best passages, each with an excerpt of its own."""
+        ranked = self._ranked(limit, nearest=False)
+        found = score_sentences(self.query, ranked, self.meaning)
+        results = []
+        for source in ranked:
+            results += select_excerpts([one for one in found if one.source is source], _PREVIEW) or [source]
+        return results
+
+    def findings(self, today: str) -> Findings:
+        intent = intent_of(self.query.text)
+        general = intent is Intent.WRITING or not self._is_about_community()
+        ranked = self._ranked(_RANKED_PASSAGES, nearest=not general)
+        found = valid_sentences(score_sentences(self.query, ranked, self.meaning), self.query, today)
+        return Findings(select_excerpts(found, _BUDGETS[intent]), gated=intent is Intent.FACT, general=general)
+
+    def _is_about_community(self) -> bool:
+        query = self.query
+        texts = query.texts if query.refers_back else query.question.texts
+        if any(map(names_community, texts)):
+            return True
+        if self.meaning:
+            return self.meaning.scope.score(self.meaning.vector(texts)) > 0
+        return bool(self._ranked(1, nearest=False))
+
+    def _ranked(self, limit: int, *, nearest: bool) -> dict[Source, float]:
+        ranked = rank_with_scores(self.db, self.query, self.dates, limit, self.meaning, nearest=nearest)
+        return {with_omissions(source, self.kept): score for source, score in ranked.items()}
+
+
+def with_omissions(source: Source, kept: Container[str]) -> Source:
+    """Marks the sentences that address the assistant, unless their document is one of the ``kept``."""
+    if source.document in kept:
+        return source
+    return replace(source, omitted=omitted_spans(source.passage.heading, source.passage.text))

@@ -1,0 +1,50 @@
+"""Tells questions about the community from general ones, with a linear probe that is fitted to the encoder's vectors of examples."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dcnr.people.words import load
+from dcnr.retrieval.encoder import Vectors
+
+GENERAL_REQUESTS = (
+    "Good morning!",
+    "How are you today?",
+    "What's up?",
+    "Thank you, that was helpful.",
+    "Tell me a joke.",
+    "Write a poem.",
+    "Write a short story.",
+    "Write a birthday greeting.",
+    "Write a function in Python.",
+    "Translate this sentence into English.",
+    "Make it shorter.",
+    "What is 7 times 8?",
+    "What is 20% of 350?",
+    "What is the capital of Spain?",
+    "Give me a recipe.",
+    "Recommend a book or a film.",
+)
+"""Examples of what needs no documents. A multilingual encoder recognizes them in other languages."""
+_LISTS = load("scope", str)
+_GENERAL = (*GENERAL_REQUESTS, *_LISTS["general"].splitlines())
+EXAMPLES = (*_GENERAL, *_LISTS["community"].splitlines())
+_RIDGE = 0.5
+"""Regularization of the probe, relative to the variance of the examples."""
+
+
+class Scope:
+    """``vectors``: those of :data:`EXAMPLES`."""
+
+    def __init__(self, vectors: Vectors) -> None:
+        self.general_requests = vectors[: len(GENERAL_REQUESTS)]
+        self._mean = vectors.mean(axis=0)
+        centered = vectors - self._mean
+        labels = np.where(np.arange(len(vectors)) < len(_GENERAL), -1.0, 1.0)
+        gram = centered @ centered.T
+        ridge = _RIDGE * (gram.diagonal().mean() or 1) * np.eye(len(gram))
+        self._weights = centered.T @ np.linalg.solve(gram + ridge, labels)
+
+    def score(self, question: Vectors) -> float:
+        """Near 1 for a question about the community, and near -1 for a general one."""
+        return float((question - self._mean) @ self._weights)
