@@ -41,7 +41,7 @@ class Orchestrator:
     async def expect(self, message, kind):
         if self.away:
             raise Unreachable("no orchestrator answers")
-        if isinstance(message, m.ListDocuments | m.ReadDocuments):
+        if isinstance(message, m.ListDocuments | m.ReadDocuments | m.ListCorrections):
             return await self.store.expect(message, kind)
         if isinstance(message, m.GetStatus):
             return SimpleNamespace(standbys=self.standbys if message.mirrored == "people" else ())

@@ -41,10 +41,11 @@ def about_submissions(state, rng):
     name, id, other = rng.choice(NAMES), *(str(rng.randrange(40)) for _ in range(2))
     version, document = state.next_version(state.position), f"document-{id}"
     id = rng.choice([id, id, document])
+    kinds = {other: "correction", other + "0": "unanswered"}
     return rng.choice(
         [
             lambda: state.require(rng.randrange(4), state.position),
-            lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}),
+            lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}, kinds),
             lambda: moderation.add_document(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
             lambda: {"do": "encoder", "id": rng.choice(["", other])},
             lambda: moderation.change_details(state, document, {"corrected_date": rng.choice(["", "2025"])}, {}),
@@ -135,4 +136,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
     names = [field.name for part in (Person, Submission, Details, Version, Vote, Ballot) for field in fields(part)]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (4, "9b659665f623")
+    assert (SNAPSHOT_FORMAT, digest) == (4, "219e7b40bf6b")

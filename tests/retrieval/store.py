@@ -27,6 +27,7 @@ class Store:
         self.dates: dict[str, str] = {}
         self.encoder, self.encoder_off = "", False
         self.pieces: dict[str, bytes] = {}
+        self.corrections: list[m.CorrectionInfo] = []
         self.requests: list[m.Message] = []
         self.error: Exception | None = None
         self.trusted_only = False
@@ -57,6 +58,10 @@ class Store:
             return m.DocumentTexts(texts=tuple(texts.get(id, b"") for id in message.ids[:50]))
         if isinstance(message, m.ReadEncoderPiece):
             return m.EncoderPiece(data=self.pieces.get(message.sha256, b""))
+        if isinstance(message, m.ListCorrections):
+            new = tuple(one for one in self.corrections if one.id not in message.known)
+            ended = tuple(set(message.known) - {one.id for one in self.corrections})
+            return m.CorrectionList(new=new[:50], ended=ended, more=len(new) > 50)
         assert isinstance(message, m.ListDocuments)
         revision = hashlib.sha256(
             str(sorted((id, self.dates.get(id)) for _, id, _ in self.documents.values())).encode()

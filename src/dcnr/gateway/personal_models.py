@@ -18,6 +18,7 @@ from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
 from dcnr.people.examples import RatedExample
+from dcnr.retrieval.corrections import Corrections
 from dcnr.retrieval.library import Library
 from dcnr.session.release import CURRENT
 
@@ -30,6 +31,7 @@ class People:
 
     def __init__(self, calls: PeopleCalls, read_examples: ReadExamples, limits: Limits, library: Library) -> None:
         self.calls, self.library = calls, library
+        self.corrections = Corrections(calls, library)
         self._read_examples = read_examples
         self._reader = ThreadPoolExecutor(1)
         """The thread that reads uploads. Those of asyncio are needed by every chat request."""

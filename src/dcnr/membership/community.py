@@ -58,9 +58,10 @@ MEMBER_CALLS = frozenset(
     | {"FollowReplicas", "Answer", "ReportAnswer"}
     | {"Certify", "ListCertificates"}  # A certificate has the signature of an operator, whoever brings it.
     | {"ListPersonalKeys", "GetTally", "GetProvenance", "ListDocuments", "ReadDocuments", "ReadEncoderPiece"}
+    | {"ListCorrections"}
     # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
     | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
-    | {"UndoReview", "ListToCorrect", "UploadDocument"}
+    | {"UndoReview", "ListToCorrect", "UploadDocument", "SubmitQuestion"}
 )
 _GOVERNORS = frozenset(
     {
@@ -222,7 +223,7 @@ class Community:
 
     def check_call(self, caller: Caller, call: str) -> None:
         """Raises :class:`Refused` if the caller may not make this call."""
-        if call in ("ListDocuments", "ReadDocuments") and self.charter.trusted_documents:
+        if call in ("ListDocuments", "ReadDocuments", "ListCorrections") and self.charter.trusted_documents:
             allowed, missing = (
                 {PRODUCER, GOVERNOR, STANDBY},
                 "is for producers, governors and standbys, says the charter",

@@ -7,13 +7,13 @@ from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.people.log import Entry
-from dcnr.people.submissions import APPROVED, PENDING, REJECTED, REMOVED, WITHDRAWN, Submission, Submissions
+from dcnr.people.submissions import APPROVED, PENDING, REJECTED, REMOVED, UNANSWERED, WITHDRAWN, Submission, Submissions
 
 REASON_CHARACTERS = 500
 """Length limit of the reason for a rejection or removal. It stays in the log."""
 _NUMBER_DIGITS = 18
 """Longest name that is read as a submission's number. ``int`` raises for very long ones."""
-STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN)
+STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN, UNANSWERED)
 _OUTCOMES = {"remove": REMOVED, "reopen": PENDING, "delete": WITHDRAWN}
 """The status that each action of a producer gives a submission."""
 

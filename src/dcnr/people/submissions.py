@@ -20,6 +20,8 @@ DATASET = "community"
 PENDING, APPROVED, REJECTED, WITHDRAWN = "pending", "approved", "rejected", "withdrawn"
 REMOVED = "removed"
 """The status of an example that a producer has taken out. Its text stays, so that it can be reopened."""
+UNANSWERED = "unanswered"
+"""The status of a question that the documents do not answer. It is neither reviewed nor trained on."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -88,6 +90,8 @@ class Submissions(LogState):
         """Ids of deleted texts, including those that were stored but never logged. They cannot be submitted again."""
         self.queued: dict[str, str] = {}
         """The ids under which standbys have queued submissions that were logged with another id, or were withdrawn first ('')."""
+        self.kinds: dict[str, str] = {}
+        """The :func:`~.corrections.kind_of` of the examples that have one, by id, the oldest first."""
         self.counts: Counter[str] = Counter()
         """Number of submissions by status."""
         self.approvals = 0
@@ -165,15 +169,21 @@ class Submissions(LogState):
         return {"do": "require", "approvals": approvals, "charter": charter}
 
     def submit(
-        self, author: str, trains: Mapping[str, bool], unix_s: float, corrects: Mapping[str, str] | None = None
+        self,
+        author: str,
+        trains: Mapping[str, bool],
+        unix_s: float,
+        corrects: Mapping[str, str] | None = None,
+        kinds: Mapping[str, str] | None = None,
     ) -> Entry | None:
         """Logs stored examples. By id, ``trains`` tells whether each has a good answer, and ``corrects`` which submission it corrects."""
         new = {id: good for id, good in trains.items() if id not in self.by_id}
         if not self.withdrawn.isdisjoint(new):
             raise Unavailable("the examples took too long to be stored: submit them again")
         entry: Entry = {"do": "submit", "person": author, "unix_s": unix_s, "texts": list(new.items())}
-        if corrected := {id: other for id, other in (corrects or {}).items() if other and id in new}:
-            entry["corrects"] = corrected
+        for name, by_id in (("corrects", corrects), ("kinds", kinds)):
+            if values := {id: value for id, value in (by_id or {}).items() if value and id in new}:
+                entry[name] = values
         return entry if new else None
 
     def deliver(
@@ -182,11 +192,12 @@ class Submissions(LogState):
         texts: Mapping[str, tuple[str, bool]],
         unix_s: float,
         corrects: Mapping[str, str] | None = None,
+        kinds: Mapping[str, str] | None = None,
     ) -> Entry | None:
         """Logs stored texts from a standby's queue, each once. ``texts`` has, by its id in the queue, each one's id in the store and
         whether it has a good answer. The two ids differ if the first was deleted as a text without an entry."""
         due = {queued: text for queued, text in texts.items() if self.awaits(queued)}
-        entry = self.submit(author, dict(due.values()), unix_s, corrects)
+        entry = self.submit(author, dict(due.values()), unix_s, corrects, kinds)
         if renamed := {queued: id for queued, (id, _) in due.items() if id != queued}:
             return (entry or {"do": "withdraw", "ids": []}) | {"queued": renamed}
         return entry
@@ -255,6 +266,7 @@ class Submissions(LogState):
         yield from (("details", [id, asdict(details)]) for id, details in self.details.items())
         yield from (("documents", one.id) for one in self.documents.values())
         yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
+        yield "kinds", self.kinds
         yield "encoder", self.encoder
         yield "withdrawn", sorted(self.withdrawn, key=str)
         for name in ("queued", "counts", "approvals", "held_out_questions", "_charter", "_changed_at", "_barred"):
@@ -295,6 +307,8 @@ class Submissions(LogState):
             case "submit":
                 author, unix_s = str(entry["person"]), float(entry["unix_s"])
                 for id, trains in entry["texts"]:
+                    if kind := entry.get("kinds", {}).get(id):
+                        self.kinds[id] = kind
                     self._add(id, author, unix_s, trains=trains, corrects=entry.get("corrects", {}).get(id, ""))
             case "document":
                 self._add_document(entry)
@@ -375,7 +389,9 @@ class Submissions(LogState):
         if submission.status != PENDING:
             return
         approvals = sum(submission.reviews.values())
-        if len(submission.reviews) - approvals >= max(self.approvals, 1):
+        if self.kinds.get(submission.id) == UNANSWERED:
+            self._become(submission, UNANSWERED)
+        elif len(submission.reviews) - approvals >= max(self.approvals, 1):
             self._become(submission, REJECTED)
         elif approvals >= self.approvals or not submission.author:
             submission.approved_at = self.position

@@ -189,6 +189,44 @@ class ModerateSubmission(Message):
     """The caller's public key, as in :class:`AddDocument`."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SubmitQuestion(Message):
+    """Submits a question that the documents do not answer. Answered like :class:`~.people.SubmitExamples`."""
+
+    key: str
+    question: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListCorrections(Message):
+    """Asks how the corrections in force differ from those with the ids ``known``."""
+
+    known: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CorrectionInfo(Message):
+    """The public part of a correction: neither its author nor the bad answer."""
+
+    id: str
+    number: int
+    unix_s: float
+    question: str
+    answer: str
+    passages: tuple[str, ...]
+    spans: bytes = b"[]"
+    """The spans of each passage's excerpt as JSON; an empty list = the passages are whole."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CorrectionList(Message):
+    new: tuple[CorrectionInfo, ...]
+    ended: tuple[str, ...]
+    """The known ids whose corrections must not be served."""
+    more: bool
+
+
+CorrectionRequest = SubmitQuestion | ListCorrections
 EncoderRequest = AddEncoderPiece | SetEncoder | ReadEncoderPiece
 DocumentRequest = (
     AddDocument | UploadDocument | ListDocuments | ReadDocuments | SetDocumentDate | KeepAddressing | EncoderRequest

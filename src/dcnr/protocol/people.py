@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.protocol.base import Message
-from dcnr.protocol.documents import DocumentRequest, ModerationRequest
+from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -283,5 +283,6 @@ PeopleRequest = (
     | GetProvenance
     | DocumentRequest
     | ModerationRequest
+    | CorrectionRequest
 )
 """The requests of this module and of :mod:`~dcnr.protocol.documents`, without their replies."""

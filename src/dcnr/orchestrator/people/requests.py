@@ -16,6 +16,7 @@ from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.corrections import list_corrections
 from dcnr.orchestrator.people.documents import StoredDocuments
 from dcnr.orchestrator.people.encoder import StoredEncoder
 from dcnr.orchestrator.people.moderation import Moderation
@@ -25,6 +26,7 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
+from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
@@ -90,6 +92,11 @@ class People:
                 return self._profile(person)
             case m.SubmitExamples(key=key, examples=examples):
                 return await self._submissions.submit((await self._person(key)).id, examples)
+            case m.SubmitQuestion(key=key, question=question):
+                return await self._submissions.submit((await self._person(key)).id, [unanswered(question).to_bytes()])
+            case m.ListCorrections(known=known):
+                directory = await self._directory.fresh()
+                return await list_corrections(self._effects, self._submissions, directory, frozenset(known))
             case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
                 return await self._submissions.withdraw((await self._person(key)).id, None if everything else ids)
             case m.ListSubmissions(key=key, before=before, documents=documents):

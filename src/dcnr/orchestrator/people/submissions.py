@@ -18,6 +18,7 @@ from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.people import moderation
+from dcnr.people.corrections import kind_of
 from dcnr.people.documents import DocumentText
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
 from dcnr.people.log import DOCUMENT, DOCUMENTS, TEXTS, Entry, submission_of, text_key, tombstone_key
@@ -79,7 +80,8 @@ class StoredSubmissions:
         await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
         trains = {id: bool(example.chosen) for (id, _), example in zip(texts, examples, strict=True)}
         corrects = {id: example.corrects for (id, _), example in zip(texts, examples, strict=True)}
-        await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s(), corrects))
+        kinds = {id: kind_of(example) for (id, _), example in zip(texts, examples, strict=True)}
+        await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s(), corrects, kinds))
         return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
 
     def count(self, person: str, examples: int) -> None:
@@ -96,7 +98,8 @@ class StoredSubmissions:
         await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
         logged = {id: (text[0], bool(queued[id].chosen)) for id, text in texts.items()}
         corrects = {text[0]: queued[id].corrects for id, text in texts.items()}
-        await self.log.commit(lambda state: state.deliver(person, logged, unix_s, corrects))
+        kinds = {text[0]: kind_of(queued[id]) for id, text in texts.items()}
+        await self.log.commit(lambda state: state.deliver(person, logged, unix_s, corrects, kinds))
 
     async def retract(self, person: str, queued: str) -> None:
         """Withdraws a submission by its id in a standby's queue, whether or not it has arrived."""

@@ -24,12 +24,12 @@ from dcnr.protocol import messages as m
 from dcnr.session.log import signed_to_json
 from dcnr.session.standby import DISTRUSTED, FINDING, PREFIX, MirrorCompleted, StoreSeen, queue_key
 
-_ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents
+_ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrections
 """The requests that a standby answers however old its copy is."""
 _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally),
-    *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions),
+    *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions),
     *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),
 )
 """The requests that a standby answers unless its copy is stale."""
@@ -145,6 +145,9 @@ class StandbyRole:
                 return None
             case m.GetNetwork(network=id):
                 return await self._definition(id)
+            case m.ListCorrections(known=known):
+                # The mirror may lack a withdrawal that the store or another standby has confirmed to its author.
+                return m.CorrectionList(new=(), ended=known, more=False)
             case m.GetStatus():
                 status = await default()
                 assert isinstance(status, m.Status)

@@ -24,11 +24,11 @@ FORWARDED = (
     *(m.FollowReplicas, m.ReportAnswer, m.Generate, m.Forward),
     *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.GetProvenance),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
-    *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece),
+    *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece, m.SubmitQuestion, m.ListCorrections),
     *(m.GetTally, m.PrepareBallot, m.CastBallot),
 )
 """The requests that a standby makes at the store in its own name for its clients: those that every member may make, and ballots."""
-_QUEUED = m.SubmitExamples | m.WithdrawExamples | m.ListSubmissions
+_QUEUED = m.SubmitExamples | m.WithdrawExamples | m.ListSubmissions | m.CorrectionRequest
 _STORE, _OWN = "store", "own"
 _Updates = asyncio.Queue[tuple[str, m.Message | None]]
 """Updates of a model's replicas, each with its origin; ``None`` = the origin has stopped sending them."""

@@ -3085,6 +3085,48 @@ class ListToCorrect(_message.Message):
     before: int
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
+class SubmitQuestion(_message.Message):
+    __slots__ = ("key", "question")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    QUESTION_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    question: str
+    def __init__(self, key: _Optional[str] = ..., question: _Optional[str] = ...) -> None: ...
+
+class ListCorrections(_message.Message):
+    __slots__ = ("known",)
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    known: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, known: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CorrectionInfo(_message.Message):
+    __slots__ = ("id", "number", "unix_s", "question", "answer", "passages", "spans")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    QUESTION_FIELD_NUMBER: _ClassVar[int]
+    ANSWER_FIELD_NUMBER: _ClassVar[int]
+    PASSAGES_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    number: int
+    unix_s: float
+    question: str
+    answer: str
+    passages: _containers.RepeatedScalarFieldContainer[str]
+    spans: bytes
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., unix_s: _Optional[float] = ..., question: _Optional[str] = ..., answer: _Optional[str] = ..., passages: _Optional[_Iterable[str]] = ..., spans: _Optional[bytes] = ...) -> None: ...
+
+class CorrectionList(_message.Message):
+    __slots__ = ("new", "ended", "more")
+    NEW_FIELD_NUMBER: _ClassVar[int]
+    ENDED_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    new: _containers.RepeatedCompositeFieldContainer[CorrectionInfo]
+    ended: _containers.RepeatedScalarFieldContainer[str]
+    more: bool
+    def __init__(self, new: _Optional[_Iterable[_Union[CorrectionInfo, _Mapping]]] = ..., ended: _Optional[_Iterable[str]] = ..., more: bool = ...) -> None: ...
+
 class SearchSubmissions(_message.Message):
     __slots__ = ("status", "text", "before", "documents", "submission")
     STATUS_FIELD_NUMBER: _ClassVar[int]

@@ -1,0 +1,53 @@
+"""Decides which submissions are corrections that everybody gets as answers, and which are unanswered questions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dcnr.errors import InvalidData
+from dcnr.people.directory import Directory
+from dcnr.people.examples import RatedExample
+from dcnr.people.submissions import APPROVED, PENDING, UNANSWERED, Submission, Submissions
+
+QUESTION_CHARACTERS = 500
+"""Length limit of an unanswered question, and of the question of a correction that is served."""
+_CORRECTION, _PUBLIC = "correction", "public"
+_NO_ANSWER = "(This question is unanswered.)"
+"""The bad answer with which an unanswered question is stored, so that older versions can read it as an example."""
+
+
+def unanswered(question: str) -> RatedExample:
+    """Returns the submission for an unanswered question. Raises :class:`InvalidData`."""
+    question = " ".join(question.split())
+    if not 0 < len(question) <= QUESTION_CHARACTERS:
+        raise InvalidData(f"expected a question of 1 to {QUESTION_CHARACTERS} characters, found {len(question):,}")
+    return RatedExample.from_json({"prompt": [{"role": "user", "content": question}], "rejected": _NO_ANSWER})
+
+
+def kind_of(example: RatedExample) -> str:
+    """Returns the example's value in :attr:`Submissions.kinds`; '' = it needs none."""
+    if len(example.prompt) > 1 or len(example.prompt[0]["content"]) > QUESTION_CHARACTERS:
+        return ""
+    if example.rejected == _NO_ANSWER and not example.chosen:
+        return UNANSWERED
+    if not example.public:
+        return ""
+    return _CORRECTION if example.chosen and (example.rejected or example.corrects) else _PUBLIC
+
+
+def in_force(state: Submissions, directory: Directory, *, needs_review: bool) -> Iterator[Submission]:
+    """Yields the corrections that may be served, the newest first. ``needs_review``: only those that a person has approved, and not
+    those that count as approved because review is off."""
+
+    def is_shared(one: Submission) -> bool:
+        is_public = state.kinds.get(one.id) in (_CORRECTION, _PUBLIC)
+        return is_public and one.status in (PENDING, APPROVED) and directory.get(one.author) is not None
+
+    for id, kind in reversed(state.kinds.items()):
+        one = state.by_id[id]
+        is_reviewed = one.status == APPROVED and (any(one.reviews.values()) or not needs_review)
+        rated = state.by_id.get(one.corrects)
+        # The correction of another person's bad answer has that person's question.
+        has_consent = rated is None or rated.trains or rated.author == one.author or is_shared(rated)
+        if kind == _CORRECTION and is_reviewed and is_shared(one) and has_consent:
+            yield one
