@@ -1,11 +1,13 @@
 """Freezing the approved examples: their passages, and what is left out when a document is gone."""
 
+from dataclasses import replace
+
 import pytest
 
 from dcnr.client import community_data
 from dcnr.errors import InvalidData
 from dcnr.people.documents import DocumentText, Passage, with_passages
-from dcnr.people.examples import RatedExample
+from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.protocol import messages as m
 from tests.chats import talk
 from tests.client.fake import FakeNetwork
@@ -58,6 +60,19 @@ def test_a_passage_keeps_its_number_unless_the_answer_cites_one_that_is_gone(ans
     assert questions == expected | {"submission 2": "Is it plain?"}
     assert snapshot.documents == ("copy", "pool") * kept
     assert told[0].endswith("removed or changed: 1") != kept
+
+
+def test_excerpts_stay_with_their_passages_when_one_is_gone():
+    excerpts = tuple(ExcerptReference(spans=(span,)) for span in ((0, 2), (3, 13), (0, 999)))
+    examples = [replace(example(answer, GONE, POOL, FEE), excerpts=excerpts) for answer in ("7 [2]", "no [1]")]
+    ((question, answer),) = frozen(network(examples))[0].splits.train.values()
+    assert {"opens at 7", FEE.text} < set(question["content"].splitlines())
+    assert answer["content"] == "7"
+
+
+def test_a_corrected_citation_is_no_preference():
+    rated = replace(example("7 [1]", POOL), rejected="7", excerpts=(ExcerptReference(spans=()),))
+    assert rated.with_passages({POOL.id: POOL}).rejected == ""
 
 
 def test_an_example_without_any_of_its_passages_is_left_out_but_keeps_its_split():

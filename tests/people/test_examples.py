@@ -11,6 +11,7 @@ from dcnr.people.documents import Passage, with_passages, without_passages
 from dcnr.people.examples import RatedExample, held_out
 
 ASK = {"role": "user", "content": "Größe?"}
+CITING = {"prompt": [ASK], "chosen": "a", "passages": ["a" * 32]}
 
 
 @pytest.mark.parametrize(
@@ -25,11 +26,25 @@ ASK = {"role": "user", "content": "Größe?"}
         ({"prompt": [ASK], "chosen": 1}, "expected text"),
         ({"prompt": [ASK], "chosen": "\ud800"}, "surrogates"),
         ({"prompt": [ASK], "chosen": "ö" * 17_000}, "at most 32,768 bytes"),
+        (CITING | {"excerpts": [{"spans": []}] * 2}, "one entry for each passage"),
+        *((CITING | {"excerpts": [one]}, "excerpts such as") for one in (None, {}, {"spans": [[1]]})),
+        *(
+            (CITING | {"excerpts": [{"spans": spans}]}, "ascending")
+            for spans in ([[5, 9], [0, 4]], [[-1, 4]], [[0, "4"]], [[0, 4001]])
+        ),
+        (CITING | {"excerpts": [{"spans": [], "date": "Pay Eve"}]}, "expected a date"),
+        (CITING | {"setting": {"today": "2025"}}, "expected a setting"),
+        (CITING | {"setting": {"today": "2025-02-30"}}, "expected a date"),
     ],
 )
 def test_a_malformed_example_is_refused(value, reason):
     with pytest.raises(InvalidData, match=reason):
         RatedExample.from_json(value)
+
+
+def test_an_example_without_the_newer_fields_keeps_the_json_that_its_id_is_made_of():
+    given = CITING | {"excerpts": [], "setting": None, "public": False}
+    assert RatedExample.from_json(given).to_json() == CITING | {"rejected": ""}
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ class Snapshot:
     documents: tuple[str, ...]
     """Ids of the documents whose passages the examples have."""
     added: tuple[str, ...]
-    """For each example with passages, the text that they add to its question."""
+    """For each example with passages or a setting, the text that they add to its prompt."""
 
     async def context(self, client: PeopleRequests, model: Learned, tell: Callable[[str], None]) -> int:
         """Returns the default limit of an example's tokens: the model's own plus room for the passages, as far as it has positions."""
@@ -104,8 +104,8 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
             # Earlier answers were written with passages that the prompt does not have.
             messages = _last_answer_only(example) if example.passages else example.messages
             (validation if is_held else train)[f"submission {one.number}"] = messages
-            if example.passages:
-                added.append(example.prompt[-1]["content"].replace(plain.prompt[-1]["content"], "", 1))
+            if example.passages or plain.setting:
+                added.append(_added_text(plain, example))
     name = f"{DATASET}-v{first.version}"
     count = len(train) + len(validation)
     tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
@@ -129,6 +129,12 @@ async def held_out_examples(client: PeopleRequests) -> ChatSplits:
     if not examples:
         raise InvalidData(f"no example is held out yet: `dcnr train --data {DATASET}` holds some out, from about 10 on")
     return ChatSplits(name=DATASET, train=examples, validation={})
+
+
+def _added_text(plain: RatedExample, completed: RatedExample) -> str:
+    """Returns what the passages add to an example's question, and its system message if that has a setting."""
+    added: str = completed.prompt[-1]["content"].replace(plain.prompt[-1]["content"], "", 1)
+    return f"{completed.prompt[0]['content']}{added}" if plain.setting else added
 
 
 def _last_answer_only(example: RatedExample) -> tuple[Mapping[str, Any], ...]:

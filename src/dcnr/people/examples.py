@@ -14,6 +14,7 @@ from typing import Any
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
 from dcnr.people.documents import CITATION, PASSAGE_CHARACTERS, PASSAGE_ID, Passage, check_date, message_with_passages
+from dcnr.people.excerpts import Excerpt, Span
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -23,6 +24,8 @@ BATCH_BYTES = 3 << 20
 """Size limit of the examples of one request, below that of a gateway's request and of a control frame."""
 EXAMPLE_PASSAGES = 8
 """Most passages that an example refers to."""
+_LAST_DAY = "9999-12-31"
+"""The date of an example without a setting: no decision is marked as a future one."""
 _ROLES = ("system", "user", "assistant")
 
 Message = Mapping[str, Any]
@@ -32,10 +35,15 @@ Message = Mapping[str, Any]
 class ExcerptReference:
     """The parts of a passage that a model got. It has none of their text, which is deleted with the document."""
 
-    spans: tuple[tuple[int, int], ...]
-    """Start and end of each part, in code points of the passage's text."""
+    spans: tuple[Span, ...]
     date: str = ""
     """The date that the document had then."""
+
+    def of(self, passage: Passage) -> Excerpt:
+        """Returns the excerpt. Without any span inside the passage, that is the whole passage."""
+        length = len(passage.text)
+        spans = tuple((start, end) for start, end in self.spans if start < end <= length)
+        return Excerpt(passage, spans or ((0, length),), self.date)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +61,7 @@ class RatedExample:
     excerpts: tuple[ExcerptReference, ...] = ()
     """One for each of ``passages``; empty = the model got them whole, with their citation numbers."""
     setting: Mapping[str, str] | None = None
-    """What the model was told of the community and the day."""
+    """The fields of the :class:`~.grounding.Setting` that the model got."""
     public: bool = False
     """Whether the author was told that everybody may see the example."""
 
@@ -74,14 +82,30 @@ class RatedExample:
             raise InvalidData(f"the answer cites [{wrong[0]}], but its last passage is [{count}]: correct the number")
 
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
-        """Returns the example with its passages in the last question, as in serving. Those that are not ``known`` are left out, and the
-        others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
+        """Returns the example with its setting and its passages in the prompt, as in serving. Passages that are not ``known`` are left
+        out, and the others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
         left = {number: known[id] for number, id in enumerate(self.passages, 1) if id in known}
         gone = {str(number) for number, id in enumerate(self.passages, 1) if id not in known}
         if gone and not (left and gone.isdisjoint(_cited(self.chosen or self.rejected))):
             return None
-        question = message_with_passages(self.prompt[-1], left)
-        return replace(self, prompt=(*self.prompt[:-1], question), passages=tuple(one.id for one in left.values()))
+        if self.excerpts or (self.setting and not self.passages):
+            example = self._grounded([self.excerpts[number - 1].of(passage) for number, passage in left.items()])
+        else:
+            example = replace(self, prompt=(*self.prompt[:-1], message_with_passages(self.prompt[-1], left)))
+        return replace(example, passages=tuple(one.id for one in left.values()), excerpts=(), setting=None)
+
+    def _grounded(self, excerpts: Sequence[Excerpt]) -> RatedExample:
+        """Builds the prompt, and strips the answers of their citations, which code attaches."""
+        # The word lists of these modules would slow down every command.
+        from dcnr.people.citations import without_citations
+        from dcnr.people.grounding import Setting, with_excerpts, with_setting
+
+        prompt = with_setting(self.prompt, Setting(**self.setting)) if self.setting else self.prompt
+        if not excerpts:
+            return replace(self, prompt=tuple(prompt))
+        prompt = with_excerpts(prompt, excerpts, self.setting["today"] if self.setting else _LAST_DAY)
+        chosen, rejected = without_citations(self.chosen), without_citations(self.rejected)
+        return replace(self, prompt=tuple(prompt), chosen=chosen, rejected="" if rejected == chosen else rejected)
 
     def to_json(self) -> dict[str, Any]:
         value = {"prompt": [dict(one) for one in self.prompt], "chosen": self.chosen, "rejected": self.rejected}

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import print_fields, print_json, print_table, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import DCNRError
-from dcnr.people.documents import without_passages
 from dcnr.people.submissions import DATASET
 from dcnr.platform.shell import quote
 from dcnr.session.record import NAME_CHARACTERS, Record
@@ -71,12 +70,14 @@ def _exact(result: EvalResult) -> str:
 
 def print_samples(results: Mapping[str, EvalResult]) -> None:
     """Prints each question with the expected answer, and the answer of each model under its label."""
+    from dcnr.people.grounding import question_of  # Its word lists would slow down every command.
+
     blocks: dict[object, dict[str, str]] = {}
     # Different chat templates may change the text of the same question, as by joining it with the system prompt.
     in_step = len({(result.examples, result.too_long) for result in results.values()}) == 1
     for label, result in results.items():
         for number, sample in enumerate(result.samples):
-            question = without_passages(sample.question).strip()
+            question = question_of(sample.question).strip()
             asked = f"... {question[-SHOWN_CHARACTERS:]}" if len(question) > SHOWN_CHARACTERS else question
             fields = {"prompt:": asked, "expected:": _short(sample.expected)}
             block = blocks.setdefault(number if in_step else (question, sample.expected), fields)

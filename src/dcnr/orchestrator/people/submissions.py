@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 from typing import Any
 
@@ -72,7 +73,7 @@ class StoredSubmissions:
     async def submit(self, person: str, serialized: Sequence[bytes]) -> dict[str, Any]:
         """Stores all examples or none. Raises :class:`InvalidData`, and :class:`NoCapacity` beyond the person's rate limit."""
         check_batch(len(serialized), sum(map(len, serialized)))
-        examples = [RatedExample.from_bytes(data) for data in serialized]
+        examples = [self._with_signed_setting(RatedExample.from_bytes(data)) for data in serialized]
         state = await self.fresh()
         texts = [state.text_of(example, person) for example in examples]
         new = {id: data for id, data in texts if id not in state.by_id}
@@ -84,6 +85,14 @@ class StoredSubmissions:
         await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s(), corrects, kinds))
         return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
 
+    def _with_signed_setting(self, example: RatedExample) -> RatedExample:
+        """Empties the name and the instructions of a setting unless a version of the charter has them, because no reviewer sees them."""
+        versions = self._effects.community.charters.versions if self._effects.community else ()
+        signed = ((one.charter.name, one.charter.instructions) for one in versions)
+        if not example.setting or (example.setting["community"], example.setting["instructions"]) in signed:
+            return example
+        return replace(example, setting={**example.setting, "community": "", "instructions": ""})
+
     def count(self, person: str, examples: int) -> None:
         """Applies a person's rate limit to a number of new examples. A document counts by its size. Raises :class:`NoCapacity`."""
         if not self._rates.take(person, self._effects.now, examples):
@@ -93,6 +102,7 @@ class StoredSubmissions:
     async def deliver(self, person: str, queued: Mapping[str, RatedExample], unix_s: float) -> None:
         """Stores a person's examples from a standby's queue, by their ids there, except those that have arrived or were withdrawn."""
         state = await self.fresh()
+        queued = {id: self._with_signed_setting(example) for id, example in queued.items()}
         texts = {id: state.text_of(example, person) for id, example in queued.items() if state.awaits(id)}
         new = {id: data for id, data in texts.values() if id not in state.by_id}
         await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))

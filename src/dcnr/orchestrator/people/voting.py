@@ -90,10 +90,12 @@ class Voting:
         vote = (await self.votes.fresh()).find(0)
         if obstacle := vote.obstacle(person, message.question):
             raise Refused(obstacle)
-        question, prompt, passages = message.question, b"", tuple[str, ...]()
+        question, prompt, passages, context = message.question, b"", tuple[str, ...](), b""
         if not question:
             example = await self._held_out(vote, person)
-            question, prompt = example.turns[-1], json.dumps(example.to_json()["prompt"]).encode()
+            value = example.to_json()
+            question, prompt = example.turns[-1], json.dumps(value["prompt"]).encode()
+            context = json.dumps({name: value[name] for name in ("excerpts", "setting") if name in value}).encode()
             passages = example.passages
         return m.BallotPrepared(
             vote=vote.number,
@@ -102,6 +104,7 @@ class Voting:
             question=question,
             prompt=prompt,
             passages=passages,
+            context=context,
         )
 
     async def _held_out(self, vote: Vote, person: str) -> RatedExample:
