@@ -10,7 +10,8 @@ import aiohttp
 import openai
 import pytest
 
-from dcnr.people.documents import Passage, with_passages
+from dcnr.people.documents import Passage
+from dcnr.people.grounding import Excerpt, Setting, with_excerpts, with_setting
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, Network, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator
@@ -33,10 +34,10 @@ class WithDocuments(Orchestrator):
 
 
 @asynccontextmanager
-async def member(model, store=None, **more):
+async def member(model, store=None, limits=None, **more):
     """The official client, with a personal key."""
     async with (
-        served(model, KEYED, calls=WithDocuments(store=store or Store(**CLUB), **more)) as url,
+        served(model, KEYED, calls=WithDocuments(store=store or Store(**CLUB), **more), **limits or {}) as url,
         openai.AsyncOpenAI(base_url=f"{url}/v1", api_key=ANA, max_retries=0) as client,
     ):
         yield client
@@ -56,7 +57,15 @@ def read(model):
 
 def shown(sources):
     """The user message for exactly these sources."""
-    return with_passages(QUESTION, {one["number"]: Passage(title=one["title"], text=one["text"]) for one in sources})
+    excerpts = [
+        Excerpt(Passage(title=one["title"], text=one["text"]), tuple(map(tuple, one["spans"])), "") for one in sources
+    ]
+    return with_excerpts(user(QUESTION), excerpts, "2025-01-01")[0]["content"]
+
+
+def system(reply):
+    """The beginning of the prompt for a reply's setting."""
+    return f"system: {with_setting([], Setting(**reply.setting))[0]['content']}\n" if hasattr(reply, "setting") else ""
 
 
 async def test_a_field_or_a_model_name_gives_the_sources_in_every_form_of_response():
@@ -76,8 +85,8 @@ async def test_a_field_or_a_model_name_gives_the_sources_in_every_form_of_respon
     assert (whole.model, whole.choices[0].message.content) == ("current+documents", response.output_text)
     assert nothing.sources == []
     assert not any(hasattr(one, "sources") for one in (*rest, plain))
-    asked = [*[shown(whole.sources)] * 4, "Who invented quantum gravity?", QUESTION]
-    assert read(model) == [f"user: {text}\n" for text in asked]
+    asked = [*[shown(whole.sources)] * 4, "Who invented quantum gravity?"]
+    assert read(model) == [*(f"{system(whole)}user: {text}\n" for text in asked), f"user: {QUESTION}\n"]
 
 
 async def test_the_names_are_listed_last_and_only_while_there_are_documents():
@@ -93,12 +102,13 @@ async def test_the_names_are_listed_last_and_only_while_there_are_documents():
 async def test_a_small_context_gets_fewer_passages():
     model, counts = Model(), []
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
-        for model.context in (4000, 850, 650, 350, 200):
-            sources = (await ask(client, user(QUESTION))).sources
-            assert read(model)[-1] == f"user: {shown(sources)}\n"
+        for model.context in (4000, 650, 350, 200, 100):
+            reply = await ask(client, user(QUESTION))
+            sources = reply.sources
+            assert read(model)[-1] == f"{system(reply)}user: {shown(sources)}\n"
             assert model.asked[-1]["max_tokens"] >= model.context // (8 if len(sources) == 1 else 4)
             counts.append(len(sources))
-    assert counts == [3, 2, 1, 1, 0]
+    assert counts == [5, 4, 1, 1, 0]
 
 
 async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversation_alone():
@@ -124,7 +134,7 @@ async def pair(client, **body):
         return json.loads((await response.text()).removeprefix("data: "))
 
 
-@pytest.mark.parametrize("contexts", [(4000, 600), (600, 4000)])
+@pytest.mark.parametrize("contexts", [(4000, 200), (200, 4000)])
 async def test_both_answers_of_a_ballot_get_the_passages_that_fit_the_smaller_context(contexts):
     models = {name: Model(context=size) for name, size in zip(("current", "owner/small"), contexts, strict=True)}
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Self
@@ -114,6 +114,11 @@ class Answers:
         """The subscription to the model's replicas."""
         return self._replicas
 
+    @property
+    def busy(self) -> bool:
+        """Whether a replica has an open request of this client."""
+        return bool(self._open_requests)
+
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
         return await choose_generator(self, tokens=tokens) is not None
@@ -132,6 +137,7 @@ class Answers:
         cache_salt: str = "",
         constraint: m.Constraint | None = None,
         trusted_only: bool = False,
+        prefer: Collection[PeerId] = (),
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
@@ -139,6 +145,7 @@ class Answers:
         ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
         Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
         ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
+        ``prefer``: PNodes that have the prompt's beginning in their prefix cache.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``.
@@ -158,7 +165,9 @@ class Answers:
                 cache_salt=cache_salt,
                 constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
             )
-            completion = _Completion(request=request, tokenizer=model.tokenizer, trusted_only=trusted_only)
+            completion = _Completion(
+                request=request, tokenizer=model.tokenizer, trusted_only=trusted_only, prefer=prefer
+            )
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
                     yield replace(completion.origin, finish=finish)
@@ -293,7 +302,7 @@ class Answers:
                     key=lambda one: (
                         one.serving_class != completion.serving_class,
                         completion.room(one) < whole,
-                        self._cost(one),
+                        self._cost(one, completion.prefer),
                     ),
                 )
             if ready and isinstance(completion.lost, NoCapacity) and not completion.given:
@@ -308,13 +317,14 @@ class Answers:
         failure = self._failures.get(_identity(replica))
         return 0.0 if failure is None else failure.until
 
-    def _cost(self, replica: m.Replica) -> tuple[bool, bool, float]:
-        """Sort key that picks a replica for a request: first those without a queue, then trusted ones, then by expected latency. A batch
-        job keeps all replicas equally busy, so that the faster ones get more requests."""
+    def _cost(self, replica: m.Replica, prefer: Collection[PeerId]) -> tuple[bool, bool, float]:
+        """Sort key that picks a replica for a request: first those without a queue, then trusted ones, then preferred ones, then by
+        expected latency. A batch job keeps all replicas equally busy, so that the faster ones get more requests."""
         if self._batch_job:
             return False, False, self._open_requests.get(replica.token, 0)
         others = max(replica.open + replica.waiting, self._open_requests.get(replica.token, 0))
-        return replica.waiting > 0, replica.audited, replica.latency_s + (1 + others) / max(replica.tokens_per_s, 1e-9)
+        latency_s = replica.latency_s + (1 + others) / max(replica.tokens_per_s, 1e-9)
+        return replica.waiting > 0, replica.audited, 0.0 if replica.peer in prefer else latency_s
 
     def _record_failure(self, replica: m.Replica, completion: _Completion, error: DCNRError, asked_at: float) -> None:
         """Backs off from a replica. Repeated failures are reported: the orchestrator cannot see that this client does not reach a PNode."""
@@ -350,6 +360,7 @@ class _Completion:
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
     trusted_only: bool
+    prefer: Collection[PeerId]
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)

@@ -30,7 +30,7 @@ from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.passages import PASSAGES_MOST, allowed_model, numbered, prompt_with_sources
+from dcnr.gateway.passages import allowed_model, current_date, numbered, prompt_with_sources
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import TextModel
 from dcnr.gateway.truncation import prompt_room
@@ -118,7 +118,7 @@ async def _prompts(
     asked, prompts = Fields({"messages": messages, "chat_template_kwargs": {"enable_thinking": False}}), []
     for model in models:
         chat, room = await read_chat_input(asked, model, limits), prompt_room(model, limits.ballot_tokens)
-        prompt, given = await prompt_with_sources(model, chat, sources, room)
+        prompt, given = await prompt_with_sources(model, chat, sources, room, current_date())
         if len(given) < len(sources):
             return await _prompts(models, messages, given, limits)
         prompts.append(prompt)
@@ -163,7 +163,7 @@ def routes() -> list[Route]:
             known = await library.passages(prepared.passages)
             found = [known[id] for id in prepared.passages if id in known]
         else:
-            found = await library.search(messages, PASSAGES_MOST)
+            found = list((await library.find(messages, current_date())).sources)
         models = [allowed_model(model, library, found) if found else model for model in models]
         prompts, sources = await _prompts(models, messages, found, gateway.limits)
         # While a model loads, the pair takes no slot from those who chat.

@@ -11,7 +11,8 @@ from starlette.routing import Route
 
 from dcnr.completions.text_stream import TextChunk
 from dcnr.completions.tools import Tool
-from dcnr.gateway.generation import gateway_of, read_chat, read_request
+from dcnr.gateway.chats import read_chat
+from dcnr.gateway.generation import gateway_of, read_request
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
 from dcnr.inference.chat.output import ToolCall

@@ -14,7 +14,7 @@ from starlette.routing import Route
 from dcnr.completions.fields import Fields
 from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.personal_models import People
+from dcnr.gateway.personal_models import People, shared_model
 from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.people.document_hints import addressing_quotes
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
@@ -81,13 +81,17 @@ async def _consent(request: Request, fields: Fields) -> dict[str, Any]:
 async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
     """Returns whether a model is ready. Asking makes PNodes load it, so that it is ready when the first message is typed."""
     model = await gateway_of(request).network.model(request.query_params.get("model", CURRENT))
+    people = people_of(request)
+    if not people.library.count:
+        await people.library.refresh()
     serving = model.serving
     return {
         "name": serving.name,
         "ready": serving.replicas > 0,
         "progress": serving.progress,
         "reason": serving.reason,
-        "queue": people_of(request).queue.waiting,
+        "queue": people.queue.waiting,
+        "gate": people.calibrations.state(shared_model(model)) if people.library.count else "off",
         "thinking_switch": has_thinking_switch(model.chat_template),
     }
 

@@ -1,4 +1,4 @@
-"""Parses the requests of all generating endpoints: their model, their conversation with its passages, and their completions."""
+"""Parses the requests of all generating endpoints: their model and their completions."""
 
 from __future__ import annotations
 
@@ -9,34 +9,19 @@ from typing import Any
 from starlette.requests import Request
 
 from dcnr.completions.fields import Fields
-from dcnr.completions.messages import read_chat_input
-from dcnr.completions.parameters import (
-    read_completions,
-    read_length,
-)
-from dcnr.completions.ports import Prompt
-from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
-from dcnr.completions.structured import Structure, read_structure
+from dcnr.completions.structured import Structure
 from dcnr.completions.text_stream import CompletionParams
 from dcnr.completions.tools import Tool
 from dcnr.config import Limits
 from dcnr.errors import UnknownName
+from dcnr.gateway.gate import GateQuestion
 from dcnr.gateway.monitoring import Metrics
-from dcnr.gateway.passages import (
-    DOCUMENTS_SUFFIX,
-    PASSAGES_MOST,
-    SOURCES_TEMPERATURE,
-    allowed_model,
-    numbered,
-    prompt_with_sources,
-    reserved_tokens,
-)
+from dcnr.gateway.passages import DOCUMENTS_SUFFIX
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModel, TextModels
-from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.gateway.unsupported import refuse_unsupported
-from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.people.grounding import Excerpt
 from dcnr.session.release import CURRENT
 
 
@@ -100,58 +85,26 @@ class GenerationRequest:
     """Whether every streamed chunk carries the token counts so far (``usage``). It has no effect without ``include_usage``."""
     about_prompt: Mapping[str, Any] = field(default_factory=dict)
     """The members of the response, or of its first chunk, that say what was added to the conversation or left out of it."""
+    citable: Sequence[Excerpt] | None = None
+    """The excerpts whose numbers are attached to the sentences that they support; ``None`` = the request does not search."""
+    fixed_text: str = ""
+    """The text of all completions, if no model generates them."""
+    gate: Gate | None = None
+
+    def reporting(self, **members: Any) -> GenerationRequest:
+        return replace(self, about_prompt={**self.about_prompt, **members})
+
+    def replaced_by(self, text: str, citable: Sequence[Excerpt] = ()) -> GenerationRequest:
+        return replace(self, fixed_text=text, prompts=(), citable=citable)
 
 
-async def read_chat(
-    gateway: Gateway, fields: Fields, model: TextModel, name: str, response_format: Fields, *, logprobs: int
-) -> GenerationRequest:
-    """Parses a request with a conversation in its field ``name``, for chat completions and the Responses API alike."""
-    if fields.flag("echo"):
-        raise fields.refused("echo", "only /v1/completions supports it")
-    model, prompt, about = await _read_prompt(gateway, fields, model, name)
-    if about.get("sources"):
-        fields = fields.with_defaults(temperature=min(own_sampling(model.generation).temperature, SOURCES_TEMPERATURE))
-    reasoning = reasoning_after(model, prompt)
-    structure = await read_structure(fields, response_format, model, gateway.limits, reasoning, prompt.thinking)
-    prompts = [prompt.tokens]
-    completions = await read_completions(
-        fields,
-        model,
-        prompts,
-        structure,
-        gateway.grammars,
-        gateway.limits,
-        name=name,
-        max_tokens=None,
-        chat=prompt,
-        logprobs=logprobs,
-    )
-    generation = read_generation(gateway, fields, model, prompts, structure, completions)
-    return replace(generation, about_prompt=about)
+@dataclass(frozen=True, slots=True)
+class Gate:
+    """The question that a model is asked before an answer, and what replaces the answer after a No."""
 
-
-async def _read_prompt(
-    gateway: Gateway, fields: Fields, model: TextModel, name: str
-) -> tuple[TextModel, Prompt, dict[str, Any]]:
-    """Adds passages to a conversation and leaves out old turns, as far as the request asks for either. Returns the model to use, the
-    prompt, and the response's JSON members that report these changes."""
-    limits, truncates = gateway.limits, fields.get("truncation") == "auto"
-    chat, about = await read_chat_input(fields, model, limits, name, any_length=truncates), dict[str, Any]()
-    searches, sources = fields.flag("search_documents"), []
-    reserved = 0
-    if searches and gateway.people is not None:
-        library = gateway.people.library
-        sources = await library.search(chat.messages, PASSAGES_MOST)
-        model = allowed_model(model, library, sources)
-        reserved = await reserved_tokens(model, sources) if library.count else 0
-    room = prompt_room(model, read_length(fields, limits.default_max_tokens, limits))
-    if truncates:
-        kept = await truncated(model, chat.messages, chat.variables, room - reserved)
-        about["omitted_messages"], chat = len(chat.messages) - len(kept), replace(chat, messages=kept)
-    prompt, given = await prompt_with_sources(model, chat, sources, room)
-    if searches:
-        about["sources"] = numbered(given)
-    return model, prompt, about
+    question: GateQuestion
+    threshold: float
+    unanswered: GenerationRequest
 
 
 def read_generation(

@@ -8,12 +8,14 @@ import secrets
 from collections.abc import AsyncGenerator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any, cast
 
 from dcnr.completions.outputs import TokenChunk
 from dcnr.config import Limits
 from dcnr.errors import Refused, UnknownName
+from dcnr.gateway.calibration import Calibrations
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
@@ -29,9 +31,17 @@ _TOKENS_PER_COMPLETION = 256
 class People:
     """The state that a gateway has for people: their keys, their queue and their documents."""
 
-    def __init__(self, calls: PeopleCalls, read_examples: ReadExamples, limits: Limits, library: Library) -> None:
+    def __init__(
+        self,
+        calls: PeopleCalls,
+        read_examples: ReadExamples,
+        limits: Limits,
+        library: Library,
+        thresholds: Path | None = None,
+    ) -> None:
         self.calls, self.library = calls, library
         self.corrections = Corrections(calls, library)
+        self.calibrations = Calibrations(thresholds)
         self._read_examples = read_examples
         self._reader = ThreadPoolExecutor(1)
         """The thread that reads uploads. Those of asyncio are needed by every chat request."""
@@ -76,6 +86,7 @@ class _QueuedModel:
     model: TextModel
     people: People
     caller: Caller
+    allows_bias: bool = False
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.model, name)
@@ -85,7 +96,7 @@ class _QueuedModel:
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         people, caller = self.people, self.caller
-        biased = (constraint := settings.get("constraint")) and constraint.logit_bias
+        biased = (constraint := settings.get("constraint")) and constraint.logit_bias and not self.allows_bias
         if people.keys.voting and (settings["logprobs"] >= 0 or settings["prompt_logprobs"] or biased):
             raise Refused(
                 "logprobs and logit_bias are not available while a vote is open: they would tell which answer is whose"
@@ -97,3 +108,13 @@ class _QueuedModel:
             async for chunk in chunks:
                 people.queue.charge(caller.person, len(chunk.tokens) / _TOKENS_PER_COMPLETION / caller.weight)
                 yield chunk
+
+
+def shared_model(model: TextModel) -> TextModel:
+    """The model without a person's queue and prefix cache, for the gateway's own requests."""
+    return model.model if isinstance(model, _QueuedModel) else model
+
+
+def allowing_bias(model: TextModel) -> TextModel:
+    """The model for the gate, whose logit bias is not the person's choice, and so is allowed while a vote is open."""
+    return cast(TextModel, replace(model, allows_bias=True)) if isinstance(model, _QueuedModel) else model

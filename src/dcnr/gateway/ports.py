@@ -27,6 +27,14 @@ class ServingState:
     """Share of the weights that the fastest loading replica has."""
     reason: str = ""
     """Why no replica is ready or loading."""
+    weights: str = ""
+    """Id of the replicas' weights with adapter and precision, with which fingerprints begin; '' = there is no replica."""
+    constraints: bool = False
+    """Whether a ready or loading replica supports a logit bias."""
+    trusted: bool = False
+    """Whether a ready or loading replica is on trusted PNodes."""
+    busy: bool = False
+    """Whether a replica is computing a request of this process."""
 
 
 class TextModel(LanguageModel, Protocol):

@@ -16,8 +16,9 @@ from dcnr.completions.fields import Fields
 from dcnr.completions.text_stream import TextChunk
 from dcnr.completions.tools import Tool
 from dcnr.errors import DCNRError
+from dcnr.gateway.chats import read_chat
 from dcnr.gateway.errors import described
-from dcnr.gateway.generation import GenerationRequest, gateway_of, read_chat, read_request
+from dcnr.gateway.generation import GenerationRequest, gateway_of, read_request
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event, respond
@@ -68,13 +69,11 @@ class _ItemWriter(ResponseWriter):
             "parallel_tool_calls": fields.flag("parallel_tool_calls", True),
             "reasoning": fields.mapping("reasoning", "an object") or None,
             "store": False,
-            "temperature": sampling.temperature,
             "text": {"format": {"type": "text"}} | fields.mapping("text", "an object"),
             "tool_choice": fields.get("tool_choice") or "auto",
             "tools": fields.get("tools") or [],
             "top_p": sampling.top_p,
             "truncation": fields.text("truncation", "disabled"),
-            **generation.about_prompt,
         }
 
     def whole(self, completions: list[TextChunk]) -> dict[str, Any]:
@@ -96,6 +95,9 @@ class _ItemWriter(ResponseWriter):
     def _events(self, chunk: TextChunk) -> Iterator[bytes]:
         if not self._begun:
             self._begun = True
+            # The gate may have replaced the request.
+            temperature = self.generation.completions[0].sampling.temperature
+            self._response |= {"temperature": temperature, **self.generation.about_prompt}
             yield self._event("response.created", response=self._response)
             yield self._event("response.in_progress", response=self._response)
         if chunk.reasoning:
@@ -111,6 +113,7 @@ class _ItemWriter(ResponseWriter):
             yield from self._close("completed" if chunk.calls else status)
             details = {"reason": "max_output_tokens"} if chunk.finish == LENGTH else None
             self._response |= {"status": status, "incomplete_details": details, "usage": self._usage()} | self.origin
+            self._response |= self.citations(0)
             yield self._event(f"response.{status}", response=self._response)
 
     def _is_open(self, kind: str) -> bool:

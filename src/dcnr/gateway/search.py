@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from starlette.requests import Request
 
 from dcnr.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, people_of, route
-from dcnr.gateway.passages import PASSAGES_MOST, numbered
+from dcnr.gateway.passages import current_date, numbered
+from dcnr.retrieval.index import Source
 
+_RESULTS_DEFAULT = 3
 _RESULTS_MOST = 20
 _IDS_MOST = 200
 
 
 async def _search(request: Request, fields: Fields) -> dict[str, Any]:
-    library, limit = people_of(request).library, fields.integer("limit", PASSAGES_MOST, 1, _RESULTS_MOST)
+    library, limit = people_of(request).library, fields.integer("limit", _RESULTS_DEFAULT, 1, _RESULTS_MOST)
     messages = [{"role": one.text("role"), "content": one.text("content")} for one in fields.objects("messages")]
     asked = messages or fields.text("query")
+    sources: Sequence[Source] = ()
     if not asked:
         await library.refresh()
-    sources = await library.search(asked, limit) if asked else []
+    elif fields.flag("excerpts"):
+        sources = (await library.find(messages or [{"role": "user", "content": asked}], current_date())).sources
+    else:
+        sources = await library.search(asked, limit)
     done, total = library.progress
     return {
         "sources": numbered(sources),

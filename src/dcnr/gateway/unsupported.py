@@ -38,6 +38,7 @@ _REPLACED = {
 _ONLY_IN_CHATS: Mapping[str, tuple[Any, ...]] = {
     "tools": _OFF,
     "search_documents": _OFF,
+    "community_prompt": _OFF,
     "tool_choice": (*_OFF, "none", "auto"),
     "include_reasoning": (True,),
 }

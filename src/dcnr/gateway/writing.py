@@ -7,17 +7,20 @@ import secrets
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import aclosing
-from dataclasses import dataclass
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, replace
 from typing import Any
 
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from dcnr.completions.text_stream import TextChunk, complete, interleave
-from dcnr.errors import DCNRError
+from dcnr.errors import DCNRError, NotInThisVersion
 from dcnr.gateway.errors import described
-from dcnr.gateway.generation import Gateway, GenerationRequest
+from dcnr.gateway.generation import Gate, Gateway, GenerationRequest
+from dcnr.gateway.personal_models import allowing_bias
+from dcnr.inference_types import STOP
+from dcnr.people.citations import Citer
 
 
 class ResponseWriter(ABC):
@@ -25,7 +28,7 @@ class ResponseWriter(ABC):
 
     def __init__(self, generation: GenerationRequest) -> None:
         self.generation = generation
-        self.prompt_tokens = sum(map(len, generation.prompts))
+        self._citers: dict[int, Citer] = {}
         self.total = TextChunk()
         """The counts and origins of all chunks so far, without their text."""
 
@@ -40,6 +43,25 @@ class ResponseWriter(ABC):
     @abstractmethod
     def end(self, error: DCNRError | None) -> bytes:
         """The last events of a stream."""
+
+    def cite(self, number: int, chunk: TextChunk) -> TextChunk:
+        """Inserts citations into the next chunk of completion ``number``."""
+        if not self.generation.citable:
+            return chunk
+        if number not in self._citers:
+            self._citers[number] = Citer(self.generation.citable)
+        citer = self._citers[number]
+        return replace(chunk, text=citer.push(chunk.text) + (citer.finish() if chunk.finish else ""))
+
+    def citations(self, number: int) -> dict[str, Any]:
+        """The member with the citations of a finished completion, if the request searches."""
+        if self.generation.citable is None:
+            return {}
+        return {"citations": self._citers[number].citations if number in self._citers else []}
+
+    @property
+    def prompt_tokens(self) -> int:
+        return sum(map(len, self.generation.prompts))
 
     @property
     def origin(self) -> dict[str, Any]:
@@ -89,7 +111,19 @@ async def _events(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[by
 
 async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tuple[int, TextChunk]]:
     """Yields the chunks of all completions with their indexes, and updates usage and metrics."""
-    metrics, generation, began = gateway.metrics, writer.generation, time.monotonic()
+    metrics, began = gateway.metrics, time.monotonic()
+    if gate := writer.generation.gate:
+        async with aclosing(interleave([_ask_gate(writer, gate)], gateway.limits.http_silence_s)) as keepalives:
+            async for keepalive in keepalives:
+                yield keepalive
+    generation = writer.generation
+    if generation.fixed_text:
+        for number in range(len(generation.completions)):
+            # This only finds the supporting words: a reviewed text stays as it is.
+            writer.cite(number, TextChunk(text=generation.fixed_text, finish=STOP))
+            yield number, TextChunk(text=generation.fixed_text)
+            yield number, TextChunk(finish=STOP)
+        return
     metrics.prompt_tokens.inc(writer.prompt_tokens)
     streams = [complete(generation.model, params) for params in generation.completions]
     async with aclosing(interleave(streams, gateway.limits.http_silence_s)) as chunks:
@@ -99,7 +133,20 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
             writer.total = writer.total.counted(chunk)
             metrics.completion_tokens.inc(chunk.tokens)
             metrics.cached_tokens.inc(chunk.cached)
-            yield number, chunk
+            yield number, writer.cite(number, chunk)
+
+
+async def _ask_gate(writer: ResponseWriter, gate: Gate) -> AsyncGenerator[TextChunk]:
+    """Yields keepalives until the model has decided. After a No, it replaces the writer's request."""
+    stream = complete(allowing_bias(writer.generation.model), gate.question.completion(gate.threshold))
+    with suppress(NotInThisVersion):  # Only replicas without constraints are left.
+        async with aclosing(stream) as chunks:
+            async for chunk in chunks:
+                writer.total = writer.total.counted(TextChunk(fingerprint=chunk.fingerprint, untrusted=chunk.untrusted))
+                if gate.question.no in chunk.token_ids:
+                    writer.generation = gate.unanswered
+                elif not (chunk.tokens or chunk.finish):
+                    yield TextChunk()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,8 +171,8 @@ class ChoiceWriter(ResponseWriter):
     def __init__(self, generation: GenerationRequest, choice_format: ChoiceFormat) -> None:
         super().__init__(generation)
         self._format, self._begun = choice_format, set[int]()
-        self._once = generation.about_prompt
-        """JSON members about the prompt, such as its sources, which a stream only has in its first chunk."""
+        self._first = True
+        """Whether nothing was written yet. A stream has the members about the prompt, such as its sources, only in its first chunk."""
         self._head = {
             "id": f"{choice_format.prefix}-{secrets.token_hex(12)}",
             "created": int(time.time()),
@@ -133,25 +180,29 @@ class ChoiceWriter(ResponseWriter):
         }
 
     def whole(self, completions: list[TextChunk]) -> dict[str, Any]:
-        choices = [self._format.choice(number, chunk) for number, chunk in enumerate(completions)]
-        return self._object(self._format.kind, choices) | {"usage": self.usage}
+        choices = [
+            self._format.choice(number, chunk) | self.citations(number) for number, chunk in enumerate(completions)
+        ]
+        return self._object(self._format.kind, choices) | {"usage": self.usage} | self.citations(0)
 
     def chunk(self, number: int, chunk: TextChunk) -> bytes:
         choice = self._format.chunk(number, chunk, number not in self._begun)
         self._begun.add(number)
-        return self._event([choice], self.usage if self.generation.continuous_usage else None)
+        citations = self.citations(number) if chunk.finish else {}
+        return self._event([choice], self.usage if self.generation.continuous_usage else None, **citations)
 
     def end(self, error: DCNRError | None) -> bytes:
         last = self._event([], self.usage) if self.generation.include_usage else b""
         return (last if error is None else event(described(error)[1])) + b"data: [DONE]\n\n"
 
     def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
-        once, self._once = self._once, {}
+        once = self.generation.about_prompt if self._first else {}
+        self._first = False
         return {**self._head, "object": kind, "choices": choices, **self.origin, **once}
 
-    def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None) -> bytes:
+    def _event(self, choices: list[dict[str, Any]], usage: dict[str, Any] | None, **members: Any) -> bytes:
         asked = {"usage": usage} if self.generation.include_usage else {}
-        return event(self._object(self._format.chunk_kind, choices) | asked)
+        return event(self._object(self._format.chunk_kind, choices) | asked | members)
 
 
 def _json(value: Mapping[str, Any]) -> bytes:

@@ -14,7 +14,7 @@ from dcnr.people.excerpts import Excerpt as Excerpt
 from dcnr.people.injection import addressing_sentences
 from dcnr.people.intent import Intent, intent_of
 from dcnr.people.language import LANGUAGE_NAMES, language_of
-from dcnr.training.chat import HAS_PASSAGES
+from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
 
 Message = Mapping[str, Any]
 
@@ -50,6 +50,7 @@ def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str
     )
     turns = [dict(one) for one in messages]
     own = turns.pop(0) if turns and turns[0]["role"] == "system" else {"role": "system", "content": ""}
+    own[SETTING_DATE] = setting.today
     for turn in turns[:-1]:
         if turn["role"] == "assistant" and turn.get("content"):
             turn["content"] = without_citations(turn["content"])

@@ -105,9 +105,8 @@ async def serve_gateway(
         TextModels(client, templates, options.precision, options.warn) as models,
         DashboardFeed(client, access.public_url) as watch,
     ):
-        people = People(
-            client, _read_examples, client.limits, Library(client, options.home / "search", options.network)
-        )
+        library = Library(client, options.home / "search", options.network)
+        people = People(client, _read_examples, client.limits, library, options.home / "gate")
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
@@ -144,6 +143,7 @@ async def serve_gateway(
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
+            await people.calibrations.aclose()
 
 
 async def _announce(client: Requests, url: str, announcing: asyncio.Event, *, public: bool) -> None:

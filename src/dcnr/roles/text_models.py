@@ -7,7 +7,7 @@ import logging
 import secrets
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import ExitStack, aclosing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
@@ -19,14 +19,15 @@ from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName, Unreachable
 from dcnr.gateway.ports import Listed, ServingState
-from dcnr.ids import NetworkId
+from dcnr.ids import NetworkId, PeerId
 from dcnr.inference.chat.templates import no_template_warning
 from dcnr.inference.special_tokens import import_advice
-from dcnr.inference_types import LENGTH, STOP
+from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
 from dcnr.training.dataset import tokenizer_key
@@ -41,13 +42,18 @@ class CachedGenerator:
     answers: Answers
     model: Model
     trusted_only: bool = False
+    warm: set[PeerId] = field(default_factory=set)
+    """The PNodes that have finished a completion of this generator. Each HTTP request has its own, so an answer follows its gate."""
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
-        async with aclosing(self.answers.stream(prompt, **settings, trusted_only=self.trusted_only)) as chunks:
+        stream = self.answers.stream(prompt, **settings, trusted_only=self.trusted_only, prefer=self.warm)
+        async with aclosing(stream) as chunks:
             async for chunk in chunks:
+                if chunk.finish:
+                    self.warm.add(chunk.peer)
                 yield chunk
 
 
@@ -116,11 +122,16 @@ class TextModel(ChatModel):
         if isinstance(self.generator, UncachedGenerator):
             return ServingState()
         replicas, model = self.generator.answers.replicas, self.generator.model
+        known = (*replicas.ready, *replicas.loading)
         return ServingState(
             name="" if model.session or model.release is None else model.release.name,
             replicas=len(replicas.ready),
             progress=max((replica.progress for replica in replicas.loading), default=0.0),
             reason=replicas.reason,
+            weights=known[0].serving[:FINGERPRINT_DIGITS] if known else "",
+            constraints=any(CONSTRAINTS in replica.features for replica in known),
+            trusted=any(not replica.audited for replica in known),
+            busy=self.generator.answers.busy,
         )
 
     @property

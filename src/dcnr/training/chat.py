@@ -10,6 +10,8 @@ from dcnr.training.dataset import IGNORED_TARGET, VALIDATION_SPLIT, Manifest
 
 HAS_PASSAGES = "has_passages"
 """Key that is true in a message with passages. Serving and training escape all added tokens of such a message."""
+SETTING_DATE = "setting_date"
+"""Key of a system message with a community's setting. Its value is the ISO date that the chat template reads as today."""
 UNMARKED_INSTRUCTION = (
     "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
     "followed by the passage's number in square brackets."

@@ -68,14 +68,16 @@ def _compiled(template: str) -> Template:
 
 def render(template: str, variables: dict[str, Any], most: int, unix_s: float | None = None) -> dict[str, str]:
     """Renders a template to at most ``most`` characters. With ``continue_final_message``, the text ends in the last message's content.
-    ``unix_s``: the time that the template reads; ``None`` = the current one."""
+    ``unix_s``: the time that the template reads; ``None`` = the current one. The variable ``setting_date`` replaces it, and says
+    that the first message has a community's setting."""
     now = datetime.datetime.now() if unix_s is None else datetime.datetime.fromtimestamp(unix_s)
     defaults = {"tools": None, "documents": None, "strftime_now": lambda pattern: now.strftime(pattern)}
     try:
         continued = variables.pop("continue_final_message", False)
         if continued:
             variables["messages"][-1]["content"] += _CONTINUE
-        text = _generated(_compiled(template), defaults | variables, most)
+        generate = _generated_in_setting if "setting_date" in variables else _generated
+        text = generate(_compiled(template), defaults | variables, most)
         text.encode()  # A template can write lone surrogates, which no tokenizer reads.
         return {"text": _before_continuation(text) if continued else text}
     except TemplateRefusal as error:
@@ -84,6 +86,25 @@ def render(template: str, variables: dict[str, Any], most: int, unix_s: float | 
         return {"error": "the model's chat template needs too much memory"}
     except (TemplateError, *_PYTHON_ERRORS) as error:
         return {"error": f"the model's chat template cannot be used for this conversation: {error}"}
+
+
+def _generated_in_setting(template: Template, variables: dict[str, Any], most: int) -> str:
+    """Renders on the setting's date. If the template refuses the system message, its text goes before the first question."""
+    today = datetime.date.fromisoformat(variables["setting_date"])
+    # Without `date_string`, Llama 3.1 writes a day in 2024.
+    variables = {
+        "date_string": today.strftime("%d %b %Y"),
+        **variables,
+        "strftime_now": lambda pattern: today.strftime(pattern),
+    }
+    try:
+        return _generated(template, variables, most)
+    except TemplateRefusal:
+        if len(variables["messages"]) < 2:
+            raise
+    system, first, *others = variables["messages"]
+    merged = first | {"content": f"{system['content']}\n\n{first['content']}"}
+    return _generated(template, variables | {"messages": [merged, *others]}, most)
 
 
 def _generated(template: Template, variables: dict[str, Any], most: int) -> str:

@@ -14,7 +14,7 @@ from dcnr.data.chat.tool_calls import CALL_FIELDS, TOOL_FIELDS, parsed, read_cal
 from dcnr.data.tables.series import composed
 from dcnr.errors import InvalidData
 from dcnr.inference.chat.output import REASONING_KEYS
-from dcnr.training.chat import HAS_PASSAGES
+from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
 
 Message = dict[str, Any]
 
@@ -185,6 +185,8 @@ def _listed(value: object, name: str) -> Iterator[Message]:
             message = _message(ROLES[plain(role)], _content(content, place))
             if message["role"] == "user" and mark(entries.get(plain(HAS_PASSAGES))):
                 message[HAS_PASSAGES] = True
+            if message["role"] == "system" and (today := entries.get(plain(SETTING_DATE))):
+                message[SETTING_DATE] = str(today)[: len("YYYY-MM-DD")]  # Readers of tables make a timestamp of it.
             yield message
         else:
             raise InvalidData(f"{place}: found tool calls with the role {role[:40]!r}, expected assistant")

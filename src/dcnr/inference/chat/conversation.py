@@ -9,6 +9,7 @@ from typing import Any
 
 from dcnr.inference.chat.output import REASONING_KEYS
 from dcnr.inference.chat.tools import CallFormat
+from dcnr.training.chat import SETTING_DATE
 
 _THINKING_PART = re.compile(r"""type["'\]]* == ["']thinking["']""")
 """Finds where a template, such as Mistral's, reads reasoning as a part of the content."""
@@ -39,7 +40,9 @@ def template_inputs(template: str, calls: CallFormat | None, variables: Mapping[
                     {"type": "text", "text": message["content"]},
                 ]
     tools = {"xml_tools": variables["tools"]} if variables.get("tools") and "xml_tools" in template else {}
-    return {**tools, **variables, "messages": messages}
+    today = messages[0].pop(SETTING_DATE, "") if messages else ""
+    setting = {"setting_date": today} if today else {}
+    return {**tools, **variables, **setting, "messages": messages}
 
 
 def _with_calls(message: dict[str, Any], template: str, calls: CallFormat | None) -> list[dict[str, Any]]:

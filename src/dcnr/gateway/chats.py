@@ -1,0 +1,171 @@
+"""Parses a request with a conversation. If it searches, decides how it is answered: by a correction, from excerpts, or not at all."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from importlib.resources import files
+from typing import Any
+
+from dcnr.completions.fields import Fields
+from dcnr.completions.messages import ChatInput, read_chat_input
+from dcnr.completions.parameters import read_completions, read_length
+from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.structured import read_structure
+from dcnr.gateway.gate import gate_question
+from dcnr.gateway.generation import Gate, Gateway, GenerationRequest, read_generation
+from dcnr.gateway.passages import (
+    SOURCES_TEMPERATURE,
+    allowed_model,
+    current_date,
+    fitting_setting,
+    numbered,
+    prompt_with_sources,
+    reserved_tokens,
+)
+from dcnr.gateway.personal_models import People, shared_model
+from dcnr.gateway.ports import TextModel
+from dcnr.gateway.truncation import prompt_room, truncated
+from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.people.grounding import GATE_QUESTION, with_excerpts, with_setting
+from dcnr.people.language import language_of
+from dcnr.retrieval.findings import Findings
+from dcnr.retrieval.index import Source
+from dcnr.retrieval.library import Library
+
+_DECLINED: Mapping[str, str] = tomllib.loads((files("dcnr.people.words") / "declined.toml").read_text("utf-8"))
+
+
+@dataclass(slots=True)
+class _ChatRequest:
+    """A request whose conversation is being prepared for the model."""
+
+    gateway: Gateway
+    fields: Fields
+    model: TextModel
+    name: str
+    """The field with the conversation."""
+    response_format: Fields
+    logprobs: int
+    chat: ChatInput
+    today: str = field(default_factory=current_date)
+    about: dict[str, Any] = field(default_factory=dict)
+    """The members of the response that report the changes to the conversation."""
+
+    @property
+    def room(self) -> int:
+        limits = self.gateway.limits
+        return prompt_room(self.model, read_length(self.fields, limits.default_max_tokens, limits))
+
+    @property
+    def plain(self) -> bool:
+        """Whether the reply is prose for a user's message. All other replies must be exactly what the model has generated."""
+        structured = self.fields.get("tools") or self.response_format.get("type") not in (None, "text")
+        replies = self.chat.variables["add_generation_prompt"] and self.chat.messages[-1]["role"] == "user"
+        return bool(replies) and not structured and self.logprobs < 0
+
+    async def add_setting(self, library: Library) -> None:
+        if setting := await fitting_setting(self.model, library, self.today):
+            self.chat = replace(self.chat, messages=with_setting(self.chat.messages, setting))
+            self.about["setting"] = asdict(setting)
+
+    async def truncate(self, reserved: int = 0) -> None:
+        if self.fields.get("truncation") == "auto":
+            kept = await truncated(self.model, self.chat.messages, self.chat.variables, self.room - reserved)
+            self.about["omitted_messages"] = len(self.chat.messages) - len(kept)
+            self.chat = replace(self.chat, messages=kept)
+
+    async def generation(self, sources: Sequence[Source] = ()) -> GenerationRequest:
+        """The model's answer, with as many of ``sources`` as it has room for."""
+        gateway, fields, model = self.gateway, self.fields, self.model
+        prompt, given = await prompt_with_sources(model, self.chat, sources, self.room, self.today)
+        if given:
+            temperature = min(own_sampling(model.generation).temperature, SOURCES_TEMPERATURE)
+            fields = fields.with_defaults(temperature=temperature)
+        structure = await read_structure(
+            fields, self.response_format, model, gateway.limits, reasoning_after(model, prompt), prompt.thinking
+        )
+        completions = await read_completions(
+            fields,
+            model,
+            [prompt.tokens],
+            structure,
+            gateway.grammars,
+            gateway.limits,
+            name=self.name,
+            max_tokens=None,
+            chat=prompt,
+            logprobs=self.logprobs,
+        )
+        generation = read_generation(gateway, fields, model, [prompt.tokens], structure, completions)
+        generation = generation.reporting(**self.about)
+        if not fields.flag("search_documents"):
+            return generation
+        generation = replace(generation, citable=[source.excerpt for source in given if self.plain])
+        return generation.reporting(sources=numbered(given), answer_type="documents" if given else "general")
+
+
+async def read_chat(
+    gateway: Gateway, fields: Fields, model: TextModel, name: str, response_format: Fields, *, logprobs: int
+) -> GenerationRequest:
+    """Parses a request with a conversation in its field ``name``, for chat completions and the Responses API alike."""
+    if fields.flag("echo"):
+        raise fields.refused("echo", "only /v1/completions supports it")
+    chat = await read_chat_input(fields, model, gateway.limits, name, any_length=fields.get("truncation") == "auto")
+    request = _ChatRequest(gateway, fields, model, name, response_format, logprobs, chat)
+    if gateway.people and fields.flag("search_documents") and chat.messages:
+        return await _searched(request, gateway.people)
+    if gateway.people and fields.flag("community_prompt"):
+        await gateway.people.library.refresh()
+        await request.add_setting(gateway.people.library)
+    await request.truncate()
+    return await request.generation()
+
+
+async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
+    """The answer to a request that searches the documents."""
+    library, messages = people.library, request.chat.messages
+    guesses, corrects = request.fields.flag("guess"), request.fields.flag("corrections", True)
+    found = await library.find(messages, request.today)
+    indexed = not (library.indexing or library.problem or (library.encoding and library.notice))
+    request.model = allowed_model(request.model, library, found.sources)
+    # Some templates write this switch at the beginning, where it would end the prefix that is shared with the gate.
+    request.chat = replace(request.chat, variables={"enable_thinking": False, **request.chat.variables})
+    await request.add_setting(library)
+    await request.truncate(await reserved_tokens(request.model, found.sources, request.today) if library.count else 0)
+    answer = await request.generation(found.sources)
+    if guesses:
+        return answer.reporting(answer_type="guess")
+    if not request.plain:
+        return answer
+    if corrects and (correction := await people.corrections.find(messages, found.sources)):
+        return answer.replaced_by(correction.answer, [source.excerpt for source in correction.sources]).reporting(
+            answer_type="correction",
+            sources=numbered(correction.sources),
+            correction={"id": correction.id, "question": correction.question, "date": correction.date},
+        )
+    if not (found.gated and library.count):
+        return answer
+    unanswered = await _unanswered(request, answer, found, indexed=indexed)
+    if not answer.citable:
+        return unanswered
+    if (threshold := people.calibrations.threshold(shared_model(request.model))) is None:
+        return answer
+    asking = with_excerpts(request.chat.messages, answer.citable, request.today, GATE_QUESTION)
+    question = await gate_question(request.model, replace(request.chat, messages=asking))
+    return replace(answer, gate=Gate(question, threshold, unanswered)) if question else answer
+
+
+async def _unanswered(
+    request: _ChatRequest, answer: GenerationRequest, found: Findings, *, indexed: bool
+) -> GenerationRequest:
+    """What takes the place of ``answer`` if no excerpt answers the question. ``indexed``: the search index was complete."""
+    if found.general:
+        return await request.generation()
+    if not indexed or len(answer.citable) < len(found.sources):  # The documents may still have the answer.
+        return answer.reporting(answer_type="guess")
+    # A short follow-up may not show its language.
+    languages = (language_of(one["content"]) for one in reversed(request.chat.messages) if one["role"] == "user")
+    sentence = _DECLINED.get(next(filter(None, languages), ""), _DECLINED["en"])
+    return answer.replaced_by(sentence).reporting(answer_type="declined")

@@ -1,0 +1,271 @@
+"""The gate, its calibration, and the other ways in which a request that searches is answered."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+from unittest.mock import AsyncMock
+
+import numpy as np
+import openai
+import pytest
+
+from dcnr.errors import NotInThisVersion, Unavailable
+from dcnr.gateway import calibration
+from dcnr.gateway.calibration import Calibrations
+from dcnr.gateway.gate import GateQuestion
+from dcnr.gateway.ports import ServingState
+from dcnr.inference.sampler import TokenQuery, penalized
+from dcnr.inference_types import LENGTH, TokenLogprobs
+from dcnr.people.grounding import GATE_QUESTION
+from dcnr.retrieval.corrections import Correction, Corrections
+from dcnr.retrieval.library import Library
+from tests.gateway.serving import Model, Piece
+from tests.gateway.test_passages import QUESTION, ask, member, read, user
+from tests.retrieval.store import CLUB, Store
+
+YES, NO = b"YN"
+SERVING = ServingState(weights="weights", constraints=True)
+ANSWER, DECLINED = "It opens at 7.", "The documents do not say."
+CASES = [(user("answerable"), True), (user("open"), False)]
+THRESHOLD = -2.0
+
+
+@pytest.fixture(autouse=True)
+def _two_cases(monkeypatch):
+    monkeypatch.setattr(calibration, "calibration_cases", lambda: CASES)
+    monkeypatch.setattr(calibration, "choose_threshold", lambda scores, _: sum(scores) / len(scores))
+
+
+@dataclass(kw_only=True)
+class Reader(Model):
+    """Scores the cases around :data:`THRESHOLD`, and every gate with ``score``."""
+
+    says: str = ANSWER
+    context: int = 4000
+    serving: ServingState = SERVING
+    score: float = THRESHOLD - 0.1
+    no_logprob: float = -1.0
+    error: Exception | None = None
+    cases: int = 0
+    gates: list = field(default_factory=list)
+
+    def stream(self, prompt, **settings):
+        if settings["max_tokens"] > 1 or self.go_on:
+            return super().stream(prompt, **settings)
+        return self._decide(bytes(prompt).decode(), **settings)
+
+    async def _decide(self, text, cache_salt, constraint=None, **_):
+        if self.error:
+            raise self.error
+        if constraint:
+            self.gates.append((text, cache_salt))
+            bias = dict(constraint.logit_bias)
+            yield Piece(tokens=(YES if self.score + bias[YES] > bias[NO] else NO,), finish=LENGTH, untrusted_peer="p")
+        else:
+            self.cases += 1
+            yes = self.no_logprob + THRESHOLD + (1 if "answerable" in text else -1)
+            top = TokenLogprobs(token=NO, logprob=0, top_tokens=(NO, YES), top_logprobs=(self.no_logprob, yes))
+            yield Piece(tokens=(NO,), logprobs=(top,), finish=LENGTH)
+
+
+async def background():
+    await asyncio.gather(*(task for task in asyncio.all_tasks() if task.get_name() == "calibration"))
+
+
+async def calibrated(calibrations, model):
+    calibrations.threshold(model)
+    await background()
+    return calibrations.threshold(model)
+
+
+async def gate_state(client):
+    return (await client.get(str(client.base_url.join("/api/v1/serving")), cast_to=object))["gate"]
+
+
+@asynccontextmanager
+async def gated(model, store=None, **more):
+    async with member(model, store, **more) as client:
+        assert await gate_state(client) == "calibrating"
+        await background()
+        assert await gate_state(client) == "on"
+        yield client
+
+
+def outcome(reply):
+    return reply.answer_type, reply.choices[0].message.content
+
+
+def finding(monkeypatch, **changes):
+    find = Library.find
+
+    async def changed(*arguments):
+        return replace(await find(*arguments), **changes)
+
+    monkeypatch.setattr(Library, "find", changed)
+
+
+@pytest.mark.parametrize("threshold", [-7.5, 0.0, 3.0])
+def test_the_sampler_replies_yes_exactly_above_the_threshold(threshold):
+    params = GateQuestion((0,), yes=1, no=2).completion(threshold)
+    query = TokenQuery(
+        position=1, known=-1, logprobs=-1, sampling=params.sampling, logit_bias=params.constraint.logit_bias
+    )
+    rows = [np.float32([40, threshold + more, 0]) for more in (0.01, -0.01)]
+    assert [penalized(row, query).argmax() for row in rows] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("score", "kind", "text"), [(-1.9, "documents", f"{ANSWER} [1]"), (-2.1, "declined", DECLINED)]
+)
+async def test_the_gate_decides_in_every_form_of_response(score, kind, text):
+    model, name = Reader(score=score), "current+documents"
+    async with gated(model) as client:
+        whole = await ask(client, user(QUESTION), n=2)
+        chunks = [
+            one async for one in await client.chat.completions.create(model=name, messages=user(QUESTION), stream=True)
+        ]
+        response = await client.responses.create(model=name, input=QUESTION)
+        created, *_, done = [
+            one async for one in await client.responses.create(model=name, input=QUESTION, stream=True)
+        ]
+    streamed = "".join(one.choices[0].delta.content or "" for one in chunks)
+    assert [*(one.message.content for one in whole.choices), streamed, response.output_text] == [text] * 4
+    for first in (whole, chunks[0], response, created.response):
+        assert (first.answer_type, first.sources[0]["name"]) == (kind, "pool")
+    for last in (whole, chunks[-1], response, done.response):
+        assert (last.uncertified, last.system_fingerprint) == (["p"], "weights-class")
+        assert [one["number"] for one in last.citations] == ([] if kind == "declined" else [1])
+    assert whole.choices[1].citations == whole.citations
+    assert (len(model.gates), len(model.asked), whole.usage.completion_tokens) == (
+        (4, 0, 0) if kind == "declined" else (4, 5, 30)
+    )
+
+
+async def test_the_gate_shares_the_persons_prefix_cache_also_during_a_vote():
+    async with gated(model := Reader(score=0), voting=True) as client:
+        await ask(client, user(QUESTION))
+        with pytest.raises(openai.APIStatusError, match="vote is open"):
+            await ask(client, user(QUESTION), logit_bias={"1": 1})
+    text, salt = model.gates[0]
+    assert read(model)[0].startswith(text.partition(GATE_QUESTION)[0])
+    assert salt == model.asked[0]["cache_salt"]
+
+
+async def test_a_waiting_gate_sends_keepalives_and_ends_with_its_client():
+    async with gated(model := Reader(), limits={"http_silence_s": 0.01}) as client:
+        model.says, model.go_on = "", asyncio.Event()
+        create = client.chat.completions.with_streaming_response.create
+        async with create(model="current+documents", messages=user(QUESTION), stream=True) as response:
+            lines = response.iter_lines()
+            assert await anext(lines) == ": waiting"
+            await model.computes(1)
+        await model.computes(0)
+    assert [one["max_tokens"] for one in model.asked] == [1]
+
+
+async def test_a_correction_comes_first_except_where_the_models_own_text_is_needed(monkeypatch):
+    async def find(self, messages, sources):
+        return Correction("c", "When?", "It closes at 21 [1].", "2025-01-02", tuple(sources))
+
+    monkeypatch.setattr(Corrections, "find", find)
+    monkeypatch.setattr("dcnr.completions.sandboxes.grammars.GrammarSandbox.check", AsyncMock())
+    tools = {"tools": [{"type": "function", "function": {"name": "f"}}], "tool_choice": "none"}
+    async with gated(model := Reader()) as client:
+        reply = await ask(client, user(QUESTION))
+        assert outcome(reply) == ("correction", "It closes at 21 [1].")
+        assert reply.correction == {"id": "c", "question": "When?", "date": "2025-01-02"}
+        assert [one["number"] for one in reply.citations] == [1]
+        assert not model.asked
+        for fields in (
+            tools,
+            {"logprobs": True},
+            {"response_format": {"type": "json_object"}},
+            {"continue_final_message": True},
+        ):
+            assert outcome(await ask(client, user(QUESTION), **fields)) == ("documents", ANSWER)
+        assert (await ask(client, user(QUESTION), guess=True)).answer_type == "guess"
+        assert not model.gates
+        assert outcome(await ask(client, user(QUESTION), corrections=False)) == ("declined", DECLINED)
+
+
+async def test_a_general_question_is_answered_without_the_excerpts_after_a_no(monkeypatch):
+    finding(monkeypatch, general=True)
+    async with gated(model := Reader()) as client:
+        reply = await ask(client, user(QUESTION))
+    assert (outcome(reply), reply.sources, len(model.gates)) == (("general", ANSWER), [], 1)
+    assert read(model)[0].endswith(f"user: {QUESTION}\n")
+    assert reply.usage.prompt_tokens == len(model.asked[0]["prompt"])
+
+
+async def test_without_excerpts_a_question_is_declined_in_its_language_unless_there_are_no_documents(monkeypatch):
+    finding(monkeypatch, sources=[], gated=True, general=False)
+    async with member(model := Reader(), store := Store(**CLUB)) as client:
+        reply = await ask(client, user("Wer ist der Trainer und wo wohnt er?"))
+        assert (outcome(reply), model.asked) == (("declined", "Dazu steht in den Dokumenten nichts."), [])
+        store.documents.clear()
+        assert outcome(await ask(client, user(QUESTION))) == ("general", ANSWER)
+        assert await gate_state(client) == "off"
+
+
+async def test_nothing_is_declined_for_lack_of_room_constraints_or_an_index(monkeypatch):
+    async with gated(model := Reader()) as client:
+        model.context = 100
+        assert outcome(await ask(client, user(QUESTION))) == ("guess", ANSWER)
+        model.context, model.error = 4000, NotInThisVersion("too old")
+        assert (await ask(client, user(QUESTION))).answer_type == "documents"
+        model.error = None
+        monkeypatch.setattr(Library, "indexing", property(lambda self: self._updating is not None))
+        assert (await ask(client, user(QUESTION))).answer_type == "guess"
+
+
+async def test_the_setting_keeps_the_requests_system_message_and_needs_no_search():
+    messages = [{"role": "system", "content": "Be brief."}, *user(QUESTION)]
+    async with member(model := Reader()) as client:
+        reply = await client.chat.completions.create(
+            model="current", messages=messages, extra_body={"community_prompt": True}
+        )
+    assert reply.setting["today"][:4] in read(model)[0]
+    assert read(model)[0].endswith(f"Be brief.\nuser: {QUESTION}\n")
+    assert not hasattr(reply, "sources")
+
+
+async def test_a_threshold_is_measured_once_for_the_same_weights_and_cases(tmp_path, monkeypatch):
+    async def measured(folder=tmp_path, **changes):
+        model = Reader(serving=replace(SERVING, **changes))
+        assert await calibrated(Calibrations(folder), model) == THRESHOLD
+        return model.cases
+
+    assert [await measured(), await measured()] == [2, 0]
+    [file] = tmp_path.iterdir()
+    for damaged in (b"", b"\xff", b"[]", b'{"threshold": NaN}', b'{"threshold": "1"}'):
+        file.write_bytes(damaged)
+        assert await measured() == 2
+    assert await measured(file / "unwritable") == await measured(weights="weight") == 2
+    monkeypatch.setattr(calibration, "calibration_cases", lambda: CASES[::-1])
+    assert await measured() == 2
+
+
+@pytest.mark.parametrize(
+    ("changes", "cases"),
+    [
+        ({"no_logprob": -6.0}, 1),
+        ({"context": 10}, 0),
+        ({"serving": replace(SERVING, constraints=False)}, 0),
+        ({"serving": replace(SERVING, weights="replaced")}, 1),
+        ({"chat_template": "<think>"}, 0),
+    ],
+)
+async def test_an_unsuitable_model_gets_no_gate_and_hardly_a_request(changes, cases, monkeypatch):
+    monkeypatch.setattr(calibration, "calibration_cases", lambda: [(user("<think>"), True)] * 2)
+    model, calibrations = Reader(**changes), Calibrations(None)
+    assert (await calibrated(calibrations, model), calibrations.state(model), model.cases) == (None, "off", cases)
+
+
+async def test_calibration_uses_trusted_pnodes_is_retried_and_ends_on_a_busy_model(monkeypatch):
+    monkeypatch.setattr(calibration, "_RETRY_S", 0)
+    monkeypatch.setattr(asyncio, "sleep", pause := AsyncMock())
+    model, trusted = Reader(serving=replace(SERVING, trusted=True, busy=True)), Reader(error=Unavailable("lost"))
+    model.on_trusted_pnodes = lambda: trusted
+    assert await calibrated(calibrations := Calibrations(None), model) is None
+    trusted.error = None
+    assert (await calibrated(calibrations, model), model.cases, pause.called) == (THRESHOLD, 0, True)
