@@ -47,6 +47,7 @@ def test_it_asks_a_model_and_indexes_at_both_sizes(monkeypatch, folder):
     figures = {one["figure"]: one for one in documents.measure(1, folder, model)}
     searched, plain = (figures[f"answers with the right span, {how} documents"] for how in ("with", "without"))
     assert (searched["value"], searched["unit"], len(plain["samples"])) == (0, "of 2", 2)
+    assert figures["declined answers"]["samples"]["gate"] == "off"
     assert figures["500 pages: file"]["value"] > 3 * figures["50 pages: file"]["value"]
 
 

@@ -105,6 +105,16 @@ def test_the_command_agrees_with_dcnr_plan(tmp_path, monkeypatch, model):
     assert "3 epochs over 300 examples of 512 tokens" in text
     rows = [line.split("  ")[-1].strip() for line in text.splitlines() if line.startswith(("small", "wide"))]
     assert rows == ["on 1 PNode", "no"] * 2
+    assert "may be too small for documents" in text
+
+
+def test_the_model_for_documents_is_recommended_where_it_fits(tmp_path, monkeypatch):
+    monkeypatch.setattr(recommended, "RECOMMENDED", {"small": SHALLOW})
+    (tmp_path / "pnodes.yaml").write_text("- {name: laptop, memory: 5GiB, gflops: 100, threads: 2}")
+    text = dcnr("model", "suggest", "--pnodes", str(tmp_path / "pnodes.yaml")).stdout
+    assert next(line for line in text.splitlines() if "SmolLM3-3B" in line).endswith("on 1 PNode")
+    assert "too small" not in text
+    assert recommended.unquantized(recommended.FOR_DOCUMENTS_CONFIG).parameter_count == 3_075_098_624
 
 
 def test_a_gguf_model_needs_the_memory_of_its_types_and_lora(model):

@@ -1,19 +1,21 @@
-"""``dcnr eval``: the loss and exact-match rate of language models, side by side."""
+"""``dcnr eval``: the loss and exact-match rate of language models, or their answers from documents, side by side."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
+from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from dcnr.cli.connection import open_client
+from dcnr.cli.connection import find_network, open_client
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import DataFromOption, JsonOption, NetworkOption, YesOption
 from dcnr.cli.parsing import parse_columns
-from dcnr.cli.show.output import print_json
+from dcnr.cli.show.output import print_json, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.config import LIMITS
+from dcnr.errors import UsageError
 
 SAMPLES_MOST = 100
 """Most answers that are shown of each model. They are generated at once."""
@@ -34,6 +36,10 @@ def evaluate(
             help="Files with chat examples or plain text, or a dataset or community, of which the held-out examples are used.",
         ),
     ],
+    documents: Annotated[
+        bool,
+        typer.Option("--documents", help="Grade answers from the documents. --data is a spreadsheet of questions."),
+    ] = False,
     column: Annotated[
         list[str] | None,
         typer.Option(
@@ -60,21 +66,36 @@ def evaluate(
     precision: Annotated[
         str,
         typer.Option(
-            help="Weight format: float32, fp16, or int8, which needs a quarter of the memory. GGUF weights keep theirs."
+            help="Weight format: float32, fp16, or int8, which needs a quarter of the memory. GGUF weights keep theirs. "
+            "Default: float32, and int8 with --documents."
         ),
-    ] = "float32",
+    ] = "",
     data_from: DataFromOption = "",
     yes: YesOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Compare models by loss and exact-match rate on your data. All PNodes compute, one language model after another."""
+    """Compare models on your data, or on questions about documents. Reports loss and exact-match rate, or right and wrong answers."""
     from dcnr.cli.show.evaluation import print_results, print_samples
     from dcnr.client.fitting import is_files
     from dcnr.client.ports import ReadOptions
     from dcnr.roles.client import check_reading
 
     columns = parse_columns(column or ())
+    if documents:
+        from dcnr.cli.evaluate_documents import measure, print_measured
+        from dcnr.data.documents.questions import read_questions
+
+        if context or samples or data_from:
+            raise UsageError("--context, --samples and --data-from do not apply to --documents")
+        questions = read_questions(Path(data), {part: str(name) for part, name in columns.items()}, warn)
+        with open_client(network) as net:
+            names = [with_hub(net, name, yes) for name in models]
+            for name in names:  # A misspelled name must not discard the results before it.
+                net.trained(name)
+        measured = [measure(find_network(network), name, precision, questions[:max_examples]) for name in names]
+        (print_json if json else print_measured)(measured)
+        return
     if from_files := is_files(data):  # Report a wrong path before a missing network.
         check_reading([data], ReadOptions())
     with open_client(network, data_from, "" if from_files else data) as net:
@@ -84,7 +105,7 @@ def evaluate(
                 names,
                 data,
                 columns=columns,
-                precision=precision,
+                precision=precision or "float32",
                 context=context or 0,
                 max_examples=max_examples or 0,
                 samples=samples,

@@ -18,7 +18,14 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
     Predicts the memory, the tokens per second and the hours of fine-tuning for a few recommended models. Downloads nothing.
     """
     from dcnr.planning.candidates import read_pnodes, usable
-    from dcnr.planning.recommended import RECOMMENDED, VARIANT, in_q4_k_m
+    from dcnr.planning.recommended import (
+        FOR_DOCUMENTS,
+        FOR_DOCUMENTS_CONFIG,
+        RECOMMENDED,
+        VARIANT,
+        in_q4_k_m,
+        unquantized,
+    )
     from dcnr.planning.suggestions import DATA, fine_tuning_forecast, serving_forecast, stored_bytes
 
     if pnodes is None:
@@ -39,8 +46,10 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
         }
         for name, model in models.items()
     ]
+    serving = serving_forecast(unquantized(FOR_DOCUMENTS_CONFIG), candidates)
     if json:
-        print_json({"examples": DATA.train, "tokens": DATA.mean_tokens, "models": found})
+        documents = {"model": FOR_DOCUMENTS, "precision": "int8", "serving": serving}
+        print_json({"examples": DATA.train, "tokens": DATA.mean_tokens, "models": found, "documents": documents})
         return
     free = size(sum(one.group_bytes for one in candidates))
     say(
@@ -59,6 +68,11 @@ def suggest(pnodes: PnodesOption = None, network: NetworkOption = None, json: Js
         ("model", "memory", "hours", "fits"), ((one["model"], *_cells(one["fine_tuning"], "hours")) for one in found)
     )
     say("\nTry one with `dcnr chat MODEL`, or fine-tune it with `dcnr train MODEL --lora --data FILE`.")
+    say("\nRecommended for answers from documents, in the precision int8")
+    print_table(("model", "memory", "tokens/s", "fits"), [(FOR_DOCUMENTS, *_cells(serving, "tokens_per_s"))])
+    if serving["placement"] is None:
+        say("It does not fit, and the models that do may be too small for documents.")
+    say("SmolLM2-1.7B is wrong more often. Measure others with `dcnr eval MODEL --documents --data FILE`.")
 
 
 def _cells(forecast: Mapping[str, Any], figure: str) -> tuple[str, str, str]:

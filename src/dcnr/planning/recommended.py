@@ -59,6 +59,11 @@ RECOMMENDED: Final[Mapping[str, Mapping[str, Any]]] = {
     for repository, row in _ROWS.items()
 }
 """Each model's name on the Hub, and the fields of its ``config.json`` that decide its memory and speed."""
+FOR_DOCUMENTS: Final = "HuggingFaceTB/SmolLM3-3B"
+"""The model that is recommended for answers from documents. It was measured with int8 weights, and not as a GGUF file."""
+FOR_DOCUMENTS_CONFIG: Final = dict(
+    zip(_FIELDS, ("smollm3", 36, 2048, 11_008, 16, 4, 128, 128_256, 65_536, True), strict=True)
+)
 _WIDER: Final = {"attention": "v.weight", "delta_qkv": "weight", "down": "weight", "experts": "down.weight"}
 """The matrices that have six bits in some blocks, by the end of their VNode's id."""
 _FALLBACKS: Final = {"Q4_K": "Q5_0", "Q6_K": "Q8_0"}
@@ -71,11 +76,17 @@ def _has_wider_matrices(block: int, blocks: int) -> bool:
     return block not in middle or (block - middle.start) % 3 == 2
 
 
-def in_q4_k_m(config: Mapping[str, Any]) -> Network:
-    """Returns the model of a ``config.json`` with the tensor types that ``llama-quantize`` gives it for Q4_K_M."""
+def unquantized(config: Mapping[str, Any]) -> Network:
+    """Returns the model of a ``config.json`` as it is imported from the Hub."""
     family = family_of(config)
     spec = family.read(family.fields(config))
-    plain = analyse(build(spec, family.model_type, min(spec.positions, CONTEXT)).definition())
+    return analyse(build(spec, family.model_type, min(spec.positions, CONTEXT)).definition())
+
+
+def in_q4_k_m(config: Mapping[str, Any]) -> Network:
+    """Returns the model of a ``config.json`` with the tensor types that ``llama-quantize`` gives it for Q4_K_M."""
+    family, plain = family_of(config), unquantized(config)
+    spec = family.read(family.fields(config))
     wider = {("embedder" if spec.tied else "head", "weight")}  # The output layer always has six bits.
     for number in range(len(spec.layers)):
         if _has_wider_matrices(number, len(spec.layers)):

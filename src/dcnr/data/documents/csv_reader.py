@@ -14,6 +14,10 @@ from dcnr.data.tables.dialect import LINES, SEPARATOR_LINE, likely_separator, ro
 
 
 def read_csv(data: bytes) -> Extracted:
+    return extracted(*sheets_of(data))
+
+
+def sheets_of(data: bytes) -> tuple[list[Sheet], set[str]]:
     text, note = decoded(data)
     doubts = {note}
     lines = io.StringIO(text, newline=None).readlines()
@@ -34,4 +38,4 @@ def read_csv(data: bytes) -> Extracted:
         for column, value in enumerate(row):
             if value:
                 sheet.add(number, column, Cell(value))
-    return extracted([sheet], doubts)
+    return [sheet], doubts

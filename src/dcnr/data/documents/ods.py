@@ -28,6 +28,10 @@ _LIMITS = {"rows": 1 << 24, "columns": sheets.COLUMNS_MOST}
 
 
 def read_ods(data: bytes) -> Extracted:
+    return sheets.extracted(*sheets_of(data))
+
+
+def sheets_of(data: bytes) -> tuple[list[sheets.Sheet], set[str]]:
     return _Spreadsheet(data).read()
 
 
@@ -47,7 +51,7 @@ class _Spreadsheet:
         self._style = partial(self._translator.style, "table-cell")
         self._doubts: set[str] = set()
 
-    def read(self) -> Extracted:
+    def read(self) -> tuple[list[sheets.Sheet], set[str]]:
         hidden = self._content.xpath("automatic-styles/style[table-properties/@display='false']/@name")
         tables = self._content.findall("body/spreadsheet/table")
         visible = [self._sheet(table) for table in tables if table.get("style-name") not in hidden]
@@ -56,7 +60,7 @@ class _Spreadsheet:
         conditional = map(self._style, self._content.xpath("automatic-styles/style/map/@apply-style-name"))
         if any(map(is_struck, conditional)):
             self._doubts.add(sheets.CONDITIONAL)
-        return sheets.extracted(visible, self._doubts)
+        return visible, self._doubts
 
     def _sheet(self, table: Element) -> sheets.Sheet:
         sheet = sheets.Sheet(name=table.get("name", ""))

@@ -54,6 +54,10 @@ class _Style(NamedTuple):
 
 
 def read_xlsx(data: bytes) -> Extracted:
+    return sheets.extracted(*sheets_of(data))
+
+
+def sheets_of(data: bytes) -> tuple[list[sheets.Sheet], set[str]]:
     return _Workbook(data).read()
 
 
@@ -87,7 +91,7 @@ class _Workbook:
         # Libraries that cannot compute formulas save 0 as their result, and ask for a calculation.
         self._zero_is_placeholder = "fullCalcOnLoad" in settings
 
-    def read(self) -> Extracted:
+    def read(self) -> tuple[list[sheets.Sheet], set[str]]:
         visible = []
         for entry in self._root.iterfind("sheets/sheet"):
             if entry.get("state", "visible") != "visible":
@@ -98,7 +102,7 @@ class _Workbook:
             for kind, part in self._package.related(path).items():
                 if kind in _UNREAD and (kind != "drawing" or len(self._package.part(part))):
                     self._doubts.add(_UNREAD[kind])
-        return sheets.extracted(visible, self._doubts)
+        return visible, self._doubts
 
     def _read_styles(self, root: Element) -> dict[int, _Style]:
         own = {int(one.get("numFmtId")): one.get("formatCode") for one in root.iterfind("numFmts/numFmt")}

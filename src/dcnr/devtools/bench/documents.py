@@ -10,12 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import mean
 
+from dcnr.client.evaluation.documents import DECLINED, Questioner
 from dcnr.devtools.bench.documents_meaning import encoding, recall
 from dcnr.devtools.bench.documents_scale import scale, scale_with_vectors
 from dcnr.devtools.bench.documents_sets import xquad
 from dcnr.devtools.bench.encoder import default_encoder_folder
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, short_figure
-from dcnr.devtools.bench.serve_load import complete, connected, serving
+from dcnr.devtools.bench.serve_load import NAME, serving
 from dcnr.devtools.bench.serve_models import model_folder
 from dcnr.errors import UsageError
 from dcnr.huggingface import read_pretrained
@@ -60,15 +61,19 @@ def _answers(file: Path, model: str) -> Iterator[Figure]:
     with serving(read_pretrained(model_folder(model)), 1, 2, gateway=True) as local, connect(local.address) as client:
         for document in documents:
             client.add_document(document)
+        questioner = Questioner(local.gateways[0].address, NAME)
+        state = questioner.prepare(lambda doing, done, total: None)
         for search in True, False:
-            answers, right = [], 0
+            answers, right, declined = [], 0, 0
             for number in progress(len(drawn), "question {}"):
-                messages = [{"role": "user", "content": drawn[number]["question"]}]
-                with connected(local) as connection:
-                    fields = {"messages": messages, "max_tokens": 100, "temperature": 0, "search_documents": search}
-                    reply = complete(connection, "/v1/chat/completions", **fields)
-                answers.append(reply["choices"][0]["message"]["content"])
-                right += any(span["text"].casefold() in answers[-1].casefold() for span in drawn[number]["answers"])
+                reply = questioner.ask(drawn[number]["question"], max_tokens=100, search_documents=search)
+                answers.append(reply.answer)
+                if reply.answer_type == DECLINED:
+                    declined += 1
+                elif any(span["text"].casefold() in reply.answer.casefold() for span in drawn[number]["answers"]):
+                    right += 1
+            if search:
+                yield figure("declined answers", declined, f"of {len(drawn)}", None, state)
             name = f"answers with the right span, {'with' if search else 'without'} documents"
             yield figure(name, right, f"of {len(drawn)}", None, answers, at_least=35 if search else None)
 

@@ -1,0 +1,93 @@
+"""``dcnr eval --documents``: how many questions each model answers rightly from the network's documents."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict
+from functools import cache
+from statistics import median
+from typing import Any
+
+from dcnr.cli.gateway import open_keys
+from dcnr.cli.show.output import print_table, printable, say, warn
+from dcnr.cli.show.progress import progress_bar
+from dcnr.client.evaluation.documents import RESULTS, WRONG, Questioner
+from dcnr.client.evaluation.scoring import wait_for_replicas
+from dcnr.client.inference import Answers
+from dcnr.errors import DCNRError
+from dcnr.platform.loop_thread import LoopThread
+from dcnr.roles.client import connect_async
+from dcnr.roles.gateway import GatewayOptions, serve_gateway
+from dcnr.roles.state import state_folder
+from dcnr.roles.web import address_of, listening
+
+_LISTEN = "127.0.0.1:0"
+
+
+def measure(network: str, model: str, precision: str, questions: Sequence[tuple[str, list[str]]]) -> dict[str, Any]:
+    """Returns a model's entry in the output of ``--json``."""
+    answers: list[dict[str, Any]] = []
+    warn_once = cache(warn)
+    with _own_gateway(network, model, precision) as questioner, progress_bar(in_bytes=False) as bar:
+        progress = bar or (lambda doing, done, total: warn_once(doing))
+        state = questioner.prepare(progress)
+        for number, (question, expected) in enumerate(questions):
+            progress(f"asking {model}", number, len(questions))
+            answer = questioner.ask(question)
+            graded = {"question": question, "expected": expected, "result": answer.grade(question, expected)}
+            answers.append(graded | asdict(answer))
+    asyncio.run(_unload(network, model, precision))
+    counts = {result: sum(one["result"] == result for one in answers) for result in RESULTS}
+    waits = {name: median(one[name] for one in answers) for name in ("first_token_s", "total_s")}
+    return {"name": model, **counts, **waits, **state, "answers": answers}
+
+
+def print_measured(results: Sequence[dict[str, Any]]) -> None:
+    rows = []
+    for model in results:
+        for one in model["answers"]:
+            if one["result"] == WRONG:
+                say(f"Wrong, {model['name']}: {one['question']}")
+                say(f"  expected:  {' | '.join(one['expected']) or '(the documents do not say)'}")
+                say(f"  answered:  {printable(one['answer'])}\n  documents: {', '.join(one['documents']) or 'none'}\n")
+        waits = (f"{model[name]:.1f} s" for name in ("first_token_s", "total_s"))
+        rows.append((model["name"], *(model[result] for result in RESULTS), *waits, model["gate"]))
+    print_table(("model", *RESULTS, "first token", "whole answer", "gate"), rows)
+    if notice := results[-1]["notice"]:
+        warn(notice)
+
+
+async def _unload(network: str, model: str, precision: str) -> None:
+    """Frees a model's memory for the next one. An orchestrator does that when a batch job ends, unless others use the model."""
+    with suppress(DCNRError):
+        async with connect_async(network) as client, Answers(client, model, precision, replicas=1) as answers:
+            await wait_for_replicas(answers, model, client.limits)
+
+
+@contextmanager
+def _own_gateway(network: str, model: str, precision: str) -> Iterator[Questioner]:
+    """Runs a gateway that only this process can use. It is not announced, and shares the index of ``dcnr documents search``."""
+    open_keys("", None)  # It names missing packages.
+    key, stopping = secrets.token_urlsafe(), asyncio.Event()
+    options = GatewayOptions(
+        network="", listen=_LISTEN, home=state_folder(), keys=(key,), precision=precision, warn=warn
+    )
+
+    async def start() -> asyncio.Task[None]:
+        task = asyncio.create_task(serve_gateway(options, listener, connect_async(network), stopping, asyncio.Event()))
+        task.add_done_callback(lambda _: listener.close())  # Otherwise requests would wait for a failed gateway.
+        return task
+
+    async def stop() -> None:
+        stopping.set()
+        await serving
+
+    with listening(_LISTEN) as listener, ExitStack() as stack:
+        loop, address = LoopThread(), address_of(_LISTEN, listener)
+        stack.callback(loop.stop)
+        serving = loop.run(start())
+        stack.callback(lambda: loop.run(stop()))
+        yield Questioner(address, model, key)

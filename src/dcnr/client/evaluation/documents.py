@@ -1,0 +1,95 @@
+"""Asks a gateway questions about its documents, as the chat page does, and grades the answers."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from http.client import HTTPConnection, HTTPException
+from typing import Any
+from urllib.parse import quote
+
+from dcnr.client.evaluation.matching import declines, matches
+from dcnr.errors import Unavailable, UsageError
+from dcnr.people.citations import without_citations
+
+RESULTS = RIGHT, WRONG, DECLINED = "right", "wrong", "declined"
+_POLL_S = 0.2
+_PATIENCE_S = 3600.0
+"""Longest silence of the gateway, which includes loading a model. The gateway itself gives up on one that makes no progress."""
+_AS_THE_PAGE = {"search_documents": True, "stream": True, "chat_template_kwargs": {"enable_thinking": False}}
+_REPEATABLE = {"temperature": 0, "corrections": False, "max_tokens": 200}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GatewayAnswer:
+    answer: str
+    """The text without citations."""
+    answer_type: str
+    documents: list[str]
+    first_token_s: float
+    total_s: float
+
+    def grade(self, question: str, expected: Sequence[str]) -> str:
+        """Returns one of :data:`RESULTS`. Without an expected answer, it is right to decline."""
+        if self.answer_type == DECLINED or declines(self.answer):
+            return RIGHT if all(map(declines, expected)) else DECLINED
+        return RIGHT if any(matches(question, one, self.answer) for one in expected) else WRONG
+
+
+@dataclass(frozen=True, slots=True)
+class Questioner:
+    """Asks ``model`` at the gateway with ``address``. Its methods raise :class:`Unavailable` with the gateway's errors."""
+
+    address: str
+    model: str
+    key: str = ""
+
+    def prepare(self, progress: Callable[[str, int, int], None]) -> dict[str, Any]:
+        """Waits for the index, its vectors, the model and its gate. Returns the state of the search and of the gate."""
+        while (index := next(self._call("/api/v1/search", {"query": ""})))["indexing"]:
+            progress("indexing the documents", index["vectors"]["done"], index["vectors"]["total"])
+            time.sleep(_POLL_S)  # noqa: TID251 - the gateway has no event for this
+        if not index["documents"]:
+            raise UsageError("found no documents that this machine may read: add some with `dcnr documents add`")
+        progress(f"loading {self.model}", 0, 0)
+        self.ask("Hello", max_tokens=1)
+        while (gate := next(self._call(f"/api/v1/serving?model={quote(self.model)}"))["gate"]) == "calibrating":
+            progress(f"calibrating the gate of {self.model}", 0, 0)
+            time.sleep(_POLL_S)  # noqa: TID251 - the gateway has no event for this
+        return {"search": index["search"], "notice": index["notice"], "gate": gate}
+
+    def ask(self, question: str, **fields: Any) -> GatewayAnswer:
+        """``fields`` replace those of the request."""
+        body = {"model": self.model, "messages": [{"role": "user", "content": question}]}
+        text, started, first_token_s = "", time.monotonic(), 0.0
+        members: dict[str, Any] = {}
+        for chunk in self._call("/v1/chat/completions", body | _AS_THE_PAGE | _REPEATABLE | fields):
+            if not text:
+                first_token_s = time.monotonic() - started
+            text += "".join(choice["delta"].get("content") or "" for choice in chunk["choices"])
+            members |= chunk
+        return GatewayAnswer(
+            answer=without_citations(text).strip(),
+            answer_type=members.get("answer_type", ""),
+            documents=list(dict.fromkeys(source["name"] for source in members.get("sources", ()))),
+            first_token_s=first_token_s,
+            total_s=time.monotonic() - started,
+        )
+
+    def _call(self, path: str, body: dict[str, Any] | None = None) -> Iterator[dict[str, Any]]:
+        """Yields the reply, or the chunks of a stream."""
+        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {self.key or 'none'}"}
+        try:
+            with closing(HTTPConnection(self.address, timeout=_PATIENCE_S)) as connection:
+                connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, headers)
+                for line in connection.getresponse():
+                    if line.startswith((b"{", b"data: {")):
+                        reply = json.loads(line.removeprefix(b"data: "))
+                        if "error" in reply:
+                            raise Unavailable(f"{self.model}: {reply['error']['message']}")
+                        yield reply
+        except (OSError, HTTPException) as error:
+            raise Unavailable(f"the gateway did not answer: {error}") from error
