@@ -15,9 +15,10 @@ _PERIOD = re.compile(rf"\s?(?:{_WORDS['until']}|-)\s?(?:\w+ )?")
 _VAGUE_DATE = re.compile(
     rf"\b(?P<year>{YEAR})\b|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
-_CHANGE, _UNDECIDED, _CONTINUING, _PAST, _FUTURE = (
-    re.compile(_WORDS[name]) for name in ("change", "undecided", "continuing", "past", "future")
-)
+_CHANGE = re.compile(f"{_WORDS['change']}|{_WORDS['appointment']}")
+_APPOINTMENT, _UNDECIDED = re.compile(_WORDS["appointment"]), re.compile(_WORDS["undecided"])
+_CONTINUING, _MEANWHILE = re.compile(_WORDS["continuing"]), re.compile(_WORDS["meanwhile"])
+_PAST, _FUTURE, _WHO = (re.compile(_WORDS[name]) for name in ("past", "future", "who"))
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
 
@@ -26,6 +27,15 @@ def is_change(sentence: str) -> bool:
     """Whether a sentence has the wording of a change that was made, and not only proposed."""
     text = fold_in_place(sentence)
     return bool(_CHANGE.search(text)) and not _UNDECIDED.search(text)
+
+
+def is_appointment(sentence: str) -> bool:
+    """Whether a sentence says that somebody gets an office."""
+    return bool(_APPOINTMENT.search(fold_in_place(sentence))) and is_change(sentence)
+
+
+def asks_who(question: str) -> bool:
+    return bool(_WHO.search(fold_in_place(question)))
 
 
 def continues(sentence: str) -> bool:
@@ -49,7 +59,7 @@ def upcoming_sentences(text: str, written: str, today: str) -> set[tuple[int, in
     """Returns the spans of the sentences that are only valid after ``today``. ``written``: the date of their document, or ''."""
     spans, upcoming = sentences(text), set()
     for at, (start, end) in enumerate(spans):
-        if valid_from(text[start:end], written) > today:
+        if valid_from(text[start:end], written) > today and not _MEANWHILE.search(fold_in_place(text[start:end])):
             upcoming.add((start, end))
             if at and continues(text[start:end]):
                 upcoming.add(spans[at - 1])

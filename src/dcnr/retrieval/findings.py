@@ -12,15 +12,17 @@ from dcnr.people.intent import Intent, intent_of, names_community
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.meaning import Meaning
 from dcnr.retrieval.query import Query
-from dcnr.retrieval.ranking import rank_with_scores
+from dcnr.retrieval.ranking import FIT_CERTAINTY, named_by_date, rank_with_scores
 from dcnr.retrieval.selection import Budget, select_excerpts
 from dcnr.retrieval.sentence_scores import score_sentences
 from dcnr.retrieval.validity import valid_sentences
 
 _RANKED_PASSAGES = 12
 """Number of passages whose sentences compete."""
+_SURELY_GENERAL = -0.06
+"""A question with a lower score of its scope gets no excerpts, unless the documents have all its words."""
 _BUDGETS = {
-    Intent.FACT: Budget(tokens=250, passages=5, margin=0.45),
+    Intent.FACT: Budget(tokens=250, passages=5, margin=0.55),
     Intent.WRITING: Budget(tokens=250, passages=3, margin=0.3),
     Intent.OVERVIEW: Budget(tokens=700, passages=EXAMPLE_PASSAGES, margin=0.7),
 }
@@ -60,20 +62,34 @@ class Search:
         return results
 
     def findings(self, today: str) -> Findings:
-        intent = intent_of(self.query.text)
-        general = intent is Intent.WRITING or not self._is_about_community()
-        ranked = self._ranked(_RANKED_PASSAGES, nearest=not general)
-        found = valid_sentences(score_sentences(self.query, ranked, self.meaning), self.query, today)
-        return Findings(select_excerpts(found, _BUDGETS[intent]), gated=intent is Intent.FACT, general=general)
+        query, intent = self.query, intent_of(self.query.text)
+        named = {
+            id for id, certainty in named_by_date(self.db, query, self.dates).items() if certainty >= FIT_CERTAINTY
+        }
+        ranked, general = self._in_scope(intent, named=bool(named))
+        found = score_sentences(query, ranked, self.meaning)
+        if intent is Intent.WRITING and not any(one.coverage >= 1 for one in found):
+            return Findings()
+        if not named:
+            found = valid_sentences(found, query.text, today)
+        elif intent is Intent.OVERVIEW:
+            found = [one for one in found if one.source.document in named]
+        sources = select_excerpts(found, _BUDGETS[intent])
+        return Findings(sources, gated=intent is Intent.FACT, general=general or intent is Intent.WRITING)
 
-    def _is_about_community(self) -> bool:
-        query = self.query
+    def _in_scope(self, intent: Intent, *, named: bool) -> tuple[dict[Source, float], bool]:
+        """Returns the passages to choose from, and whether the question may be a general one. ``named``: it names a document."""
+        query, meaning = self.query, self.meaning
         texts = query.texts if query.refers_back else query.question.texts
-        if any(map(names_community, texts)):
-            return True
-        if self.meaning:
-            return self.meaning.scope.score(self.meaning.vector(texts)) > 0
-        return bool(self._ranked(1, nearest=False))
+        if named or any(map(names_community, texts)):
+            return self._ranked(_RANKED_PASSAGES, nearest=True), False
+        ranked = self._ranked(_RANKED_PASSAGES, nearest=intent is Intent.FACT and meaning is not None)
+        scope = meaning.about_community(texts, (one.passage for one in ranked)) if meaning else None
+        if scope is None:
+            return ranked, not ranked
+        if scope < _SURELY_GENERAL and not query.question.keywords.all_known:
+            return {}, True
+        return ranked, scope < 0
 
     def _ranked(self, limit: int, *, nearest: bool) -> dict[Source, float]:
         ranked = rank_with_scores(self.db, self.query, self.dates, limit, self.meaning, nearest=nearest)

@@ -59,6 +59,8 @@ class Keywords:
         holders = Counter(self.postings)
         for variant, word in self._variants.items():
             holders |= Counter(dict.fromkeys(word_terms(word), self.postings[word_terms(variant)[-1]]))
+        self.all_known = all(holders[term] for term in shares)
+        """Whether each term occurs in some passage."""
         (rows,) = db.execute("SELECT count(*) FROM passages").fetchone()
         self._weights = {term: share * _idf(holders[term], rows) for term, share in shares.items()}
         self._total = sum(self._weights.values()) or 1

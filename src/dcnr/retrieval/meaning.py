@@ -48,6 +48,12 @@ class Meaning:
         """Returns the mean direction of some of the query's texts."""
         return normalize(np.sum([self.encoded[text] for text in texts], axis=0))
 
+    def about_community(self, texts: Sequence[str], nearest: Iterable[Passage]) -> float | None:
+        """Returns :meth:`Scope.score` of texts of the query; ``None`` if none of the ``nearest`` passages has been encoded."""
+        vector = self.vector(texts)
+        cosines = [dot(normalize(rows), vector).max() for rows in self.lookup(nearest).values()]
+        return self.scope.score(vector, max(cosines)) if cosines else None
+
     def compare(self, texts: Sequence[str], candidates: Mapping[Passage, Quantized]) -> dict[Passage, Similarity]:
         """Compares texts of the query with each candidate's rows: first that of the passage, then those of its sentences."""
         if not candidates:

@@ -36,7 +36,7 @@ _SURE_FIT = 3.0
 """Whatever its vectors say, a passage fits if it has this multiple of the required keywords: nearly all."""
 _FIT_KEYWORD_BONUS = 0.1
 """Bonus to the relevance of a passage with the highest possible BM25."""
-_FIT_CERTAINTY = 0.5
+FIT_CERTAINTY = 0.5
 """All passages of a document fit if the question names its date with this certainty."""
 _PARTIAL_FIT = 0.5
 """If one passage fits, those without vectors are returned too if they contain this share of the required keywords."""
@@ -82,7 +82,7 @@ def rank_with_scores(
     nearest: bool = False,
 ) -> dict[Source, float]:
     """Returns the passages of :func:`rank` with their scores. ``nearest``: also if nothing fits."""
-    named = _named_by_date(db, query, documents)
+    named = named_by_date(db, query, documents)
     candidates, vectors = _candidates(db, query, documents, named, limit, meaning)
     if not candidates:
         return {}
@@ -92,7 +92,7 @@ def rank_with_scores(
 
     own = matches(query.question)
     topic = matches(query.topic) if query.topic else {}
-    dated = {one for one in candidates if named.get(one.document, 0) >= _FIT_CERTAINTY}
+    dated = {one for one in candidates if named.get(one.document, 0) >= FIT_CERTAINTY}
     related = _related([own, topic] if query.refers_back else [own], dated)
     if not related and nearest:
         related = set(candidates)
@@ -117,7 +117,7 @@ def rank_with_scores(
     }
 
 
-def _named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dict[str, float]:
+def named_by_date(db: Connection, query: Query, dates: Mapping[str, str]) -> dict[str, float]:
     """Returns the certainties of the documents that the question names. A follow-up that names none inherits those of its topic."""
     named = named_documents(db, query.question.questions[0], dates)
     if not named and query.topic and query.refers_back:

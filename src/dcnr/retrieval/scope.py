@@ -6,6 +6,7 @@ import numpy as np
 
 from dcnr.people.words import load
 from dcnr.retrieval.encoder import Vectors
+from dcnr.retrieval.vectors import dot
 
 GENERAL_REQUESTS = (
     "Good morning!",
@@ -31,6 +32,8 @@ _GENERAL = (*GENERAL_REQUESTS, *_LISTS["general"].splitlines())
 EXAMPLES = (*_GENERAL, *_LISTS["community"].splitlines())
 _RIDGE = 0.5
 """Regularization of the probe, relative to the variance of the examples."""
+_PROBE_WEIGHT = 0.055
+"""Weight of the probe, whose targets are -1 and 1, relative to how much nearer the documents are than any general example."""
 
 
 class Scope:
@@ -38,6 +41,7 @@ class Scope:
 
     def __init__(self, vectors: Vectors) -> None:
         self.general_requests = vectors[: len(GENERAL_REQUESTS)]
+        self._general = vectors[: len(_GENERAL)]
         self._mean = vectors.mean(axis=0)
         centered = vectors - self._mean
         labels = np.where(np.arange(len(vectors)) < len(_GENERAL), -1.0, 1.0)
@@ -45,6 +49,7 @@ class Scope:
         ridge = _RIDGE * (gram.diagonal().mean() or 1) * np.eye(len(gram))
         self._weights = centered.T @ np.linalg.solve(gram + ridge, labels)
 
-    def score(self, question: Vectors) -> float:
-        """Near 1 for a question about the community, and near -1 for a general one."""
-        return float((question - self._mean) @ self._weights)
+    def score(self, question: Vectors, documents_cosine: float) -> float:
+        """Positive for a question about the community. ``documents_cosine``: that of the nearest passage or sentence."""
+        probe = (question - self._mean) @ self._weights
+        return float(_PROBE_WEIGHT * probe + documents_cosine - dot(self._general, question).max())

@@ -14,7 +14,7 @@ from dcnr.people.token_estimate import tokens
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.sentence_scores import Sentence
 
-_NEXT_PENALTY, _PREVIOUS_PENALTY = 0.15, 0.25
+_NEXT_PENALTY, _PREVIOUS_PENALTY = 0.1, 0.35
 """A sentence scores at least as much as its neighbor in the paragraph, less this."""
 _CAPTION_CHARACTERS, _CAPTIONS = 100, 2
 """Length and number of the lines before a table that count as its caption and unit."""

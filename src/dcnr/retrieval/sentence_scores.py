@@ -16,7 +16,7 @@ from dcnr.retrieval.query import Query
 from dcnr.retrieval.terms import Analyzed, analyze
 from dcnr.retrieval.vectors import normalize
 
-_KEYWORD_WEIGHT = 0.5
+_KEYWORD_WEIGHT = 0.4
 """Weight of a sentence's BM25. This and the following weights are relative to that of its centered cosine."""
 _PASSAGE_WEIGHT = 0.7
 """Weight of the score of a sentence's passage."""
@@ -34,6 +34,8 @@ class Sentence:
     """Its terms, with those of its heading."""
     vector: Vectors | None
     """Its centered unit vector, if it has been encoded."""
+    coverage: float
+    """The weight of the question's keywords that it has."""
     score: float
 
     @property
@@ -57,7 +59,8 @@ def score_sentences(query: Query, ranked: Mapping[Source, float], meaning: Meani
             vector = next(rows, None)
             if (start, end) not in source.omitted:
                 analyzed = analyze(f"{passage.heading}\n{passage.text[start:end]}")
-                found.append(Sentence(source, (start, end), analyzed, vector, _PASSAGE_WEIGHT * score))
+                coverage = query.leading.keywords.fit(analyzed)
+                found.append(Sentence(source, (start, end), analyzed, vector, coverage, _PASSAGE_WEIGHT * score))
     if not found:
         return []
 
