@@ -153,8 +153,8 @@ async def test_a_held_out_example_gets_its_own_passages_and_no_others(texts):
     model = Model(context=1000)
     async with member(model, held_out=tuple(Passage(title="", text=text).id for text in texts)) as client:
         sources = (await pair(client, held_out=True))["sources"]
-    assert [one["text"] for one in sources] == texts[::2]
-    assert read(model) == [f"user: {shown(sources)}\n"] * 2
+    assert [one["excerpt"] for one in sources] == texts[::2]
+    assert [one.partition("\nuser: ")[2] for one in read(model)] == [f"{shown(sources)}\n"] * 2
 
 
 async def test_the_charter_keeps_answers_and_ballots_with_documents_on_trusted_pnodes():

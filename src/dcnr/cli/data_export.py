@@ -40,7 +40,7 @@ def export(
     """
     from dcnr.people.examples import RatedExample
     from dcnr.people.submissions import DATASET
-    from dcnr.training.chat import HAS_PASSAGES
+    from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
 
     if name != DATASET:
         raise UsageError(f"only {DATASET!r} can be exported, found {name!r}: other datasets are stored as tokens")
@@ -54,7 +54,9 @@ def export(
         raise InvalidData(f"no example is approved yet; {pages[0].pending:,} waiting for review")
     held = set(pages[0].held_out_questions)
     # All messages get the same keys, so that the splits have one schema for readers of tables.
-    defaults = {HAS_PASSAGES: False} if any(one and one.passages for one in completed) else {}
+    defaults: dict[str, Any] = {HAS_PASSAGES: False} if any(one and one.passages for one in completed) else {}
+    if any(example.setting for _, example in examples):
+        defaults[SETTING_DATE] = ""
     counts = Counter({_SHEET: len(examples)})
     with whole_folder(folder) as fresh, ExitStack() as stack:
         files: dict[str, IO[str]] = {}
@@ -79,7 +81,7 @@ def export(
         print_table(("file", "examples"), ((folder / path, f"{count:,}") for path, count in sorted(counts.items())))
 
 
-def _records(example: RatedExample, defaults: dict[str, bool]) -> Iterator[tuple[str, dict[str, Any]]]:
+def _records(example: RatedExample, defaults: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yields an example in each conversational format of TRL that it fits: for SFT, DPO and KTO. Each message has the keys of ``defaults``."""
     prompt = [{**defaults, **message} for message in example.prompt]
     chosen, rejected = (

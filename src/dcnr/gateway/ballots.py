@@ -2,7 +2,8 @@
 
 Only the texts of the answers depend on which is whose. The seeds and the order are secret, both models use the same sampling
 settings and no shared prefix cache, and both decode as many tokens as the longer answer has before either is shown. Reasoning
-is never shown: it is no part of an answer, and its presence or style would tell which model is which.
+is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate, whose
+threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from itertools import zip_longest
 from typing import Any
 
 from starlette.requests import Request
@@ -30,7 +32,7 @@ from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.passages import allowed_model, current_date, numbered, prompt_with_sources
+from dcnr.gateway.passages import allowed_model, current_date, fitting_setting, numbered, prompt_with_sources
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import TextModel
 from dcnr.gateway.truncation import prompt_room
@@ -38,11 +40,16 @@ from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.chat.output import OutputFormat, OutputParser
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.inference.validation import fitting_tokens
+from dcnr.people.citations import Citer
 from dcnr.people.directory import OWNER
-from dcnr.people.examples import question_sha256
+from dcnr.people.examples import ExcerptReference, question_sha256, read_excerpts
+from dcnr.people.excerpts import Span
+from dcnr.people.grounding import with_setting
+from dcnr.people.sentences import sentences
 from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Source
+from dcnr.retrieval.library import Library
 
 SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
 """The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""
@@ -110,17 +117,52 @@ async def answer_pair(
     return answers
 
 
+async def _held_out_sources(library: Library, prepared: m.BallotPrepared) -> tuple[Sequence[Source], str]:
+    """Returns the excerpts of a held-out example that still exist, and its date. Without excerpts, it gets its whole passages."""
+    context, known = json.loads(prepared.context or b"{}"), await library.passages(prepared.passages)
+    references, sources = read_excerpts(context.get("excerpts", []), len(prepared.passages)), []
+    for id, reference in zip_longest(prepared.passages, references):
+        if (source := known.get(id)) is None:
+            continue
+        whole = ExcerptReference(spans=tuple(sentences(source.passage.text)), date=source.date)
+        excerpt = (reference if reference and reference.spans else whole).of(source.passage)
+        if spans := tuple(span for span in excerpt.spans if not _overlaps(span, source.omitted)):
+            sources.append(replace(source, spans=spans, date=excerpt.date))
+    return sources, context["setting"]["today"] if "setting" in context else current_date()
+
+
+def _overlaps(span: Span, others: Sequence[Span]) -> bool:
+    return any(start < span[1] and span[0] < end for start, end in others)
+
+
+def _shown(answer: TextChunk, sources: Sequence[Source]) -> dict[str, Any]:
+    """Returns the JSON of one side's answer, with its citations."""
+    citer, text = Citer([source.excerpt for source in sources]), answer.text.strip()
+    if sources:
+        text = citer.push(text) + citer.finish()
+    return {"text": text, "cut": answer.finish == "length", "citations": citer.citations}
+
+
 async def _prompts(
-    models: Sequence[TextModel], messages: list[Any], sources: Sequence[Source], limits: Limits
+    models: Sequence[TextModel],
+    messages: list[Any],
+    sources: Sequence[Source],
+    library: Library,
+    today: str,
+    limits: Limits,
 ) -> tuple[list[Prompt], Sequence[Source]]:
     """Returns each model's prompt, and the sources that all of them have room for, which are in every prompt."""
     # People judge the models as the chat page asks them, and as their corrections were trained.
     asked, prompts = Fields({"messages": messages, "chat_template_kwargs": {"enable_thinking": False}}), []
+    settings = [await fitting_setting(model, library, today) for model in models]
+    setting = settings[0] if all(settings) else None
     for model in models:
         chat, room = await read_chat_input(asked, model, limits), prompt_room(model, limits.ballot_tokens)
-        prompt, given = await prompt_with_sources(model, chat, sources, room, current_date())
+        if setting:
+            chat = replace(chat, messages=with_setting(chat.messages, setting))
+        prompt, given = await prompt_with_sources(model, chat, sources, room, today)
         if len(given) < len(sources):
-            return await _prompts(models, messages, given, limits)
+            return await _prompts(models, messages, given, library, today, limits)
         prompts.append(prompt)
     return prompts, sources
 
@@ -160,12 +202,12 @@ def routes() -> list[Route]:
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
         library = people_of(request).library
         if prepared.prompt:
-            known = await library.passages(prepared.passages)
-            found = [known[id] for id in prepared.passages if id in known]
+            found, today = await _held_out_sources(library, prepared)
         else:
-            found = list((await library.find(messages, current_date())).sources)
+            today = current_date()
+            found = (await library.find(messages, today)).sources
         models = [allowed_model(model, library, found) if found else model for model in models]
-        prompts, sources = await _prompts(models, messages, found, gateway.limits)
+        prompts, sources = await _prompts(models, messages, found, library, today, gateway.limits)
         # While a model loads, the pair takes no slot from those who chat.
         if not all(model.serving.replicas for model in models):
             await answer_pair(models, prompts, 1)
@@ -180,10 +222,7 @@ def routes() -> list[Route]:
         if len(own) > _PAIRS_KEPT:
             del own[next(iter(own))]
         ordered = answers if side == SIDES[0] else answers[::-1]
-        shown = {
-            side: {"text": one.text.strip(), "cut": one.finish == "length"}
-            for side, one in zip(SIDES, ordered, strict=True)
-        }
+        shown = {side: _shown(one, sources) for side, one in zip(SIDES, ordered, strict=True)}
         return {"receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
 
     async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:

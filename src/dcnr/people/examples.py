@@ -154,7 +154,7 @@ class RatedExample:
             passages=passages,
             corrects=corrects,
             excerpts=read_excerpts(value.get("excerpts") or [], len(passages)),
-            setting=read_setting(value.get("setting")),
+            setting=_setting(value.get("setting")),
             public=value.get("public") is True,
         )
         try:
@@ -206,8 +206,7 @@ def _excerpt(value: Any) -> ExcerptReference:
     return ExcerptReference(spans=spans, date=date)
 
 
-def read_setting(value: Any) -> Mapping[str, str] | None:
-    """Checks and converts the ``setting`` of an example. Raises :class:`InvalidData`."""
+def _setting(value: Any) -> Mapping[str, str] | None:
     if value is None:
         return None
     if not isinstance(value, dict) or len(_text(value.get("today", ""))) != len("YYYY-MM-DD"):
