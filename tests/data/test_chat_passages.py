@@ -16,7 +16,7 @@ from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.gateway.passages import prompt_with_sources
 from dcnr.people import documents
 from dcnr.people.documents import Passage, message_with_passages, with_passages
-from dcnr.people.examples import RatedExample
+from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.training.chat import HAS_PASSAGES
 from tests.chats import talk
 from tests.data.test_chat_families import examples, model_with
@@ -49,16 +49,18 @@ def added_tokens(model, tokens):
     return [token for token in tokens if token in model.tokenizer.added]
 
 
-async def test_a_reworded_instruction_is_escaped_in_a_prompt_and_in_every_exported_form(monkeypatch):
-    monkeypatch.setattr(documents, "PASSAGES_INSTRUCTION", "Quote the passages.")
+async def test_an_excerpt_is_escaped_in_a_prompt_and_in_every_exported_form():
     model, passage = model_with(QWEN3_5), Passage(title="Rules", text=MARKUP)
     fields = Fields({"messages": talk("Why?"), "chat_template_kwargs": {"enable_thinking": False}})
     chat = await read_chat_input(fields, model, LIMITS)
-    prompt, _ = await prompt_with_sources(model, chat, [SimpleNamespace(passage=passage)], 9999)
-    assert "Quote the passages." in model.tokenizer.decode(prompt.tokens)
+    whole = ExcerptReference(spans=())
+    prompt, _ = await prompt_with_sources(model, chat, [SimpleNamespace(excerpt=whole.of(passage))], 9999, "2025-01-01")
+    assert "<tool_call>" in model.tokenizer.decode(prompt.tokens)
     assert added_tokens(model, prompt.tokens) == added_tokens(model, (await chat.prompt(model)).tokens)
 
-    rated = RatedExample(prompt=tuple(talk("Why?")), chosen="Because [1].", rejected="No.", passages=(passage.id,))
+    rated = RatedExample(
+        prompt=tuple(talk("Why?")), chosen="Because [1].", rejected="No.", passages=(passage.id,), excerpts=(whole,)
+    )
     exported = _records(rated.with_passages({passage.id: passage}), {HAS_PASSAGES: False})
     records = [json.loads(json.dumps(record)) for _, record in exported if record.get("label", True)]
     assert len(records) == 3
