@@ -24,7 +24,7 @@ _SURELY_GENERAL = -0.06
 _BUDGETS = {
     Intent.FACT: Budget(tokens=250, passages=5, margin=0.55),
     Intent.WRITING: Budget(tokens=250, passages=3, margin=0.3),
-    Intent.OVERVIEW: Budget(tokens=700, passages=EXAMPLE_PASSAGES, margin=0.7),
+    Intent.OVERVIEW: Budget(tokens=700, passages=EXAMPLE_PASSAGES, margin=0.7, row_contrast=0),
 }
 _PREVIEW = Budget(tokens=120, passages=1, margin=0.45)
 """The excerpt of each result of a search."""

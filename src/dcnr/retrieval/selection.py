@@ -26,11 +26,13 @@ class Budget(NamedTuple):
     passages: int
     margin: float
     """Sentences that score this much less than the best one are left out. They would distract a small model."""
+    row_contrast: float = 6
+    """A row that lacks keywords of its table's best row loses this multiple of their difference in score."""
 
 
 def select_excerpts(found: Sequence[Sentence], budget: Budget) -> list[Source]:
     """Returns passages with the spans of their excerpts, the best first. ``found``: in the order of their passages' texts."""
-    scores = _with_neighbors(found)
+    scores = _with_neighbors(found) | _row_scores(found, budget)
     least = max(scores.values(), default=0) - budget.margin
     chosen: dict[Source, set[Sentence]] = defaultdict(set)
     left: float = budget.tokens
@@ -56,6 +58,17 @@ def _with_neighbors(found: Sequence[Sentence]) -> dict[Sentence, float]:
             scores[second] = max(scores[second], scores[first] - _NEXT_PENALTY)
             scores[first] = max(scores[first], second.score - _PREVIOUS_PENALTY)
     return scores
+
+
+def _row_scores(found: Sequence[Sentence], budget: Budget) -> dict[Sentence, float]:
+    """Widens the gaps between a table's rows, which score alike because they share their headers."""
+    rows = sorted((one for one in found if one.is_row), key=lambda one: one.score)
+    best = {one.source: one for one in rows}
+    return {
+        one: one.score - budget.row_contrast * (best[one.source].score - one.score)
+        for one in rows
+        if one.keywords < best[one.source].keywords
+    }
 
 
 def _adjacent(first: Sentence, second: Sentence) -> bool:

@@ -34,6 +34,8 @@ class Sentence:
     """Its terms, with those of its heading."""
     vector: Vectors | None
     """Its centered unit vector, if it has been encoded."""
+    keywords: frozenset[str]
+    """The terms of the query that it has."""
     coverage: float
     """The weight of the question's keywords that it has."""
     score: float
@@ -51,6 +53,9 @@ def score_sentences(query: Query, ranked: Mapping[Source, float], meaning: Meani
     """Returns the sentences of passages, which are given with their scores, in their order and without the omitted ones."""
     encoded = meaning.lookup(one.passage for one in ranked) if meaning else {}
     center = CENTERING * normalize(np.concatenate(list(encoded.values()))).mean(axis=0) if encoded else 0
+    parts = [(query.question, 1.0)]
+    if query.topic and query.refers_back:
+        parts.append((query.topic, _TOPIC_WEIGHT))
     found = []
     for source, score in ranked.items():
         passage = source.passage
@@ -59,15 +64,15 @@ def score_sentences(query: Query, ranked: Mapping[Source, float], meaning: Meani
             vector = next(rows, None)
             if (start, end) not in source.omitted:
                 analyzed = analyze(f"{passage.heading}\n{passage.text[start:end]}")
+                keywords = frozenset(term for part, _ in parts for term in part.keywords.matched(analyzed))
                 coverage = query.leading.keywords.fit(analyzed)
-                found.append(Sentence(source, (start, end), analyzed, vector, coverage, _PASSAGE_WEIGHT * score))
+                found.append(
+                    Sentence(source, (start, end), analyzed, vector, keywords, coverage, _PASSAGE_WEIGHT * score)
+                )
     if not found:
         return []
 
     mean_length = sum(one.analyzed.terms.total() for one in found) / len(found) or 1
-    parts = [(query.question, 1.0)]
-    if query.topic and query.refers_back:
-        parts.append((query.topic, _TOPIC_WEIGHT))
     for part, weight in parts:
         asked = normalize(meaning.vector(part.texts) - center) if meaning else None
         for one in found:
