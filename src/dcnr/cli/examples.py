@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Annotated, Any
 
 import typer
@@ -23,7 +24,9 @@ _LOG = ("time", "action", "by", "via", "reason")
 @app.command("list")
 def list_examples(
     search: Annotated[str, typer.Option(metavar="TEXT", help="Only those that contain this text.")] = "",
-    status: Annotated[str, typer.Option(help="Only pending, approved, rejected, removed or withdrawn ones.")] = "",
+    status: Annotated[
+        str, typer.Option(help="Only pending, approved, rejected, removed, withdrawn or unanswered ones.")
+    ] = "",
     documents: Annotated[bool, typer.Option("--documents", help="List documents instead of examples.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -60,6 +63,24 @@ def show(submission: SubmissionArgument, network: NetworkOption = None, json: Js
     print_fields({name: value for name, value in fields.items() if value})
     log = (it | {"time": moment(it["unix_s"]) if it["unix_s"] else "", "by": it["by"] or "local"} for it in history)
     print_table(_LOG, ([entry[column] for column in _LOG] for entry in log))
+
+
+@app.command("unanswered")
+def unanswered(network: NetworkOption = None, json: JsonOption = False) -> None:
+    """List unanswered questions, the most frequent first."""
+    import asyncio
+
+    from dcnr.retrieval.paraphrases import Matcher
+    from dcnr.retrieval.unanswered import GROUPED_MOST, frequent_questions
+
+    with open_client(network) as net:
+        submissions = list(islice(net.submissions(status="unanswered"), GROUPED_MOST))
+    found = asyncio.run(frequent_questions(submissions, Matcher()))
+    if json:
+        print_json(*found)
+    else:
+        rows = ((it["count"], moment(it["unix_s"]), " ".join(map(str, it["numbers"])), it["question"]) for it in found)
+        print_table(("people", "last asked", "numbers", "question"), rows)
 
 
 @app.command("remove")

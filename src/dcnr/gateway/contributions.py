@@ -16,10 +16,14 @@ from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People, shared_model
 from dcnr.inference.chat.output import has_thinking_switch
+from dcnr.people.corrections import unanswered
 from dcnr.people.document_hints import addressing_quotes
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
+from dcnr.people.submissions import UNANSWERED
 from dcnr.protocol import messages as m
+from dcnr.retrieval.paraphrases import Matcher
+from dcnr.retrieval.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.session.release import CURRENT
 
 JSON = "application/json"
@@ -106,11 +110,19 @@ async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
         try:
             example = RatedExample.from_json(one)
             example.check_citations()
-            examples.append(example.to_bytes())
+            examples.append(example)
         except InvalidData as error:
             raise InvalidData(f"example {number}: {error}" if len(given) > 1 else str(error)) from error
-    check_batch(len(examples), sum(map(len, examples)))
-    return await people_of(request).calls.document(m.SubmitExamples(key=key_of(request), examples=tuple(examples)))
+    texts = tuple(one.to_bytes() for one in await people_of(request).corrections.without_ratings(examples))
+    if not texts:
+        raise InvalidData("this is the community's answer, which is not rated: write a better one if it is wrong")
+    check_batch(len(texts), sum(map(len, texts)))
+    return await people_of(request).calls.document(m.SubmitExamples(key=key_of(request), examples=texts))
+
+
+async def _submit_question(request: Request, fields: Fields) -> dict[str, Any]:
+    question = unanswered(fields.text("question")).prompt[0]["content"]
+    return await people_of(request).calls.document(m.SubmitQuestion(key=key_of(request), question=question))
 
 
 async def _read_file(request: Request, fields: Fields) -> dict[str, Any]:
@@ -194,6 +206,15 @@ async def _search(request: Request, fields: Fields) -> dict[str, Any]:
     return await _as_producer(request, message)
 
 
+async def _unanswered(request: Request, fields: Fields) -> dict[str, Any]:
+    page = await _as_producer(request, m.SearchSubmissions(status=UNANSWERED))
+    submissions = page["submissions"]
+    while page["before"] and len(submissions) < GROUPED_MOST:
+        page = await _as_producer(request, m.SearchSubmissions(status=UNANSWERED, before=page["before"]))
+        submissions += page["submissions"]
+    return {"questions": await frequent_questions(submissions, Matcher(people_of(request).library.encode))}
+
+
 async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
     id, action, reason = fields.text("submission")[:100], fields.text("action"), fields.text("reason")
     return await _as_producer(request, m.ModerateSubmission(submission=id, action=action, reason=reason, via="page"))
@@ -222,12 +243,14 @@ ROUTES = (
     route("review", _review, post=JSON),
     route("review/undo", _undo, post=JSON),
     route("corrections", _to_correct),
+    route("unanswered", _submit_question, post=JSON),
     route("releases", _provenance),
     route("releases/{release:path}", _provenance),
 )
 PRODUCER_ROUTES = (
     route("moderation", _moderate, post=JSON),
     route("moderation/search", _search, post=JSON),
+    route("unanswered/search", _unanswered, post=JSON),
     route("documents/keep", _keep_addressing, post=JSON),
 )
 """The routes that personal keys do not reach."""

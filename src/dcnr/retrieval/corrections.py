@@ -4,19 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import json
+import re
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.errors import DCNRError
-from dcnr.people.document_calls import Calls
-from dcnr.people.examples import question_sha256
+from dcnr.people.citations import without_citations
+from dcnr.people.corrections import QUESTION_CHARACTERS
+from dcnr.people.document_calls import Calls, list_documents
+from dcnr.people.documents import CITATION
+from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
+from dcnr.retrieval.paraphrases import Matcher, mentions
+from dcnr.retrieval.question import read_question
 
 _PATIENCE_S = 2.0
 """Time for which a request waits for an orchestrator to confirm the corrections."""
+_SAME_MATTER_COSINE = 0.83
+_CONTINUATION = re.compile(r"\W*(?:and|(?:what|how) about|und|y|et|e|а|и)\b", re.IGNORECASE)
+"""The beginning of a question that continues the previous one, however many words it has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,13 +51,75 @@ class Corrections:
 
     async def find(self, messages: Sequence[Mapping[str, Any]], sources: Sequence[Source]) -> Correction | None:
         """Returns the newest correction for the last message, whose content is a text. ``sources``: what search has found for it."""
-        for one in await self._in_force():
-            if question_sha256(one.question) == question_sha256(messages[-1]["content"]):
-                found = await self._library.passages(one.passages)
-                if found.keys() >= set(one.passages):
-                    date = datetime.date.fromtimestamp(one.unix_s).isoformat()
-                    return Correction(one.id, one.question, one.answer, date, tuple(found[id] for id in one.passages))
+        *earlier, last = messages
+        is_later_turn = any(one["role"] == "user" for one in earlier)
+        if last["role"] != "user" or (is_later_turn and _refers_back(last["content"])):
+            return None
+        with suppress(DCNRError, TimeoutError):
+            for one in await self._matching(last["content"], await self._in_force()):
+                if correction := await self._with_sources(one):
+                    return None if await self._gives_way(one, correction, sources) else correction
         return None
+
+    async def without_ratings(self, examples: Sequence[RatedExample]) -> list[RatedExample]:
+        """Leaves out the examples that only rate a correction as good or bad. Such a copy would outlast its withdrawal."""
+        by_answer = defaultdict(list)
+        for one in await self._in_force():
+            by_answer[without_citations(one.answer)].append(one)
+        kept = []
+        for example in examples:
+            rated = by_answer.get(without_citations(example.chosen or example.rejected), [])
+            corrects = example.chosen and (example.rejected or example.corrects)
+            if corrects or not await self._matching(example.prompt[-1]["content"], rated):
+                kept.append(example)
+        return kept
+
+    async def _matching(self, question: str, corrections: Sequence[m.CorrectionInfo]) -> list[m.CorrectionInfo]:
+        if not corrections or len(question) > QUESTION_CHARACTERS:
+            return []
+        same = await Matcher(self._library.encode).same(question, [one.question for one in corrections])
+        return [one for one in corrections if one.question in same]
+
+    async def _with_sources(self, one: m.CorrectionInfo) -> Correction | None:
+        """Looks up the cited passages, and numbers them from 1. ``None`` = one of them is gone, or all that the author had."""
+        found = await self._library.passages(one.passages)
+        ids = {str(number): id for number, id in enumerate(one.passages, 1)}
+        spans = dict(zip(one.passages, json.loads(one.spans), strict=False))
+        cited: dict[str, int] = {}
+
+        def renumber(number: re.Match[str]) -> str:
+            return str(cited.setdefault(ids[number[0]], len(cited) + 1)) if number[0] in ids else number[0]
+
+        answer = CITATION.sub(lambda citation: re.sub(r"\d+", renumber, citation[0]), one.answer)
+        if cited.keys() - found.keys() or (ids and not found):
+            return None
+        sources = tuple(replace(found[id], spans=tuple(map(tuple, spans.get(id, ())))) for id in cited)
+        return Correction(one.id, one.question, answer, datetime.date.fromtimestamp(one.unix_s).isoformat(), sources)
+
+    async def _gives_way(self, one: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:
+        """Whether a source about the matter was added after the correction, and is not dated before what that rests on."""
+        async with asyncio.timeout(_PATIENCE_S):
+            added_unix_s = {it.id: it.unix_s for it in (await list_documents(self._calls)).documents}
+        if any(it.document not in added_unix_s for it in correction.sources):  # The library may have missed a removal.
+            return True
+        basis = min(max((it.date for it in correction.sources), default="") or correction.date, correction.date)
+        for source in sources:
+            is_new = added_unix_s.get(source.document, 0) > one.unix_s and source.passage.id not in one.passages
+            # A date without day or month, and a missing one, compare as equal to the days that they may mean.
+            is_recent = source.date >= basis[: len(source.date)]
+            if is_new and is_recent and await self._is_about(correction, source, is_best=source is sources[0]):
+                return True
+        return False
+
+    async def _is_about(self, correction: Correction, source: Source, *, is_best: bool) -> bool:
+        """Whether an excerpt has most of the question's words, or is the best source and near the correction in meaning."""
+        text = f"{source.passage.heading}\n{source.excerpt.text or source.passage.text}"
+        answer = without_citations(correction.answer)
+        lacks_number = re.search(r"\d", answer) and not re.search(r"\d", text)
+        if mentions(f"{source.passage.title}\n{text}", correction.question) and (is_best or not lacks_number):
+            return True
+        vectors = await self._library.encode([f"{correction.question} {answer}", text]) if is_best else None
+        return vectors is not None and bool(vectors[0] @ vectors[1] >= _SAME_MATTER_COSINE)
 
     async def _in_force(self) -> list[m.CorrectionInfo]:
         """Returns the corrections, the newest first; none unless an orchestrator confirms them."""
@@ -61,3 +135,7 @@ class Corrections:
         except (DCNRError, TimeoutError):
             return []
         return sorted(known.values(), key=lambda one: -one.number)
+
+
+def _refers_back(question: str) -> bool:
+    return read_question(question).refers_back or bool(_CONTINUATION.match(question))

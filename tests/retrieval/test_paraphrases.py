@@ -1,0 +1,39 @@
+"""Paraphrases are the same question, and near misses are not."""
+
+from collections import Counter
+from contextlib import aclosing
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from dcnr.retrieval.encoder import Encoder
+from dcnr.retrieval.paraphrases import Matcher
+from tests.retrieval import tiny_encoder
+
+
+async def matched(name, encode=None):
+    """Counts the paraphrases and the near misses of a file that are taken for their questions."""
+    counts = Counter()
+    for line in (Path(__file__).parent / "questions" / name).read_text("utf-8").splitlines()[1:]:
+        question, *others = line.split(" | ")
+        for kind, listed in zip(("paraphrases", "near misses"), others, strict=True):
+            counts[kind] += len(await Matcher(encode).same(question, listed.split("; ")))
+    return counts
+
+
+async def test_words_alone_find_most_paraphrases_and_no_near_miss():
+    counts = await matched("tuning.txt")
+    assert counts["paraphrases"] >= 80
+    assert counts["near misses"] == 0
+
+
+async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
+    async def all_alike(texts):
+        return np.ones((len(texts), 1))
+
+    question = "When is the gate locked in June?"
+    changes = [("locked", "bolted"), ("locked", "unlocked"), ("June", "July"), ("is", "isn't"), ("When", "Why")]
+    others = [question.replace(*change) for change in changes]
+    assert await Matcher(all_alike).same(question, others) == others[:1]
+    assert await Matcher().same(question, others) == []
