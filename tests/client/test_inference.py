@@ -24,6 +24,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
+from dcnr.roles.text_models import CachedGenerator
 from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 
@@ -304,6 +305,16 @@ async def test_load_decides_between_equal_pnodes() -> None:
     async with network.client() as client, client.answers("it") as answers:
         await asyncio.gather(*(ask(answers) for _ in range(4)))
     assert sorted(name for name, _ in network.questions) == ["a", "b", "b", "b"]
+
+
+async def test_a_generator_stays_with_the_replica_that_has_its_prefix_unless_that_has_a_queue() -> None:
+    network, peers = Network(replica("a"), replica("b", open=1)), []
+    async with network.answers() as answers:
+        generator = CachedGenerator(answers=answers, model=await answers.model())
+        for load in ({}, {"open": 3}, {"open": 3, "waiting": 1}):
+            answers.replicas.ready = (replica("a", **load), replica("b", open=1))
+            peers.append([chunk.peer async for chunk in generator.stream([1, 2], max_tokens=1)][-1])
+    assert peers == ["a", "a", "b"]
 
 
 async def test_running_answers_finish_with_the_old_weights() -> None:

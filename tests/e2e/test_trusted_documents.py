@@ -26,7 +26,8 @@ async def add_document(address):
 
 @pytest.mark.trial
 @pytest.mark.timeout(200)
-def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache_survives(tmp_path):
+def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache_survives(tmp_path, monkeypatch):
+    monkeypatch.setattr(small_qwen3, "POSITIONS", 680)  # With room for the setting.
     options = {"untrusted": {1: ""}, "gateway": ("--listen", "127.0.0.1:0")}
     with LocalNetwork(tmp_path / "network", 2, 1, **options) as local, dcnr.connect(local.address) as net:
         trusted, untrusted = (child.peer for child in local.pnodes)

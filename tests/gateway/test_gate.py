@@ -165,7 +165,7 @@ async def test_a_waiting_gate_sends_keepalives_and_ends_with_its_client():
 
 async def test_a_correction_comes_first_except_where_the_models_own_text_is_needed(monkeypatch):
     async def find(self, messages, sources):
-        return Correction("c", "When?", "It closes at 21 [1].", "2025-01-02", tuple(sources))
+        return Correction("c", "When?", "It closes at 21 [1].", "2025-01-02", (replace(sources[0], spans=()),))
 
     monkeypatch.setattr(Corrections, "find", find)
     monkeypatch.setattr("dcnr.completions.sandboxes.grammars.GrammarSandbox.check", AsyncMock())

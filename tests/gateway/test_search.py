@@ -31,9 +31,13 @@ async def test_a_person_searches_and_looks_up_passages(monkeypatch):
         assert "by keywords only" in state.pop("notice")
         assert (state.pop("search"), state.pop("vectors")) == ("keywords", {"done": 0, "total": 0})
         assert state == {"sources": [], "documents": 3, "trusted_only": False, "indexing": False}
-        assert (await reply("search", {"query": "swimming"}))["sources"] == [source | {"number": 1}]
-        assert (await reply("search", {"messages": messages, "limit": 1}))["sources"] == [source | {"number": 1}]
-        assert (await reply(f"passages?ids=17,{POOL.id}"))["sources"] == [None, source]
+        for body in {"query": "swimming"}, {"messages": messages, "limit": 1}, {"query": "swimming", "excerpts": True}:
+            [found] = (await reply("search", body))["sources"]
+            assert found.items() >= (source | {"number": 1}).items()
+            assert POOL.text[slice(*found["spans"][0])] in found["excerpt"]
+        missing, found = (await reply(f"passages?ids=17,{POOL.id}"))["sources"]
+        assert missing is None
+        assert found.items() >= source.items()
         assert (await reply("passages"))["sources"] == []
         for body in {"query": 5}, {"messages": "pool"}, {"messages": [{"role": "user", "content": 5}]}, {"limit": 0}:
             assert (await call("/api/v1/search", body))[0] == 400

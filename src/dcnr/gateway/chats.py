@@ -28,8 +28,9 @@ from dcnr.gateway.personal_models import People, shared_model
 from dcnr.gateway.ports import TextModel
 from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.sampling_defaults import own_sampling
-from dcnr.people.grounding import GATE_QUESTION, with_excerpts, with_setting
+from dcnr.people.grounding import GATE_QUESTION, Excerpt, with_excerpts, with_setting
 from dcnr.people.language import language_of
+from dcnr.people.sentences import sentences
 from dcnr.retrieval.findings import Findings
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
@@ -140,7 +141,8 @@ async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
     if not request.plain:
         return answer
     if corrects and (correction := await people.corrections.find(messages, found.sources)):
-        return answer.replaced_by(correction.answer, [source.excerpt for source in correction.sources]).reporting(
+        whole = [Excerpt(one.passage, tuple(sentences(one.passage.text))) for one in correction.sources]
+        return answer.replaced_by(correction.answer, whole).reporting(
             answer_type="correction",
             sources=numbered(correction.sources),
             correction={"id": correction.id, "question": correction.question, "date": correction.date},
