@@ -309,10 +309,10 @@ async def test_load_decides_between_equal_pnodes() -> None:
 
 async def test_a_generator_stays_with_the_replica_that_has_its_prefix_unless_that_has_a_queue() -> None:
     network, peers = Network(replica("a"), replica("b", open=1)), []
-    async with network.answers() as answers:
+    async with network.client() as client, client.answers("it") as answers:
         generator = CachedGenerator(answers=answers, model=await answers.model())
         for load in ({}, {"open": 3}, {"open": 3, "waiting": 1}):
-            answers.replicas.ready = (replica("a", **load), replica("b", open=1))
+            answers.replicas.ready = (replica("a", context=8, **load), replica("b", context=8, open=1))
             peers.append([chunk.peer async for chunk in generator.stream([1, 2], max_tokens=1)][-1])
     assert peers == ["a", "a", "b"]
 

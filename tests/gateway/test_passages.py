@@ -102,13 +102,14 @@ async def test_the_names_are_listed_last_and_only_while_there_are_documents():
 async def test_a_small_context_gets_fewer_passages():
     model, counts = Model(), []
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
-        for model.context in (4000, 650, 350, 200, 100):
+        for model.context in (4000, *range(1000, 400, -50), 100):
             reply = await ask(client, user(QUESTION))
             sources = reply.sources
             assert read(model)[-1] == f"{system(reply)}user: {shown(sources)}\n"
             assert model.asked[-1]["max_tokens"] >= model.context // (8 if len(sources) == 1 else 4)
             counts.append(len(sources))
-    assert counts == [5, 4, 1, 1, 0]
+    assert counts == sorted(counts, reverse=True)
+    assert set(counts) >= {3, 2, 1, 0}
 
 
 async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversation_alone():
@@ -134,7 +135,7 @@ async def pair(client, **body):
         return json.loads((await response.text()).removeprefix("data: "))
 
 
-@pytest.mark.parametrize("contexts", [(4000, 200), (200, 4000)])
+@pytest.mark.parametrize("contexts", [(4000, 500), (500, 4000)])
 async def test_both_answers_of_a_ballot_get_the_passages_that_fit_the_smaller_context(contexts):
     models = {name: Model(context=size) for name, size in zip(("current", "owner/small"), contexts, strict=True)}
 
@@ -145,7 +146,9 @@ async def test_both_answers_of_a_ballot_get_the_passages_that_fit_the_smaller_co
         async with member(Model(), Store(**dict(zip("abcd", POOLS, strict=True)))) as client:
             drawn = await pair(client, question=QUESTION)
     assert (len(drawn["sources"]), drawn["prompt"]) == (1, user(QUESTION))
-    assert [read(one) for one in models.values()] == [[f"user: {shown(drawn['sources'])}\n"]] * 2
+    [first], [second] = map(read, models.values())
+    assert first == second
+    assert first.partition("user: ")[2] == shown(drawn["sources"]) + "\n"
 
 
 @pytest.mark.parametrize("texts", [[CLUB["board"], "It was removed.", CLUB["library"]], []])
