@@ -1,11 +1,12 @@
 // Gets the model's answer in a conversation: searches the documents, streams the completion, and saves the result.
 
 import { ask, events } from "./live.js";
-import { idsOf } from "./sources.js";
+import { referencesOf } from "./sources.js";
 import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const EMPTY = { role: "assistant", content: "" };
 const INTERRUPTED = "Interrupted.";
+const NO_ROOM = "Your message left no room for passages of the documents.";
 
 // The messages that the model gets: the system prompt, and no question whose answer has failed, because templates want
 // roles to alternate.
@@ -14,23 +15,25 @@ export const promptOf = (chat, messages) => [
   ...messages.filter((one, at) => one.content && messages[at + 1]?.content !== ""),
 ];
 
-// Returns `answer` with the text, the sources and the trust of one `chunk` of the stream.
-function extended(answer, { choices, uncertified, sources }) {
+// Returns `answer` with what one `chunk` of the stream adds.
+function extended(answer, { choices, uncertified, sources, answer_type: type, setting, correction, citations }) {
   const { content = "", reasoning = "" } = choices[0].delta;
   const next = { ...answer, content: answer.content + content };
   if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
   if (uncertified?.length) next.untrusted = true;
-  if (sources?.length === 0 && answer.passages?.length) {
-    next.passages = undefined;
-    next.note = "Your message left no room for passages of the documents.";
-  } else if (sources) {
-    next.passages = idsOf(sources);
-  }
+  if (type) next.type = type;
+  if (setting) next.setting = setting;
+  if (correction) next.correction = { question: correction.question, date: correction.date };
+  if (citations) next.citations = citations;
+  if (sources?.length === 0 && answer.passages?.length && [undefined, "documents"].includes(type))
+    return { ...next, passages: undefined, excerpts: undefined, note: NO_ROOM };
+  // Where there are no documents, the answer gets no list of passages, not even an empty one.
+  if (sources && (sources.length || answer.passages)) return { ...next, ...referencesOf(sources) };
   return next;
 }
 
-// Streams the answer to `messages` into `show`, and returns it. `library`: what the page knows about the documents.
-async function complete(chat, messages, library, signal, show) {
+// Streams the answer to `messages` into `show`, and returns it. `fields`: further ones of the request.
+async function complete(chat, messages, fields, signal, show) {
   let answer = EMPTY;
   const prompt = promptOf(chat, messages);
   const earlier = prompt.map(({ role, content }) => ({ role, content }));
@@ -41,16 +44,17 @@ async function complete(chat, messages, library, signal, show) {
     chat_template_kwargs: { enable_thinking: Boolean(chat.think) },
     truncation: "auto",
     stream: true,
+    [chat.documents === false ? "community_prompt" : "search_documents"]: true,
+    ...fields,
   };
   try {
-    if (chat.documents !== false) {
-      // The passages show before the model answers. If this search fails, the response says why.
-      const found = await ask("api/v1/search", { body: { messages: earlier }, signal })
+    if (body.search_documents) {
+      // The best excerpt shows before the model answers. If this search fails, the response says why.
+      const found = await ask("api/v1/search", { body: { messages: earlier, excerpts: true }, signal })
         .then((reply) => reply.json())
-        .catch(() => ({ documents: library.documents }));
-      if (found.documents) body.search_documents = true;
-      if (found.documents && found.sources) {
-        answer = { ...answer, passages: idsOf(found.sources) };
+        .catch(() => ({}));
+      if (found.documents) {
+        answer = { ...answer, ...referencesOf(found.sources) };
         if (found.indexing) answer.note = "The search may have missed something: documents are still being indexed.";
         show(answer);
       }
@@ -73,7 +77,7 @@ async function complete(chat, messages, library, signal, show) {
 
 // Returns `answer`, which replaces the messages of the open `chat` and has the model answer them; `stop`, which ends
 // that; and `writing`, the answer that is arriving, with the id of its conversation.
-export function useAnswering({ chat, chats, save }, library) {
+export function useAnswering({ chat, chats, save }) {
   const [writing, setWriting] = useState(null);
   const request = useRef();
   const newest = useRef();
@@ -89,12 +93,12 @@ export function useAnswering({ chat, chats, save }, library) {
     return () => removeEventListener("pagehide", keep);
   });
 
-  async function answer(messages) {
+  async function answer(messages, fields) {
     save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED }] });
     request.current = new AbortController();
     const show = (partial) => setWriting({ ...partial, id: chat.id });
     show(EMPTY);
-    const whole = await complete(chat, messages, library, request.current.signal, show);
+    const whole = await complete(chat, messages, fields, request.current.signal, show);
     const kept = newest.current.find((one) => one.id === chat.id); // It may have been deleted or changed meanwhile.
     if (kept) save({ ...kept, messages: [...messages, whole] });
     setWriting(null);

@@ -24,6 +24,11 @@ const OF_A_MESSAGE = {
   untrusted: "boolean",
   first: "number",
   passages: "object",
+  excerpts: "object",
+  citations: "object",
+  type: "string",
+  setting: "object",
+  correction: "object",
 };
 
 const stored = (prefix) =>
@@ -110,16 +115,28 @@ function fieldsOf(given, types, where) {
   return Object.fromEntries(names.map((name) => [name, given[name]]));
 }
 
+const isListOf = (list, isEntry) => Array.isArray(list) && list.every(isEntry);
+const hasSpans = (one) => isListOf(one?.spans, (span) => isListOf(span, Number.isInteger));
+const hasTexts = (one, ...names) => names.every((name) => typeof one[name] === "string");
+
 function checkedMessage(given, at, where) {
   const message = fieldsOf(given, OF_A_MESSAGE, where);
-  const { content, first = 0, passages = [] } = message;
+  const { content, first = 0, passages = [], excerpts, citations = [], setting, correction } = message;
   const role = at % 2 ? "assistant" : "user";
   if (message.role !== role || content === undefined)
     throw new Error(`${where}: expected the "role" ${role} and a "content"`);
   if (first % 2 !== 0 || first < 0 || first > at)
     throw new Error(`${where}: expected "first" to be the index of an earlier question`);
-  if (!Array.isArray(passages) || !passages.every((id) => typeof id === "string" && /^[\w-]+$/.test(id)))
+  if (!isListOf(passages, (id) => typeof id === "string" && /^[\w-]+$/.test(id)))
     throw new Error(`${where}: expected "passages" to be a list of ids`);
+  const isExcerpt = (one) => hasSpans(one) && hasTexts(one, "date");
+  if (excerpts && !(isListOf(excerpts, isExcerpt) && excerpts.length === passages.length))
+    throw new Error(`${where}: expected "excerpts" to have "spans" and a "date" for each passage`);
+  if (!isListOf(citations, hasSpans)) throw new Error(`${where}: expected "citations" to be a list with "spans"`);
+  if (setting && !hasTexts(setting, "community", "today", "instructions"))
+    throw new Error(`${where}: expected "setting" to have "community", "today" and "instructions"`);
+  if (correction && !hasTexts(correction, "question", "date"))
+    throw new Error(`${where}: expected "correction" to have a "question" and a "date"`);
   return message;
 }
 

@@ -1,10 +1,9 @@
 // A model's answer as Markdown. HTML and images in it stay text, and DOMPurify removes all but a few elements.
 
-import { Cited } from "./sources.js";
+import { CITATION, Cited } from "./sources.js";
 import { html, useMemo, useState } from "./vendor/htm-preact.js";
 import { Marked } from "./vendor/marked.js";
 
-const CITATION = /(\[\d+(?:, ?\d+)*\])/;
 const escaped = (text) => text.replace(/[&<>"]/g, (character) => `&#${character.charCodeAt(0)};`);
 const marked = new Marked({
   breaks: true,

@@ -1,5 +1,6 @@
 // The dialog in which a person sees exactly what a submission shares and with whom, and the display of an example.
 
+import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
 import { send, useAction } from "./live.js";
 import { Failure } from "./parts.js";
@@ -13,8 +14,20 @@ const TO_CORRECT =
   "Every member sees this among the answers to correct, without your name. " +
   "A correction copies it, and stays if you withdraw yours.";
 
+export const publicNotice = ({ chosen }) =>
+  `Public: everybody may see this question, without a name. Once ${chosen ? "this" : "a better"} answer ` +
+  "is approved, whoever asks the same gets it as the community's answer.";
+
+// The gateway declines with a fixed sentence, and the community's answer is a person's. The model learns neither.
+export const isGenerated = ({ type }) => !["declined", "correction"].includes(type);
+
 const Text = ({ label, tone = "", children }) =>
   html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
+
+const Setting = ({ community, today, instructions }) => html`
+  <${Text} label="The model is also told">
+    ${[community && `Community: ${community}`, `Date: ${today}`, instructions].filter(Boolean).join("\n")}
+  <//>`;
 
 // An example as plain text, which is what the model is trained on.
 export const Example = ({ example }) =>
@@ -22,9 +35,10 @@ export const Example = ({ example }) =>
     ? html`
       <div class="example">
         ${example.prompt.map(({ role, content }) => html`<${Text} label=${ROLES[role]}>${content}<//>`)}
-        <${Passages} ids=${example.passages} />
+        <${Passages} example=${example} />
         ${example.rejected && html`<${Text} label="Bad answer" tone="bad">${example.rejected}<//>`}
         ${example.chosen && html`<${Text} label="Good answer" tone="good">${example.chosen}<//>`}
+        ${example.setting && html`<${Setting} ...${example.setting} />`}
       </div>`
     : html`<p class="error">The store has lost this text.</p>`;
 
@@ -35,8 +49,9 @@ function readers({ community, approvals }) {
   return `${reviewers}${producers}; and, once it is in a dataset, every member.`;
 }
 
-const Audience = ({ me }) => html`
+const Audience = ({ me, example }) => html`
   <ul class="audience">
+    ${example.public && html`<li><b>${publicNotice(example)}</b></li>`}
     <li><b>Who sees it:</b> ${readers(me)} Voters may be shown its question.</li>
     <li><b>You can withdraw it</b> under Examples. That deletes the text, also from the backup copy.</li>
     <li>
@@ -73,7 +88,7 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
         <p class="muted">Nothing is stored until you submit. Exactly this is shared:</p>
         ${(all ? examples : examples.slice(0, SHOWN)).map((example) => html`<${Example} example=${example} />`)}${more}
       </div>
-      <${Audience} me=${me} />
+      <${Audience} me=${me} example=${examples[0]} />
       <${Failure} error=${error} />
       <div class="row end">
         <button class="quiet" onClick=${cancel}>Cancel</button>
@@ -95,33 +110,33 @@ function fitted(me, example) {
 }
 
 // The dialog for a better answer than `example.rejected`, which is kept as the `draft` of that name. `onClose` also
-// gets the answer.
-export function Correction({ me, draft, example, onClose, children }) {
-  const [better, setBetter] = useDraft(me, draft, example.rejected);
+// gets the corrected example. `initial`: the text to edit. `mayBePublic`: whether the question's author allows that.
+export function Correction({ me, draft, example, initial = example.rejected, mayBePublic, onClose, children }) {
+  const [better, setBetter] = useDraft(me, draft, initial);
+  const [attached, setAttached] = useDraft(me, `${draft}/attached`, []);
+  const [isPublic, setPublic] = useDraft(me, `${draft}/public`, example.public);
   const ready = !["", example.rejected.trim()].includes(better.trim());
+  const written = { ...example, chosen: ready ? better.trim() : "", public: mayBePublic && isPublic };
+  const corrected = fitted(me, withAttached(written, attached));
   function close(reply) {
-    if (reply !== undefined) setBetter();
-    onClose(reply, better.trim());
+    if (reply !== undefined) for (const discard of [setBetter, setAttached, setPublic]) discard();
+    onClose(reply, corrected);
   }
   return html`
-    <${Sharing}
-      me=${me}
-      examples=${[fitted(me, { ...example, chosen: ready ? better : "" })]}
-      ready=${ready}
-      edited=${better !== example.rejected}
-      onClose=${close}
-    >
+    <${Sharing} me=${me} examples=${[corrected]} ready=${ready} edited=${better !== initial} onClose=${close}>
       <label class="field">
         Better answer
         <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
       </label>
+      ${corrected.passages?.length > 0 && html`<p class="muted note">Cite a passage by its number, as in [1].</p>`}
+      <${Attaching} attached=${attached} setAttached=${setAttached} />
       ${
-        example.passages?.length > 0 &&
+        mayBePublic &&
         html`
-          <div>
-            <p class="muted note">Cite a passage by its number, as in [1].</p>
-            <${Passages} ids=${example.passages} open />
-          </div>`
+          <label class="check">
+            <input type="checkbox" checked=${isPublic} onChange=${() => setPublic(!isPublic)} /> Make it the community's
+            answer. The question is clear by itself.
+          </label>`
       }
       ${children}
     <//>`;
@@ -129,7 +144,8 @@ export function Correction({ me, draft, example, onClose, children }) {
 
 // The dialog for a rating of the last of `messages`: good, bad or better.
 export function Rating({ me, draft, messages, rating, onClose }) {
-  const [earlier, { content, passages, corrects }] = [messages.slice(0, -1), messages.at(-1)];
+  const { content, type, passages, excerpts, setting, corrects } = messages.at(-1);
+  const earlier = messages.slice(0, -1).filter((one, at, all) => isGenerated(one) && isGenerated(all[at + 1] ?? {}));
   const answers = earlier.filter((one) => one.role === "assistant");
   // Earlier answers come without their passages, so they would teach the model to cite what it has not read.
   const [whole, setWhole] = useState(
@@ -143,7 +159,10 @@ export function Rating({ me, draft, messages, rating, onClose }) {
     chosen: "",
     rejected: "",
     [rating === "good" ? "chosen" : "rejected"]: content,
-    ...(passages?.length && { passages }),
+    // A later question may depend on the earlier ones, so it is only public if its author chooses that.
+    public: rating !== "good" && messages.length === 2,
+    setting,
+    ...(passages?.length && { passages, excerpts }),
   };
   const choice =
     answers.length > 0 &&
@@ -154,7 +173,14 @@ export function Rating({ me, draft, messages, rating, onClose }) {
       </label>`;
   if (rating === "better")
     return html`
-      <${Correction} me=${me} draft=${draft} example=${{ ...example, corrects }} onClose=${onClose}>${choice}<//>`;
+      <${Correction}
+        ...${{ me, draft, onClose }}
+        example=${{ ...example, corrects }}
+        initial=${type === "declined" ? "" : content}
+        mayBePublic=${prompt.length === 1}
+      >
+        ${choice}
+      <//>`;
   return html`
     <${Sharing} me=${me} examples=${[fitted(me, example)]} onClose=${onClose}>
       ${rating === "bad" && TO_CORRECT}${choice}

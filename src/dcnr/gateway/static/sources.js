@@ -1,11 +1,12 @@
 // The passages of documents that an answer is based on. A source is a passage with its document, or null if that was
-// removed.
+// removed. Its `spans` are its excerpt. Spans are pairs of a start and an end, in code points of its `text`.
 
 import { send } from "./live.js";
 import { Failure } from "./parts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { documentDate } from "./words.js";
 
+export const CITATION = /(\[\d+(?:, ?\d+)*\])/;
 const IDS_PER_REQUEST = 50;
 // Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
 const known = new Map();
@@ -13,11 +14,19 @@ const wanted = new Set();
 let loading = Promise.resolve();
 addEventListener("hashchange", () => known.clear());
 
-// Returns the ids of sources that have just arrived, which then need no request.
-export function idsOf(sources) {
+// Returns what conversations and examples keep of sources that have just arrived, which then need no request. Older
+// gateways send no spans.
+export function referencesOf(sources) {
   for (const one of sources) known.set(one.id, one);
-  return sources.map((one) => one.id);
+  const hasSpans = sources.every((one) => one.spans?.length);
+  return {
+    passages: sources.map((one) => one.id),
+    excerpts: hasSpans ? sources.map(({ spans, date }) => ({ spans, date })) : undefined,
+  };
 }
+
+export const citedNumbers = (text) =>
+  text.split(CITATION).flatMap((piece, at) => (at % 2 ? piece.match(/\d+/g).map(Number) : []));
 
 // Passages are loaded together, in few requests and one after the other, because a person's requests are limited.
 async function loadWanted() {
@@ -32,8 +41,9 @@ async function loadWanted() {
   }
 }
 
-// Returns the `sources` with these ids once they have arrived, or an `error`.
-export function usePassages(ids = []) {
+// Returns the `sources` of an answer or example once they have arrived, or an `error`. Their `marks` are the spans that
+// support the answer.
+export function usePassages({ passages: ids = [], excerpts, citations = [] }) {
   const [{ error }, setOutcome] = useState({});
   const complete = ids.every((id) => known.has(id));
   useEffect(() => {
@@ -46,34 +56,72 @@ export function usePassages(ids = []) {
       }),
     );
   }, [String(ids), complete]);
-  return complete ? { sources: ids.map((id) => known.get(id)) } : { error };
+  function sourceOf(id, at) {
+    const source = known.get(id);
+    const marks = citations.filter(({ number }) => number === at + 1).flatMap(({ spans }) => spans);
+    return source && { ...source, spans: excerpts?.[at].spans, date: excerpts?.[at].date ?? source.date, marks };
+  }
+  return complete ? { sources: ids.map(sourceOf) } : { error };
 }
 
 const placeOf = ({ title, name, heading, page }) =>
   [title || name, heading !== title && heading, page && `page ${page}`].filter(Boolean).join(" · ");
 
-// The numbered list of an answer's sources, each of which opens its passage.
-export const Sources = ({ sources, open = false }) =>
-  sources?.length > 0 &&
-  html`
+const Dated = ({ date }) => (date ? html`<time datetime=${date}>${documentDate(date)}</time>` : "undated");
+
+const covers = (spans, at) => spans.some(([start, end]) => start <= at && at < end);
+
+// The excerpt of a source, or its `whole` passage. Neither has the `omitted` sentences, which address the assistant.
+function Quotation({ source: { text, spans, marks = [], omitted = [] }, whole }) {
+  const isShown = (at) => !covers(omitted, at) && (whole || !spans?.length || covers(spans, at));
+  const runs = [];
+  for (const [at, character] of [...text].entries()) {
+    let kind = covers(marks, at) ? "marked" : "plain";
+    if (!isShown(at)) kind = "hidden";
+    if (runs.at(-1)?.kind === kind) runs.at(-1).words += character;
+    else runs.push({ kind, words: character });
+  }
+  return runs.map(({ kind, words }) => {
+    if (kind === "hidden") return words.replace(/\S(.*\S)?/s, "…");
+    return kind === "marked" ? html`<mark>${words}</mark>` : words;
+  });
+}
+
+// An entry of a list of sources. Its heading opens the whole passage, in place of the excerpt.
+export function Source({ source, number, open = false, quoted = true, children }) {
+  const [whole, setWhole] = useState(open);
+  const text = html`<p class="verbatim" dir="auto"><${Quotation} source=${source} whole=${whole} /></p>`;
+  return html`
+    <li>
+      <details open=${whole} onToggle=${({ target }) => setWhole(target.open)}>
+        <summary>
+          ${number && html`<b>[${number}] </b>`}<bdi>${placeOf(source)}</bdi> · <${Dated} date=${source.date} />
+        </summary>
+        ${whole && html`${text}<span class="muted note" dir="auto">${source.name}</span>`}
+      </details>
+      ${!whole && quoted && text}${children}
+    </li>`;
+}
+
+// The numbered list of sources. Below the text of an `answer`, only those that it cites show their excerpts, or else
+// the best one.
+export function Sources({ sources, answer, open }) {
+  if (!sources?.length) return null;
+  const cited = citedNumbers(answer ?? "").filter((number) => number <= sources.length);
+  const isQuoted = (number) => answer === undefined || (cited.length ? cited.includes(number) : number === 1);
+  return html`
     <ol class="sources" aria-label="Sources">
       ${sources.map((one, at) =>
         one
-          ? html`
-            <li key=${one.id}>
-              <details open=${open}>
-                <summary><b>[${at + 1}]</b> <bdi>${placeOf(one)}</bdi></summary>
-                <p class="verbatim" dir="auto">${one.text}</p>
-                <span class="muted note" dir="auto">${one.name}${one.date && ` · ${documentDate(one.date)}`}</span>
-              </details>
-            </li>`
+          ? html`<${Source} key=${one.id} source=${one} number=${at + 1} open=${open} quoted=${isQuoted(at + 1)} />`
           : html`<li class="muted"><b>[${at + 1}]</b> This passage was removed from the documents.</li>`,
       )}
     </ol>`;
+}
 
-export function Passages({ ids, open }) {
-  const { sources, error } = usePassages(ids);
-  return html`<${Sources} sources=${sources} open=${open} /><${Failure} error=${error} />`;
+export function Passages({ example }) {
+  const { sources, error } = usePassages(example);
+  return html`<${Sources} sources=${sources} /><${Failure} error=${error} />`;
 }
 
 // The passage that a citation names.
@@ -83,8 +131,8 @@ export function Cited({ source, onClose }) {
   return html`
     <dialog ref=${dialog} aria-label="Passage" onClose=${onClose}>
       <h2 dir="auto">${placeOf(source)}</h2>
-      <p class="muted note">${source.name}</p>
-      <p class="passage verbatim" dir="auto" tabindex="0">${source.text}</p>
+      <p class="muted note">${source.name} · <${Dated} date=${source.date} /></p>
+      <p class="passage verbatim" dir="auto" tabindex="0"><${Quotation} source=${source} whole /></p>
       <div class="row end"><button class="quiet" onClick=${() => dialog.current.close()}>Close</button></div>
     </dialog>`;
 }

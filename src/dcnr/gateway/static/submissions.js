@@ -3,7 +3,7 @@
 import { useDraft } from "./drafts.js";
 import { useAction } from "./live.js";
 import { Failure, Search, useSome } from "./parts.js";
-import { Example } from "./sharing.js";
+import { Example, publicNotice } from "./sharing.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { count, moment } from "./words.js";
 
@@ -14,6 +14,7 @@ export const STATUS = {
   rejected: ["failed", "Rejected"],
   removed: ["failed", "Removed"],
   withdrawn: ["stopped", "Text deleted"],
+  unanswered: ["starting", "Unanswered"],
 };
 const REASONS = ["Wrong", "Unclear", "Off topic", "Private information", "Duplicate"];
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
@@ -54,10 +55,14 @@ export function DocumentText({ document: { name, title, passages, addressing, co
     </div>`;
 }
 
-export const Content = ({ one }) =>
-  one.document
-    ? html`<${DocumentText} key=${one.id} document=${one.document} />`
-    : one.status !== "withdrawn" && html`<${Example} example=${one.example} />`;
+export function Content({ one: { id, status, document, example } }) {
+  if (document) return html`<${DocumentText} key=${id} document=${document} />`;
+  if (status === "withdrawn") return null;
+  if (status === "unanswered") return html`<${Example} example=${example && { prompt: example.prompt }} />`;
+  return html`
+    ${example?.public && example.chosen && html`<p class="audience">${publicNotice(example)}</p>`}
+    <${Example} example=${example} />`;
+}
 
 // An entry of a list. `actions`: buttons for its first row. `children` follow its content.
 export const Submission = ({ one, actions, children }) => html`

@@ -45,14 +45,16 @@ function Toolbar({ model, panel, setPanel, onNew }) {
 // The dialog for a `rating` of the answer with the index `at`. Once submitted, the rating is noted in the conversation.
 function RateAnswer({ me, chat, at, rating, change, onClose }) {
   const answer = chat.messages[at];
-  function rated(reply, better) {
+  function rated(reply, corrected) {
     const corrects = rating === "bad" ? reply.submissions[0] : undefined;
     const noted = { ...answer, rating, corrects, note: thanks(reply) };
     if (rating !== "better") return noted;
-    return { ...noted, content: better, reasoning: "", untrusted: false, note: `Your answer. ${noted.note}` };
+    const { chosen: content, passages, excerpts, setting } = corrected;
+    const { role, first } = answer;
+    return { role, first, content, passages, excerpts, setting, rating, note: `Your answer. ${noted.note}` };
   }
-  function close(reply, better) {
-    if (reply) change({ messages: chat.messages.map((one, place) => (place === at ? rated(reply, better) : one)) });
+  function close(reply, corrected) {
+    if (reply) change({ messages: chat.messages.map((one, place) => (place === at ? rated(reply, corrected) : one)) });
     onClose();
   }
   const messages = promptOf(chat, chat.messages.slice(answer.first, at + 1));
@@ -76,11 +78,12 @@ function Thread({ me, conversations, answering, serving, library, following, onR
     answer([...chat.messages, { role: "user", content }]);
     if (isNew) begin();
   }
-  // Asks again from the message `at` on, with another `question` if that message is one.
-  function redo(at, question) {
+  // Asks again from the message `at` on, with another `question` if that message is one, or further `fields` in
+  // the request.
+  function redo(at, { question, fields }) {
     if (!discardFrom(me, chat, at)) return;
     following.current = true;
-    answer(chat.messages.slice(0, at).concat(question ? { role: "user", content: question } : []));
+    answer(chat.messages.slice(0, at).concat(question ? { role: "user", content: question } : []), fields);
   }
   return html`
     <div class="thread">
@@ -120,7 +123,7 @@ export function Chat({ me, state }) {
   const conversations = useConversations(me);
   const { chats, chat, save, change, erase } = conversations;
   const library = useLibrary();
-  const answering = useAnswering(conversations, library);
+  const answering = useAnswering(conversations);
   const { writing } = answering;
   const serving = useServing(chat.model, Boolean(writing && !writing.content && !writing.reasoning));
   const [panel, setPanel] = useState("");

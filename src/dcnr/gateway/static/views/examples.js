@@ -84,7 +84,7 @@ function Writing({ me, editing, onDone }) {
       aside=${editing && html`<button class="quiet" onClick=${cancel}>Cancel</button>`}
     >
       ${editing?.reasons?.map((reason) => html`<p><b>Reason:</b> <bdi>${reason}</bdi></p>`)}
-      ${old.passages && html`<${Passages} ids=${old.passages} />`}
+      ${old.passages && html`<${Passages} example=${old} />`}
       <form class="column" onSubmit=${write}>
         <label class="field">
           Question<textarea name="question" rows="2" required value=${draft.question} onInput=${type} />
@@ -134,7 +134,7 @@ function Own({ me, changes, onEdit }) {
   const actions = (one) => html`
     ${
       one.example &&
-      one.status !== "approved" &&
+      !["approved", "unanswered"].includes(one.status) &&
       html`<button class="quiet" onClick=${() => onEdit({ ...one })}>Edit and submit again</button>`
     }
     <button class="quiet" disabled=${busy} onClick=${() => withdraw(one)}>Withdraw</button>`;

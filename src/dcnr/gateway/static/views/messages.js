@@ -3,8 +3,11 @@
 import { useDraft } from "../drafts.js";
 import { copy, Markdown } from "../markdown.js";
 import { Failure, Untrusted } from "../parts.js";
+import { isGenerated } from "../sharing.js";
 import { Sources, usePassages } from "../sources.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
+import { documentDate } from "../words.js";
+import { SubmitQuestion } from "./unanswered.js";
 
 const touch = matchMedia("(pointer: coarse)");
 
@@ -63,10 +66,14 @@ export function Question({ me, draft, message, busy, onEdit }) {
 }
 
 // The buttons below an answer. `draft`: the name under which a correction is kept.
-function Actions({ me, draft, message, busy, onRetry, onRate }) {
+function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
   const [better] = useDraft(me, draft, null);
   const correctable = message.rating === "bad" || better !== null;
-  const ratings = { good: "Good", bad: "Bad", better: better === null ? "Write a better one" : "Continue your answer" };
+  const ratings = {
+    ...(isGenerated(message) && { good: "Good", bad: "Bad" }),
+    better: better === null ? "Write a better one" : "Continue your answer",
+  };
+  const retry = () => onRedo({ guess: message.type === "guess" });
   const rate = ([rating, text]) => html`
     <button
       disabled=${busy || (message.rating && !(rating === "better" && correctable))}
@@ -77,18 +84,49 @@ function Actions({ me, draft, message, busy, onRetry, onRate }) {
     </button>`;
   return html`
     <div class="actions">
-      ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
+      ${onRate && !message.correction && message.content.trim() && Object.entries(ratings).map(rate)}
       ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
-      ${onRetry && html`<button disabled=${busy} onClick=${onRetry}>Retry</button>`}
+      ${isLast && html`<button disabled=${busy} onClick=${retry}>Retry</button>`}
     </div>`;
 }
 
-// `actions`: the other properties of `Actions`.
+// What a person can do about an answer that the model has not written.
+function Alternatives({ me, message, question, busy, onRedo }) {
+  const redo = (text, fields) =>
+    html`<button class="quiet" disabled=${busy} onClick=${() => onRedo(fields)}>${text}</button>`;
+  const declined = message.type === "declined";
+  return html`
+    <div class="row verdicts note">
+      ${declined ? redo("Let the model guess", { guess: true }) : redo("Ask the model instead", { corrections: false })}
+      ${declined && !me.nobody && html`<${SubmitQuestion} question=${question} />`}
+    </div>`;
+}
+
+function Origin({ type, correction }) {
+  if (type === "guess") return html`<p class="origin note"><b>The model's own guess.</b> It may well be wrong.</p>`;
+  if (!correction) return null;
+  return html`
+    <p class="origin good note">
+      <b>The community's answer of ${documentDate(correction.date)}</b> to <q dir="auto">${correction.question}</q>
+    </p>`;
+}
+
+// Says how an answer relates to its passages, unless its citations or its origin do.
+function basisOf({ type, passages, citations }) {
+  if (!passages || ["guess", "correction"].includes(type)) return "";
+  if (type === "declined") return passages.length ? "The nearest passages:" : "";
+  if (!passages.length) return "Nothing in the documents fits this question, so the answer is not based on them.";
+  return citations?.length === 0 ? "No supporting words were found in the passages, so check this answer." : "";
+}
+
+// `actions`: the other properties of `Actions` and `Alternatives`.
 export function Answer({ message, ...actions }) {
-  const { sources, error } = usePassages(message.passages);
+  const { sources, error } = usePassages(message);
+  const basis = message.content && basisOf(message);
   const awaited = message.reasoning ? "Thinking…" : "Waiting for the answer…";
   return html`
     <div class="message assistant">
+      <${Origin} type=${message.type} correction=${message.correction} />
       ${
         message.reasoning &&
         html`
@@ -100,12 +138,9 @@ export function Answer({ message, ...actions }) {
           : message.writing && html`<p class="muted">${awaited}</p>`
       }
       <${Failure} error=${message.error || error} />
-      ${
-        message.passages?.length === 0
-          ? html`
-            <p class="muted note">Nothing in the documents fits this question, so the answer is not based on them.</p>`
-          : html`<${Sources} sources=${sources} />`
-      }
+      ${basis && html`<p class="muted note">${basis}</p>`}
+      <${Sources} sources=${sources} answer=${message.content} />
+      ${!isGenerated(message) && html`<${Alternatives} message=${message} ...${actions} />`}
       ${message.untrusted && html`<${Untrusted} />`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}

@@ -5,6 +5,7 @@ import { Card, Empty, Failure } from "../parts.js";
 import { keptBy, Reason, STATUS, Submission, usePages } from "../submissions.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { moment } from "../words.js";
+import { Unanswered } from "./unanswered.js";
 
 // The actions that need a reason: their label, and what they do.
 const REMOVALS = {
@@ -88,6 +89,7 @@ export function Moderation({ me }) {
       ${one.status !== "withdrawn" && offered("delete")}`;
   }
   return html`
+    <${Unanswered} />
     <${Card} title="Moderation">
       <${Filters} onFilter=${setFilter} />
       <${Failure} error=${error} />

@@ -17,6 +17,7 @@ export const Review = ({ me }) =>
 
 function questionOf({ document, example }) {
   if (document) return "Should answers draw on this document? Every member can then read it.";
+  if (example?.public && example.chosen) return "Should everybody get the good answer, and the model learn it?";
   if (example?.chosen) return "Should the model learn the good answer, and any earlier ones?";
   return "Do you agree that this answer is bad?";
 }
@@ -175,6 +176,7 @@ function ToCorrect({ me }) {
             me=${me}
             draft="correct/${editing.id}"
             example=${{ ...editing.example, corrects: editing.id }}
+            mayBePublic=${editing.example.public}
             onClose=${close}
           />`
       }

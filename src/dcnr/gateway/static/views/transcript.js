@@ -33,16 +33,22 @@ export function Transcript({ me, id, messages, first, writing, following, onRedo
   function entry(message, at) {
     const common = { me, message, key: `${id}/${at}`, draft: `${id}/${at}/text`, busy: Boolean(writing) };
     if (message.role !== "user") {
-      const retry = at === messages.length - 1 && (() => onRedo(at));
       const rate = !me.nobody && ((rating) => onRate({ at, rating }));
-      return html`<${Answer} ...${common} onRetry=${retry} onRate=${rate} />`;
+      return html`
+        <${Answer}
+          ...${common}
+          question=${messages[at - 1].content}
+          isLast=${at === messages.length - 1}
+          onRedo=${(fields) => onRedo(at, { fields })}
+          onRate=${rate}
+        />`;
     }
     return html`
       ${
         at === first &&
         html`<p class="forgotten muted note">The model's memory begins here. The messages above no longer fit.</p>`
       }
-      <${Question} ...${common} onEdit=${(question) => onRedo(at, question)} />`;
+      <${Question} ...${common} onEdit=${(question) => onRedo(at, { question })} />`;
   }
   return html`
     <div
