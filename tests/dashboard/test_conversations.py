@@ -162,6 +162,10 @@ async def test_conversations_are_renamed_searched_exported_and_imported():
             (having(messages=[question, None]), 'conversation 2, message 2: expected the "role" assistant'),
             (having(messages=[question, answer | {"first": 4}]), "the index of an earlier question"),
             (having(messages=[question, answer | {"passages": [1]}]), "a list of ids"),
+            (having(messages=[question, answer | {"passages": ["a"], "excerpts": []}]), "for each passage"),
+            (having(messages=[question, answer | {"citations": [{"spans": [1]}]}]), 'a list with "spans"'),
+            (having(messages=[question, answer | {"setting": {}}]), 'expected "setting" to have'),
+            (having(messages=[question, answer | {"correction": {"date": 1}}]), 'expected "correction" to have'),
         ]:
             await tab.upload(content)
             await shows(page, reason)

@@ -9,7 +9,7 @@ from tests.dashboard.browser import browser, overflowing_fonts, shows
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
 
-SOURCE = {"id": "1" * 32, "name": "rules.md", "title": "Rules", "heading": "Fees", "page": 0, "text": "Ten <b>euros."}
+SOURCE = {"id": "1" * 32, "name": "rules.md", "title": "Rules", "text": "Ten <b>euros. In cash.", "spans": [[0, 13]]}
 PAIR = {
     "receipt": "r",
     "prompt": [{"role": "user", "content": "How much?"}],
@@ -17,6 +17,10 @@ PAIR = {
     "a": {"text": "Ten [1]."},
     "b": {"text": "Two [1], [2]."},
 }
+ARE_INSIDE = """badges => badges.map((badge) => {
+    const [inner, outer] = [badge, badge.closest("a, header")].map((one) => one.getBoundingClientRect());
+    return inner.right <= outer.right && inner.bottom <= outer.bottom;
+})"""
 HIDE = "hidden => (Object.defineProperty(document, 'hidden', { value: hidden, configurable: true }), document.dispatchEvent(new Event('visibilitychange')))"
 
 
@@ -59,6 +63,7 @@ async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_t
         await page.route("**/vote/pair", lambda route: route.fulfill(body=f"data: {json.dumps(PAIR)}\n\n"))
         await page.goto(f"{url}/#key={ANA}")
         await page.get_by_role("button", name="Views: Chat, 1200 to review, a vote is open").click()
+        assert await page.locator(".badge").evaluate_all(ARE_INSIDE) == [True] * 4
         await page.get_by_role("link", name="Vote").click()
         await page.get_by_label("Your question").fill("How much?")
         await page.reload()
@@ -68,6 +73,7 @@ async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_t
         await page.get_by_role("dialog").get_by_text("Ten <b>euros.").wait_for()
         await page.keyboard.press("Escape")
         assert [await page.locator(one).count() for one in (".sources", ".citation")] == [1, 2]
+        assert await page.locator(".sources p").inner_text() == "Ten <b>euros. …"
         await shows(page, "Likely range")
         assert await overflowing_fonts(page) == []
 

@@ -52,7 +52,7 @@ async def look(page, view, *texts):
     await fits(page, view)
     assert not JARGON.findall(await page.evaluate(ALL_TEXT)), view
     if folder := os.environ.get("SCREENSHOTS"):
-        for size, scheme in itertools.product((DESKTOP, PHONE), ("dark", "light")):
+        for size, scheme in itertools.product((DESKTOP, page.viewport_size), ("dark", "light")):
             await page.set_viewport_size(size)
             await page.emulate_media(color_scheme=scheme)
             await page.screenshot(path=Path(folder) / f"{view}-{size['width']}-{scheme}.png")
