@@ -4,6 +4,7 @@ import asyncio
 import json
 from dataclasses import dataclass, field
 
+from dcnr.people.documents import Passage
 from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
 from dcnr.protocol import messages as m
 from tests.dashboard.browser import shows
@@ -12,7 +13,8 @@ from tests.gateway.serving import Model
 from tests.gateway.test_people import Orchestrator
 from tests.retrieval.store import CLUB, Store
 
-SAUNA = "The sauna <img src=x onerror=alert(1)> **opens** at 9."
+SAUNA = "The 🧖🧖 sauna <img src=x onerror=alert(1)> **opens** at 9."
+RELEASED_SOURCE = "id", "document", "name", "title", "heading", "page", "text", "number"
 ANSWER = (
     "a [1], b [1, 2], c [2][1], d [7], e [0], f [1, 7], `g [1]`, h [1](https://example.org), i [[2]](https://example.org), "
     'j <button class="citation" value="1">x</button> [site](https://example.org)\n\n```\nk [1]\n```\n\n[7]: https://example.org'
@@ -27,7 +29,7 @@ class Club(Orchestrator):
     examples: list = field(default_factory=list)
 
     async def expect(self, message, kind):
-        about_documents = isinstance(message, m.ListDocuments | m.ReadDocuments)
+        about_documents = isinstance(message, m.ListDocuments | m.ReadDocuments | m.ListCorrections)
         return await (self.store if about_documents else super()).expect(message, kind)
 
     async def document(self, message):
@@ -44,34 +46,51 @@ async def submit(tab):
     await tab.page.locator("dialog").wait_for(state="detached")
 
 
+async def replies(page, content, **members):
+    """Makes the next completion one chunk with these members."""
+    chunk = {"choices": [{"delta": {"content": content}, "finish_reason": "stop"}], **members}
+    await page.route("**/chat/completions", lambda route: route.fulfill(body=f"data: {json.dumps(chunk)}\n\n"), times=1)
+
+
 async def cites(tab, model, club):
     page = tab.page
     await page.get_by_label("Your message").fill("When does the sauna open?")
-    await tab.press("Send")
-    await shows(page, "Waiting for the answer", "Spa · Hours")
-    await model.computes(1)
+    async with page.expect_response("**/search") as search:
+        await tab.press("Send")
+    sources = (await (await search.value).json())["sources"]
+    (number,) = (one["number"] for one in sources if one["name"] == "spa")
+    await shows(page, "Waiting for the answer", "Spa · Hours · 2025", sources[0]["excerpt"])
     model.go_on.set()
     await page.get_by_role("button", name="Retry").wait_for()
-    model.says = ANSWER
+    # An older gateway sends no spans, and passes the model's own citations on.
+    await replies(page, ANSWER, sources=[{name: one[name] for name in RELEASED_SOURCE} for one in sources])
     await tab.press("Retry")
     await page.get_by_role("button", name="Copy the code").wait_for()
     assert "".join(await page.locator(".markdown .citation").all_inner_texts()) == "[1][1][2][2][1][1][1][2]"
     assert set(await page.locator(".markdown a").all_inner_texts()) == {"site", "https://example.org"}
     await shows(page, "d [7], e [0], f [1][7], g [1], h [1] (https://example.org)", "[7]: https://example.org")
-    prompt = bytes(model.asked[-1]["prompt"]).decode()
-    number = prompt.partition(f"{SAUNA} [")[2][0]
     await tab.press(f"[{number}]")
     assert await page.get_by_label("Passage").locator("h2, .passage").all_inner_texts() == ["Spa · Hours", SAUNA]
     await tab.press("Close")
 
+    model.says = "At 9."
+    await tab.press("Retry")
+    await page.locator(".assistant:has(mark) .actions").wait_for()
+    await page.reload()
+    assert await page.locator("mark").inner_text() == "9"
+    assert await page.locator(".sources p").all_inner_texts() == [SAUNA]
+
     await tab.press("Bad")
+    await shows(page, "everybody may see this question")
     await submit(tab)
     await tab.press("Write a better one")
-    await page.locator("dialog details[open]").get_by_text(SAUNA).wait_for()
+    await page.locator("dialog .sources").get_by_text(SAUNA).wait_for()
     await page.get_by_label("Better answer").fill(f"At 9 [{number}].")
     await submit(tab)
     bad, better = club.examples
     assert (better.corrects, better.passages) == (f"{1:064}", bad.passages)
+    assert [one["spans"] for one in better.to_json()["excerpts"]] == [one["spans"] for one in sources]
+    assert (bad.public, better.public, better.setting is not None) == (True, True, True)
     stored = await page.evaluate("JSON.stringify(localStorage)")
     assert all(one in stored for one in bad.passages)
     assert "**opens**" not in stored
@@ -82,6 +101,36 @@ async def cites(tab, model, club):
     assert await page.locator(".citation").count() == 0
 
 
+async def keeps_a_follow_up_private(tab, club):
+    await tab.press("New chat")
+    await replies(tab.page, "Ten.", answer_type="correction", correction={"question": "Fee?", "date": "2025-05-07"})
+    await tab.say("What is the fee?")
+    await tab.say("And for pupils?")
+    await tab.press("Write a better one")
+    await tab.page.get_by_label("Better answer").fill("Five.")
+    assert await tab.page.get_by_label("Include the earlier messages").count() == 0
+    await submit(tab)
+    assert (len(club.examples[-1].prompt), club.examples[-1].public) == (1, False)
+
+
+async def attaches_to_a_bad_answer(tab, club):
+    """The bad answer has as many passages as an example can have."""
+    page, bad = tab.page, club.examples[0].to_json()
+    bad |= {"passages": [f"{number:032}" for number in range(8)], "excerpts": bad["excerpts"][:1] * 8}
+    listed = {"total": 1, "submissions": [{"id": f"{1:064}", "unix_s": 0, "example": bad}]}
+    await page.route("**/corrections?*", lambda route: route.fulfill(json=listed))
+    await page.goto(f"{page.url}#/review")
+    await tab.press("Correct")
+    await page.get_by_label("Better answer").fill("Ask Anna.")
+    await page.get_by_label("Find the right passage").fill("treasurer")
+    await tab.press("Search")
+    await tab.press("Attach")
+    await submit(tab)
+    better = club.examples[-1]
+    assert (better.chosen, better.public, len(better.excerpts)) == ("Ask Anna. [8]", True, 8)
+    assert better.passages == (*bad["passages"][:7], Passage(title="", heading="", text=CLUB["board"]).id)
+
+
 async def goes_on_beyond_the_context(tab, model, club):
     page, model.says = tab.page, "Yes."
     await tab.press("New chat")
@@ -89,7 +138,7 @@ async def goes_on_beyond_the_context(tab, model, club):
     await shows(page, "Your message left no room for passages")
     assert await page.locator(".sources").count() == 0
     await tab.press("New chat")
-    await tab.say("Xylophone?")
+    await tab.say("Write a poem about xylophones.")
     await shows(page, "Nothing in the documents fits")
     await page.get_by_label("Use the documents").uncheck()
     await tab.press("Settings")
@@ -111,9 +160,11 @@ async def goes_on_beyond_the_context(tab, model, club):
 
 async def test_answers_cite_their_passages_and_a_long_conversation_goes_on():
     model, club = Model(says="", context=56_000, piece_tokens=50, go_on=asyncio.Event()), Club()
-    club.store.add("spa", SAUNA, title="Spa", heading="Hours")
+    club.store.add("spa", SAUNA, title="Spa", heading="Hours", date="2025")
     club.store.add("towels", "The sauna opens with towels.")
     async with chat_page(model, club, viewport={"width": 360, "height": 740}) as tab:
         await tab.page.get_by_label("Use the documents").wait_for()
         await cites(tab, model, club)
+        await keeps_a_follow_up_private(tab, club)
         await goes_on_beyond_the_context(tab, model, club)
+        await attaches_to_a_bad_answer(tab, club)

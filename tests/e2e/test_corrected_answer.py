@@ -104,6 +104,11 @@ async def test_a_reviewed_correction_answers_a_paraphrase_until_it_is_withdrawn(
         await press(page, "Ask the model instead")
         await page.locator(".markdown", has_text="Anna Berg").wait_for()
 
+        await visit(page, ana, "documents")
+        await page.get_by_text("board-2023.md").click()
+        await shows(page, "Lena Roth")
+        assert "IBAN" not in await page.content()
+
         await visit(page, ana, "examples")
         await press(page, "Withdraw")
         await shows(page, "Withdrawn.")

@@ -91,7 +91,7 @@ async def ask_and_correct(page, ana):
     await visit(page, ana, "chat")
     await look(page, "welcome", "Use the documents")
     await say(page, QUESTION)
-    await look(page, "answer", "Club rules · Meetings", "never on Fridays [7].")
+    await look(page, "answer", "Club rules · Meetings", "never on Fridays.")
     assert await page.locator(".citation").all_inner_texts() == ["[1]"]
     await press(page, "[1]")
     await page.get_by_label("Passage").get_by_text(PASSAGE).wait_for()
@@ -102,7 +102,7 @@ async def ask_and_correct(page, ana):
     await submit(page)
     await press(page, "Write a better one")
     await page.get_by_label("Better answer").fill(CORRECTION)
-    await page.locator("dialog details[open]").get_by_text(PASSAGE).wait_for()
+    await page.locator("dialog .sources").get_by_text(PASSAGE).wait_for()
     await look(page, "correction")
     await submit(page)
     await shows(page, "Your answer. Submitted for review.")
@@ -137,7 +137,7 @@ async def reject_and_reopen(page, local, ana, ben):
 
 async def talk_beyond_the_context(page, ben):
     await visit(page, ben, "chat")
-    await say(page, "Xylophone?")
+    await say(page, "Write a poem about xylophones.")
     await look(page, "nothing-fits", "Nothing in the documents fits")
     turns = [f"{number}. " + "What is the fee? " * 12 for number in range(15)]
     assert len("".join(turns)) >= 3 * CONTEXT

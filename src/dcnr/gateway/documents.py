@@ -17,10 +17,17 @@ from dcnr.gateway.generation import gateway_of
 from dcnr.people.document_calls import list_documents
 from dcnr.people.document_date import document_date
 from dcnr.people.documents import DocumentText
+from dcnr.people.injection import omitted_spans
 from dcnr.protocol import messages as m
 
 ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
 """Reads a file in a sandbox, given its name and content. Returns its document, and a note on doubts."""
+
+
+def _with_omitted(document: dict[str, Any]) -> dict[str, Any]:
+    """Adds to each passage the spans that address the assistant, which a member's page does not show."""
+    passages = [one | {"omitted": omitted_spans(one["heading"], one["text"])} for one in document["passages"]]
+    return document | {"passages": passages}
 
 
 def routes(read: ReadDocument) -> tuple[Route, ...]:
@@ -36,7 +43,11 @@ def routes(read: ReadDocument) -> tuple[Route, ...]:
         if not data:
             raise UnknownName("this document has been removed")
         document = DocumentText.from_bytes(data).to_json()
-        return document if key_of(request) else document | {"addressing": await addressing_in(document)}
+        if not key_of(request):
+            return document | {"addressing": await addressing_in(document)}
+        library = people_of(request).library
+        await library.refresh()
+        return document if asked.ids[0] in library.kept else await asyncio.to_thread(_with_omitted, document)
 
     async def upload(request: Request, fields: Fields) -> dict[str, Any]:
         async with reading:

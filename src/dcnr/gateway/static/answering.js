@@ -25,7 +25,7 @@ function extended(answer, { choices, uncertified, sources, answer_type: type, se
   if (setting) next.setting = setting;
   if (correction) next.correction = { question: correction.question, date: correction.date };
   if (citations) next.citations = citations;
-  if (sources?.length === 0 && answer.passages?.length && [undefined, "documents"].includes(type))
+  if (sources?.length === 0 && answer.passages?.length && [undefined, "guess"].includes(type))
     return { ...next, passages: undefined, excerpts: undefined, note: NO_ROOM };
   // Where there are no documents, the answer gets no list of passages, not even an empty one.
   if (sources && (sources.length || answer.passages)) return { ...next, ...referencesOf(sources) };

@@ -72,7 +72,7 @@ const Dated = ({ date }) => (date ? html`<time datetime=${date}>${documentDate(d
 const covers = (spans, at) => spans.some(([start, end]) => start <= at && at < end);
 
 // The excerpt of a source, or its `whole` passage. Neither has the `omitted` sentences, which address the assistant.
-function Quotation({ source: { text, spans, marks = [], omitted = [] }, whole }) {
+export function Quotation({ source: { text, spans, marks = [], omitted = [] }, whole }) {
   const isShown = (at) => !covers(omitted, at) && (whole || !spans?.length || covers(spans, at));
   const runs = [];
   for (const [at, character] of [...text].entries()) {

@@ -4,6 +4,7 @@ import { useDraft } from "./drafts.js";
 import { useAction } from "./live.js";
 import { Failure, Search, useSome } from "./parts.js";
 import { Example, publicNotice } from "./sharing.js";
+import { Quotation } from "./sources.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { count, moment } from "./words.js";
 
@@ -46,9 +47,10 @@ export function DocumentText({ document: { name, title, passages, addressing, co
         html`<${Search} label="Find in this document" value=${wanted} onInput=${setWanted} />`
       }
       ${shown.map(
-        ({ heading, page, text }) => html`
+        ({ heading, page, ...source }) => html`
           <div class="said">
-            <b>${[heading, page && `page ${page}`].filter(Boolean).join(" · ")}</b><p dir="auto">${text}</p>
+            <b>${[heading, page && `page ${page}`].filter(Boolean).join(" · ")}</b>
+            <p dir="auto"><${Quotation} source=${source} /></p>
           </div>`,
       )}
       ${more}

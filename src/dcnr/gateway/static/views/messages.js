@@ -73,7 +73,6 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     ...(isGenerated(message) && { good: "Good", bad: "Bad" }),
     better: better === null ? "Write a better one" : "Continue your answer",
   };
-  const retry = () => onRedo({ guess: message.type === "guess" });
   const rate = ([rating, text]) => html`
     <button
       disabled=${busy || (message.rating && !(rating === "better" && correctable))}
@@ -86,7 +85,7 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     <div class="actions">
       ${onRate && !message.correction && message.content.trim() && Object.entries(ratings).map(rate)}
       ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
-      ${isLast && html`<button disabled=${busy} onClick=${retry}>Retry</button>`}
+      ${isLast && html`<button disabled=${busy} onClick=${() => onRedo()}>Retry</button>`}
     </div>`;
 }
 
