@@ -19,7 +19,9 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
     model = Model(says=ANSWER, context=4096, piece_tokens=50, serving=ServingState(replicas=0, progress=0.4))
 
     def prompt():
-        return bytes(model.asked[-1]["prompt"]).decode()
+        setting, _, rest = bytes(model.asked[-1]["prompt"]).decode().partition("\n\n")
+        assert "Today is" in setting
+        return rest
 
     async def answered(count):
         await page.wait_for_function("n => document.querySelectorAll('.assistant .actions').length === n", arg=count)
@@ -41,7 +43,8 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
         await page.get_by_label("Temperature").fill("0.3")
         await page.get_by_role("button", name="Settings").click()
         await say("<i>one</i>", 1)
-        assert (prompt(), model.asked[-1]["sampling"].temperature) == ("system: Be brief.\nuser: <i>one</i>\n", 0.3)
+        assert (prompt(), model.asked[-1]["sampling"].temperature) == ("Be brief.\nuser: <i>one</i>\n", 0.3)
+        assert await page.get_by_text("the documents").count() == 0
         tags = await page.evaluate(
             "[...document.querySelectorAll('.message :is(.markdown, p) *')].map((one) => one.localName)"
         )
@@ -84,7 +87,7 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
         await page.get_by_label("Edit the message").fill("edited")
         await page.keyboard.press("Enter")
         await answered(1)
-        assert prompt() == "system: Be brief.\nuser: edited\n"
+        assert prompt() == "Be brief.\nuser: edited\n"
 
         await page.get_by_role("button", name="New chat").click()
         model.says, model.piece_tokens, model.go_on = "slow", 1, asyncio.Event()

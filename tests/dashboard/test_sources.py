@@ -134,7 +134,7 @@ async def attaches_to_a_bad_answer(tab, club):
 async def goes_on_beyond_the_context(tab, model, club):
     page, model.says = tab.page, "Yes."
     await tab.press("New chat")
-    await tab.say("Pool? " + "." * (model.context - 50))
+    await tab.say("Pool? " + "." * (model.context - 200))
     await shows(page, "Your message left no room for passages")
     assert await page.locator(".sources").count() == 0
     await tab.press("New chat")
@@ -147,6 +147,7 @@ async def goes_on_beyond_the_context(tab, model, club):
         await tab.say(f"Pool {number} " + "é" * 6000)
     assert await page.locator(".sources").count() == 0
     prompt = bytes(model.asked[-1]["prompt"]).decode()
+    assert "Today is" in prompt
     seen = [number for number in range(5) if f"Pool {number}" in prompt]
     assert (await page.locator(".forgotten + .user").inner_text()).startswith(f"Pool {seen[0]} ")
     await shows(page, f"no longer sees the first {2 + 2 * seen[0]} messages")
