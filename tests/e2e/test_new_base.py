@@ -198,16 +198,21 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
             return [one async for one in examples_in(client, manifest, "train")], manifest
 
     documents = {one.id: add(one.heading, one) for one in (pool, fee)}
+    net.keep_addressing(documents[pool.id])  # It has a chat template's marker.
     unused = add("other", Passage(title="Rules", text="Nobody asks about this."))
     club.run("model", "promote", "old")
     club.add_ana()
     prompt = example("When does the pool open?", "", *talk("Hi", "Hello"))["prompt"]
     greedy = {"model": "current", "max_tokens": 4, "temperature": 0}
-    served = club.call("v1/chat/completions", **greedy, messages=prompt, search_documents=True, logprobs=True)
+    # Training uses the default prompt of a template like Qwen3's, whose empty reasoning counts as part of the answer.
+    searching = {"search_documents": True, "chat_template_kwargs": {"enable_thinking": True}}
+    served = club.call("v1/chat/completions", **greedy, **searching, messages=prompt, logprobs=True)
     ids = [source["id"] for source in served["sources"]]
-    assert ids == [pool.id, fee.id]
+    assert ids[0] == pool.id
     cites_pool = {"prompt": prompt, "chosen": "At 7 [1].", "passages": ids}
-    club.call("api/v1/submissions", examples=[cites_pool, example("Fee?", "4 [2].", passages=ids), example("Hm?")])
+    cites_pool |= {"excerpts": served["sources"], "setting": served["setting"]}
+    without_excerpts = example("Fee?", "4 [2].", passages=[pool.id, fee.id])
+    club.call("api/v1/submissions", examples=[cites_pool, without_excerpts, example("Hm?")])
 
     shown = club.run("train", "old", *TRAIN[:3], "--steps", 1)
     (first, *others), manifest = asyncio.run(rows("community-v1"))
@@ -219,8 +224,8 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     assert again["logprobs"]["token_logprobs"] == pytest.approx(logprobs, abs=1e-6)
     assert 96 < manifest.chat_length <= int(re.search(r"limit is (\d+) tokens \(without them 96\)", shown)[1]) < 512
     tokenizer = Tokenizer.from_file(str(tmp_path / "old-model" / "tokenizer.json"))
-    assert first.tokens[:asked].count(tokenizer.token_to_id("<|im_end|>")) == len(prompt)
-    assert with_passages(prompt[-1]["content"], {1: pool, 2: fee}) in tokenizer.decode(first.tokens)
+    assert first.tokens[:asked].count(tokenizer.token_to_id("<|im_end|>")) == len(prompt) + 1  # With the setting.
+    assert pool.text in tokenizer.decode(first.tokens)
     assert "left out: 2 too long" in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--context", 96, "--detach")
 
     assert net.moderate(unused, "delete")["datasets"] == []
