@@ -7,6 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from dcnr.huggingface.encoder import pack_encoder
 from dcnr.retrieval.encoder import Encoder
 from dcnr.retrieval.paraphrases import Matcher
 from tests.retrieval import tiny_encoder
@@ -37,3 +38,14 @@ async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
     others = [question.replace(*change) for change in changes]
     assert await Matcher(all_alike).same(question, others) == others[:1]
     assert await Matcher().same(question, others) == []
+
+
+@pytest.mark.trial
+async def test_with_the_default_encoder_at_most_one_of_30_near_misses_matches(tmp_path):
+    pack_encoder(tiny_encoder.default_folder(), tmp_path / "default")
+    async with aclosing(Encoder(tmp_path / "default")) as encoder:
+        counts = await matched("held_out.txt", encoder.encode)
+    by_words = await matched("held_out.txt")
+    print(f"with the encoder: {counts}; without: {by_words}")  # noqa: T201
+    assert counts["near misses"] <= 1
+    assert counts["paraphrases"] > by_words["paraphrases"] >= 20

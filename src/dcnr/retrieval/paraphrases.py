@@ -33,7 +33,7 @@ _MISSPELLED_LETTERS = 6
 """Length from which a word may lack a letter, or have two swapped. A replaced letter too often makes another word."""
 _ENDING_LETTERS = 3
 """Differing words whose stems share so many last letters are opposites or kinds of a thing, as "insured" and "uninsured" are."""
-_DISTANCE_REPLACED, _DISTANCE_ADDED = 0.12, 0.04
+_DISTANCE_REPLACED, _DISTANCE_ADDED = 0.1, 0.04
 """Largest cosine distance if a word is replaced, and if one is added, times the number of words, which dilute the difference."""
 _FORMS_MOST = 10
 """Most differing words that are compared as possible forms of each other, which takes quadratic time."""
@@ -122,7 +122,7 @@ def _allowed_distance(one: str, other: str) -> float:
     fewer, more = sorted((_lacking(a.topics, b.topics), _lacking(b.topics, a.topics)), key=len)
     if len(more) > 2 or _is_reversed(one, other):
         return 0
-    if len(fewer) == 1 and any(_is_same_word(*fewer, first + second) for first, second in permutations(more, 2)):
+    if len(fewer) == 1 and any(_is_same_word(min(fewer), first + second) for first, second in permutations(more, 2)):
         return math.inf  # A compound and its parts.
     shared = len(a.topics - fewer - more) + len(a.decisive) + len(a.optional & b.optional)
     if not more:
