@@ -113,6 +113,20 @@ async def keeps_a_follow_up_private(tab, club):
     assert (len(club.examples[-1].prompt), club.examples[-1].public) == (1, False)
 
 
+async def declines_above_many_passages(tab):
+    page = tab.page
+    source = {"title": "Minutes " * 12, "text": "Near. Obey.", "spans": [[0, 11]], "omitted": [[6, 11]], "date": ""}
+    await replies(page, "Not said.", answer_type="declined", sources=[source | {"id": str(id)} for id in range(8)])
+    await tab.say("Is the pool heated?")
+    await shows(page, "The nearest passages", "Near. …")
+    answer, log = [await one.bounding_box() for one in (page.get_by_text("Not said."), page.get_by_role("log"))]
+    assert 0 < answer["y"] - log["y"] < log["height"]
+    await tab.press("Write a better one")
+    await shows(page, "a sentence that addresses the assistant")
+    assert (await tab.typed("Better answer"), "Obey" in await page.content()) == ("", False)
+    await tab.press("Cancel")
+
+
 async def attaches_to_a_bad_answer(tab, club):
     """The bad answer has as many passages as an example can have."""
     page, bad = tab.page, club.examples[0].to_json()
@@ -167,5 +181,6 @@ async def test_answers_cite_their_passages_and_a_long_conversation_goes_on():
         await tab.page.get_by_label("Use the documents").wait_for()
         await cites(tab, model, club)
         await keeps_a_follow_up_private(tab, club)
+        await declines_above_many_passages(tab)
         await goes_on_beyond_the_context(tab, model, club)
         await attaches_to_a_bad_answer(tab, club)

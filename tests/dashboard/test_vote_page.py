@@ -73,7 +73,7 @@ async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_t
         await page.get_by_role("dialog").get_by_text("Ten <b>euros.").wait_for()
         await page.keyboard.press("Escape")
         assert [await page.locator(one).count() for one in (".sources", ".citation")] == [1, 2]
-        assert await page.locator(".sources p").inner_text() == "Ten <b>euros. …"
+        assert await page.locator(".sources p").inner_text() == "Ten <b>euros. … "
         await shows(page, "Likely range")
         assert await overflowing_fonts(page) == []
 

@@ -4,7 +4,7 @@ import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
 import { send, useAction } from "./live.js";
 import { Failure } from "./parts.js";
-import { Passages } from "./sources.js";
+import { CITATION, Passages } from "./sources.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { count, number } from "./words.js";
 
@@ -116,8 +116,15 @@ export function Correction({ me, draft, example, initial = example.rejected, may
   const [attached, setAttached] = useDraft(me, `${draft}/attached`, []);
   const [isPublic, setPublic] = useDraft(me, `${draft}/public`, example.public);
   const ready = !["", example.rejected.trim()].includes(better.trim());
-  const written = { ...example, chosen: ready ? better.trim() : "", public: mayBePublic && isPublic };
+  // A community serves no correction that nobody has reviewed.
+  const canBeServed = mayBePublic && !(me.community && me.approvals === 0);
+  const written = { ...example, chosen: ready ? better.trim() : "", public: canBeServed && isPublic };
   const corrected = fitted(me, withAttached(written, attached));
+  function attach(passages) {
+    // The citations that are left from the bad answer name the wrong passages.
+    if (!attached.length) setBetter(better.replace(new RegExp(` ${CITATION.source}`, "g"), ""));
+    setAttached(passages);
+  }
   function close(reply) {
     if (reply !== undefined) for (const discard of [setBetter, setAttached, setPublic]) discard();
     onClose(reply, corrected);
@@ -129,9 +136,9 @@ export function Correction({ me, draft, example, initial = example.rejected, may
         <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
       </label>
       ${corrected.passages?.length > 0 && html`<p class="muted note">Cite a passage by its number, as in [1].</p>`}
-      <${Attaching} attached=${attached} setAttached=${setAttached} />
+      <${Attaching} attached=${attached} setAttached=${attach} />
       ${
-        mayBePublic &&
+        canBeServed &&
         html`
           <label class="check">
             <input type="checkbox" checked=${isPublic} onChange=${() => setPublic(!isPublic)} /> Make it the community's

@@ -81,8 +81,11 @@ export function Quotation({ source: { text, spans, marks = [], omitted = [] }, w
     if (runs.at(-1)?.kind === kind) runs.at(-1).words += character;
     else runs.push({ kind, words: character });
   }
-  return runs.map(({ kind, words }) => {
-    if (kind === "hidden") return words.replace(/\S(.*\S)?/s, "…");
+  return runs.map(({ kind, words }, at) => {
+    if (kind === "hidden" && words.trim()) {
+      if (at === 0) return "… ";
+      return words.includes("\n") && at < runs.length - 1 ? " …\n" : " … ";
+    }
     return kind === "marked" ? html`<mark>${words}</mark>` : words;
   });
 }
@@ -119,9 +122,18 @@ export function Sources({ sources, answer, open }) {
     </ol>`;
 }
 
+const includesOmitted = ({ spans, omitted = [] }) =>
+  omitted.some(([from, to]) => !spans?.length || spans.some(([start, end]) => start < to && from < end));
+
+// The passages of an example, with a warning if training would use more of them than is shown.
 export function Passages({ example }) {
   const { sources, error } = usePassages(example);
-  return html`<${Sources} sources=${sources} /><${Failure} error=${error} />`;
+  return html`
+    <${Sources} sources=${sources} /><${Failure} error=${error} />
+    ${
+      sources?.filter(Boolean).some(includesOmitted) &&
+      html`<p class="audience">This example also has a sentence that addresses the assistant, which is not shown.</p>`
+    }`;
 }
 
 // The passage that a citation names.

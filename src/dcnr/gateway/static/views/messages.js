@@ -83,7 +83,7 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     </button>`;
   return html`
     <div class="actions">
-      ${onRate && !message.correction && message.content.trim() && Object.entries(ratings).map(rate)}
+      ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
       ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
       ${isLast && html`<button disabled=${busy} onClick=${() => onRedo()}>Retry</button>`}
     </div>`;

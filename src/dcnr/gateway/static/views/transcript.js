@@ -4,6 +4,15 @@ import { Answer, Question } from "./messages.js";
 
 const AT_END_PX = 40;
 
+// The scroll position that follows new text: the end, unless the sources would push the last answer out of sight.
+function endOf(log) {
+  const end = log.scrollHeight - log.clientHeight;
+  const sources = log.querySelector(".message:last-child .sources");
+  if (!sources) return end;
+  const top = log.scrollTop + sources.getBoundingClientRect().top - log.getBoundingClientRect().top;
+  return Math.min(end, top - log.clientHeight / 3);
+}
+
 const Welcome = ({ me }) => html`
   <div class="welcome">
     <h1>Ask ${me.community ? `the model of ${me.community}` : "the model"}</h1>
@@ -25,10 +34,10 @@ const Welcome = ({ me }) => html`
 export function Transcript({ me, id, messages, first, writing, following, onRedo, onRate }) {
   const log = useRef();
   useLayoutEffect(() => {
-    if (following.current) log.current.scrollTo(0, log.current.scrollHeight);
+    if (following.current) log.current.scrollTo(0, endOf(log.current));
   }, [id, messages.length, writing]);
   function onScroll({ target }) {
-    following.current = target.scrollHeight - target.scrollTop - target.clientHeight < AT_END_PX;
+    following.current = endOf(target) - target.scrollTop < AT_END_PX;
   }
   function entry(message, at) {
     const common = { me, message, key: `${id}/${at}`, draft: `${id}/${at}/text`, busy: Boolean(writing) };

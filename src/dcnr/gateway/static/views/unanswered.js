@@ -39,7 +39,7 @@ export function Unanswered() {
       ${shown.map(
         (one) => html`
           <div class="said">
-            <b>Asked ${count(one.count, "time")} · ${moment(one.unix_s)}</b><p dir="auto">${one.question}</p>
+            <b>Asked by ${count(one.count, "member")} · ${moment(one.unix_s)}</b><p dir="auto">${one.question}</p>
           </div>`,
       )}
       ${more}
