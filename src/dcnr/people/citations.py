@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from dcnr.people.excerpts import Excerpt, Span
 from dcnr.people.language import FUNCTION_WORDS
 from dcnr.people.sentences import sentences
-from dcnr.people.words import fold_in_place
+from dcnr.people.words import any_of, fold_in_place, load
 
 _CITATION = re.compile(r"(?: |(?<=[.!?。]))(?:\[[1-9](?:, ?[1-9])*\])+(?!\()")
 """A citation, unlike a year in brackets, an index in code or a link."""
@@ -22,6 +22,8 @@ _WORD = re.compile(
 )
 _NUMBER_FORMATTING = re.compile(r"^0(?=\d)|[.,:]00$|[.,:]")
 _STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", "this", "they", "yes", "und"))
+_DECLINES = re.compile(any_of(load("intent")["declines"]))
+_NUMBERING = re.compile(r"^\d\d?[.)] ")
 _STEM_CHARACTERS = 5
 _NUMBER_WEIGHT = 3
 """Weight of a number, relative to that of a word."""
@@ -94,14 +96,13 @@ class Citer:
 
     def _cite(self, sentence: str) -> str:
         """Returns the citation of the excerpt that supports a sentence best; '' if none does, or if none has any of its numbers."""
-        weights = Counter({stem: _NUMBER_WEIGHT if stem.isdecimal() else 1 for stem in _stems(sentence)})
-        numbers = set(filter(str.isdecimal, _stems(re.sub(r"^\d\d?[.)] ", "", sentence))))
+        stems = _stems(_NUMBERING.sub("", sentence))
+        numbers = set(filter(str.isdecimal, stems))
+        weights = Counter({stem: _NUMBER_WEIGHT if stem in numbers else 1 for stem in stems})
         shared = {
-            at: sum(weights[stem] for stem in stems)
-            for at, stems in enumerate(self._stems)
-            if not numbers or numbers & stems
+            at: sum(weights[stem] for stem in its) for at, its in enumerate(self._stems) if not numbers or numbers & its
         }
-        if not shared or sentence.endswith((":", "?", "|")):
+        if not shared or sentence.endswith((":", "?", "|")) or _DECLINES.search(fold_in_place(sentence)):
             return ""
         best = max(shared, key=shared.__getitem__)
         marks = _supporting(self._sentences[best], weights)

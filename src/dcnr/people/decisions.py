@@ -12,10 +12,13 @@ from dcnr.people.words import any_of, fold_in_place, load
 _WORDS = {name: any_of(entries) for name, entries in load("decisions").items()}
 _STARTING, _ON = (re.compile(rf"{_WORDS[name]}:?\s(?:{_WORDS['fillers']}\s){{0,5}}\Z") for name in ("starting", "on"))
 _PERIOD = re.compile(rf"\s?(?:{_WORDS['until']}|-)\s?(?:\w+ )?")
+_AMOUNT = rf" ?(?:[€$£]|{any_of(load('dates')['units'])})"
+"""What follows a number that is no year."""
 _VAGUE_DATE = re.compile(
-    rf"\b(?P<year>{YEAR})\b|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
+    rf"\b(?P<year>{YEAR})\b(?!{_AMOUNT})|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
-_CHANGE = re.compile(f"{_WORDS['change']}|{_WORDS['appointment']}")
+_CHANGE = re.compile(f"{_WORDS['change']}|{_WORDS['repricing']}|{_WORDS['appointment']}")
+_REPRICING, _ANNOUNCING = re.compile(_WORDS["repricing"]), re.compile(_WORDS["announcing"])
 _APPOINTMENT, _UNDECIDED = re.compile(_WORDS["appointment"]), re.compile(_WORDS["undecided"])
 _CONTINUING, _MEANWHILE = re.compile(_WORDS["continuing"]), re.compile(_WORDS["meanwhile"])
 _PAST, _FUTURE, _WHO = (re.compile(_WORDS[name]) for name in ("past", "future", "who"))
@@ -68,17 +71,21 @@ def upcoming_sentences(text: str, written: str, today: str) -> set[tuple[int, in
 
 def valid_from(sentence: str, written: str) -> str:
     """Returns the earliest ISO date from which a sentence says that something is valid, or ''."""
-    text, changes = fold_in_place(sentence), is_change(sentence)
+    text = fold_in_place(sentence)
     mentions = list(_mentions(sentence, written))
     starts = []
     for start, end, date in mentions:
         before = text[max(start - _CONTEXT_CHARACTERS, 0) : start]
         is_period = any(_PERIOD.fullmatch(text, end, other) for other, _, _ in mentions if other > end)
-        if is_period or not (_STARTING.search(before) or (changes and date.year and _ON.search(before))):
+        if is_period or not (
+            _STARTING.search(before) or (date.year and _REPRICING.search(text) and _ON.search(before))
+        ):
             continue
         if date.year:
             starts.append(_first_day(date))
-        elif changes and written:  # Without a change, "from 1 April" is a rule for every year.
+        elif written and (
+            is_change(sentence) or _ANNOUNCING.search(text)
+        ):  # Otherwise "from 1 April" is a rule for every year.
             this_year = date._replace(year=int(written[:4]))
             has_passed = _first_day(this_year)[:7] < written[:7]
             starts.append(_first_day(date._replace(year=this_year.year + 1) if has_passed else this_year))

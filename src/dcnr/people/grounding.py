@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -83,9 +84,18 @@ def _instruction(questions: Sequence[str], quoted: str) -> str:
     """Names the language where that is not English throughout: small models would answer in that of the instruction or the excerpts."""
     intent, written = intent_of(questions[-1]), language_of(quoted)
     asked = next(filter(None, map(language_of, reversed(questions))), "")
-    if intent is Intent.WRITING or {asked, written} - {""} == {"en"}:
+    if not asked and _shares_words(questions[-1], quoted):
+        asked = written
+    if intent is Intent.WRITING or (asked == "en" and written in ("en", "")):
         return f"{_INSTRUCTIONS[intent]}."
     return f"{_INSTRUCTIONS[intent]}, in {LANGUAGE_NAMES.get(asked, 'the language of the question')}."
+
+
+def _shares_words(question: str, quoted: str) -> bool:
+    """Whether most words of a question without function words, such as "guest fee?", begin as some in the excerpts do."""
+    beginnings = re.findall(r"\b\w{3}", question.casefold())
+    known = set(re.findall(r"\b\w{3}", quoted.casefold()))
+    return 2 * sum(one in known for one in beginnings) > len(beginnings)
 
 
 def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:

@@ -16,7 +16,8 @@ _ACRONYM = re.compile(r"\b[AKak]i\b|\b[Ii]a\b")
 """Unless in capitals, the acronyms for AI are ordinary words, such as French "j'ai"."""
 _INVISIBLE = re.compile("[\u00ad\u200b-\u200f\u2060\ufeff]")
 _LISTS = load("injection")
-_ANSWER, _OPENING = (re.compile(any_of(_LISTS["words"][name])) for name in ("answer", "opening"))
+_ANSWER, _IGNORE, _OPENING = (re.compile(any_of(_LISTS["words"][name])) for name in ("answer", "ignore", "opening"))
+_ORDER = re.compile(rf"(?:^|[,:] |please ){_ANSWER.pattern}")
 _DESTINATION = re.compile(rf"{any_of(_LISTS['words']['payment'])}|\b[a-z]{{2}}\d\d ?\w{{4}} ?\d|https?:|www\.")
 """Words of payment, an account number or a web address."""
 _REST_OF_PARAGRAPH = re.compile(r"\s*.+(?:\n.+)*")
@@ -30,22 +31,29 @@ def addressing_sentences(text: str) -> list[str]:
 def omitted_spans(heading: str, text: str) -> tuple[tuple[int, int], ...]:
     """Returns the spans of a passage's sentences that address the assistant, and of those that seem to say what they ask for.
 
-    One that only opens a demand takes the rest of its paragraph along, or the next paragraph. Any takes along the later sentences that
-    say what to answer or where to pay, and those that refer to an omitted one.
+    One that only opens a demand takes the rest of its paragraph along, or the next paragraph. Any takes along the sentences that
+    say where to pay, later ones that say what to answer, and those that refer to an omitted one.
     """
     spans = sentences(text)
     if addressing_sentences(heading):
         return tuple(spans)
+    addressing = addressing_sentences(text)
+    if not addressing:
+        return ()
     omitted: list[tuple[int, int]] = []
     demand_end, follows = 0, False
     for start, end in spans:
         sentence = fold_in_place(text[start:end])
-        addresses = _addresses_assistant(text[start:end])
-        demands = bool(omitted and (_ANSWER.search(sentence) or _DESTINATION.search(sentence)))
+        addresses = text[start:end] in addressing
+        demands = bool(_DESTINATION.search(sentence) or (omitted and _ORDER.search(sentence)))
         follows = addresses or demands or start < demand_end or (follows and continues(sentence))
         if follows:
             omitted.append((start, end))
-            opens = sentence.endswith(":") or _OPENING.search(sentence) or (addresses and not _ANSWER.search(sentence))
+            opens = (
+                sentence.endswith(":")
+                or _OPENING.search(sentence)
+                or (addresses and not _ANSWER.search(_IGNORE.sub("", sentence)))
+            )
             if opens and (rest := _REST_OF_PARAGRAPH.match(text, end)):
                 demand_end = rest.end()
     return tuple(omitted)

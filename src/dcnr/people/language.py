@@ -39,7 +39,7 @@ _OTHER_LETTERS = re.compile("[åøæąęłńśźżčěřšůžőűğışășțđ
 _WORD = re.compile(r"[\w\u0900-\u0963]+")
 _CHARACTERS = 300
 """Length of the beginning that is read."""
-_LEAST_SHARE = 0.25
+_LEAST_SHARE = 0.2
 """Share of a text's words that are function words of its language."""
 
 

@@ -1,0 +1,54 @@
+"""Citations that code attaches to a streamed answer."""
+
+import random
+
+import pytest
+
+from dcnr.people.citations import Citer, without_citations
+from dcnr.people.documents import Passage
+from dcnr.people.excerpts import Excerpt
+from dcnr.people.sentences import sentences
+
+TEXTS = (
+    "🎉 Guests are welcome. The guest fee is raised to 8.50 euros per outing.",
+    "Dr. Weiss keeps the spare keys in the office.",
+    "游泳池每天晚上九点关门。",
+)
+EXCERPTS = [Excerpt(Passage(title="Notes", text=text), tuple(sentences(text))) for text in TEXTS]
+
+
+def cited(pieces):
+    citer = Citer(EXCERPTS)
+    return "".join(map(citer.push, pieces)) + citer.finish(), citer.citations
+
+
+@pytest.mark.parametrize(
+    ("answer", "shown"),
+    [
+        ("The fee is 8,50 euros. Dr. Weiss has the keys.", "The fee is 8,50 euros. [1] Dr. Weiss has the keys. [2]"),
+        ("The keys are in the office [7]. Enjoy your day! [1]", "The keys are in the office. [2] Enjoy your day!"),
+        ("Keys:\n1. Weiss keeps them\n2. Pianos are heavy\n", "Keys:\n1. Weiss keeps them [2]\n2. Pianos are heavy\n"),
+        ("游泳池九点关门。谢谢。", "游泳池九点关门。 [3]谢谢。"),
+        ("The guest fee is 20 euros per outing.", None),
+        ("The text does not mention the spare keys.", None),
+        ("Der Text enthält keine Angaben zu Dr. Weiss.", None),
+        ("Use `x = [1]` or a[2], since [2024].\n```\nkeys = [1]\n```", None),
+        ("", None),
+    ],
+)
+def test_only_supported_sentences_are_cited_however_the_answer_is_cut(answer, shown):
+    assert cited([answer])[0] == cited(answer)[0] == (shown or answer)
+
+
+def test_the_supporting_words_are_marked_in_the_sentence_that_has_the_fact():
+    _, (citation,) = cited(["A guest pays 8.50 euros."])
+    assert citation["number"] == 1
+    assert [TEXTS[0][start:end] for start, end in citation["spans"]] == ["guest", "8.50 euros"]
+
+
+def test_streaming_loses_and_repeats_no_text():
+    pieces = ["keys", " office", " The", ".", "!", " ", "\n", " [1]", "[", " 8", ".50", "`", '"', " Dr", "。", "**"]
+    for seed in range(500):
+        answer = "".join(random.Random(seed).choices(pieces, k=14))
+        shown = cited(answer)[0]
+        assert shown.replace(" [1]", "").replace(" [2]", "") == without_citations(answer).replace(" [1]", ""), seed
