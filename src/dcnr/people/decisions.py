@@ -22,6 +22,8 @@ _REPRICING, _ANNOUNCING = re.compile(_WORDS["repricing"]), re.compile(_WORDS["an
 _APPOINTMENT, _UNDECIDED = re.compile(_WORDS["appointment"]), re.compile(_WORDS["undecided"])
 _CONTINUING, _MEANWHILE = re.compile(_WORDS["continuing"]), re.compile(_WORDS["meanwhile"])
 _PAST, _FUTURE, _WHO = (re.compile(_WORDS[name]) for name in ("past", "future", "who"))
+_WHEN_WHERE = re.compile(rf"\W*(?:\w+ )?{_WORDS['when_where']}")
+_MONEY = re.compile(f"[€$£¥₹]|{_WORDS['currencies']}")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
 
@@ -35,6 +37,14 @@ def is_change(sentence: str) -> bool:
 def is_appointment(sentence: str) -> bool:
     """Whether a sentence says that somebody gets an office."""
     return bool(_APPOINTMENT.search(fold_in_place(sentence))) and is_change(sentence)
+
+
+def is_about_money(sentence: str) -> bool:
+    return bool(_MONEY.search(fold_in_place(sentence)))
+
+
+def asks_when_or_where(question: str) -> bool:
+    return bool(_WHEN_WHERE.match(fold_in_place(question)))
 
 
 def asks_who(question: str) -> bool:

@@ -19,7 +19,7 @@ from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
 
 Message = Mapping[str, Any]
 
-GATE_QUESTION = "Does the text above contain the answer to this question? Reply Yes or No."
+GATE_QUESTION = "Is this information provided in the text?"
 _INSTRUCTIONS = {
     Intent.FACT: "Answer in one sentence from the text above",
     Intent.OVERVIEW: "Answer briefly from the text above",

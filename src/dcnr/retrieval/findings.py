@@ -6,6 +6,7 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from sqlite3 import Connection
 
+from dcnr.people.decisions import is_change
 from dcnr.people.examples import EXAMPLE_PASSAGES
 from dcnr.people.injection import omitted_spans
 from dcnr.people.intent import Intent, intent_of, names_community
@@ -14,13 +15,17 @@ from dcnr.retrieval.meaning import Meaning
 from dcnr.retrieval.query import Query
 from dcnr.retrieval.ranking import FIT_CERTAINTY, named_by_date, rank_with_scores
 from dcnr.retrieval.selection import Budget, select_excerpts
-from dcnr.retrieval.sentence_scores import score_sentences
+from dcnr.retrieval.sentence_scores import Sentence, score_sentences
 from dcnr.retrieval.validity import valid_sentences
 
 _RANKED_PASSAGES = 12
 """Number of passages whose sentences compete."""
 _SURELY_GENERAL = -0.06
 """A question with a lower score of its scope gets no excerpts, unless the documents have all its words."""
+_NAMED_BONUS = 0.3
+"""Added to the score of each sentence of a document that the question names."""
+_DECISION_SCORE, _OVERVIEW_SCALE = 0.5, 0.3
+"""In an overview of a document, the score of a decision, and the factor of the others. The request's own words say little there."""
 _BUDGETS = {
     Intent.FACT: Budget(tokens=250, passages=5, margin=0.55),
     Intent.WRITING: Budget(tokens=250, passages=3, margin=0.3),
@@ -70,10 +75,10 @@ class Search:
         found = score_sentences(query, ranked, self.meaning)
         if intent is Intent.WRITING and not any(one.coverage >= 1 for one in found):
             return Findings()
-        if not named:
+        if named:
+            found = _favoring(found, named, intent)
+        else:
             found = valid_sentences(found, query.text, today)
-        elif intent is Intent.OVERVIEW:
-            found = [one for one in found if one.source.document in named]
         sources = select_excerpts(found, _BUDGETS[intent])
         return Findings(sources, gated=intent is Intent.FACT, general=general or intent is Intent.WRITING)
 
@@ -94,6 +99,16 @@ class Search:
     def _ranked(self, limit: int, *, nearest: bool) -> dict[Source, float]:
         ranked = rank_with_scores(self.db, self.query, self.dates, limit, self.meaning, nearest=nearest)
         return {with_omissions(source, self.kept): score for source, score in ranked.items()}
+
+
+def _favoring(found: Sequence[Sentence], named: Container[str], intent: Intent) -> list[Sentence]:
+    """Favors the documents that a question names by their date. An overview has only these, and their decisions first."""
+    own = [one for one in found if one.source.document in named]
+    if intent is Intent.OVERVIEW and own:
+        return [
+            replace(one, score=_DECISION_SCORE if is_change(one.text) else one.score * _OVERVIEW_SCALE) for one in own
+        ]
+    return [replace(one, score=one.score + _NAMED_BONUS) if one in own else one for one in found]
 
 
 def with_omissions(source: Source, kept: Container[str]) -> Source:

@@ -9,7 +9,9 @@ from dataclasses import replace
 from dcnr.people.decisions import (
     asks_about_future,
     asks_about_past,
+    asks_when_or_where,
     asks_who,
+    is_about_money,
     is_appointment,
     is_change,
     upcoming_sentences,
@@ -20,6 +22,8 @@ _LEADING, _LEADING_MARGIN = 3, 0.3
 """Other versions are looked for of this many best sentences, if they are this near to the best score."""
 _RELATED, _SAME_MATTER, _RESTATED = 0.3, 0.42, 0.8
 """Similarities of two sentences at which a change may concern the other, at which it does, and at which no wording of a change is needed."""
+_LOOSELY_RELATED = 0.2
+"""Similarity at which a change may concern a sentence if its keywords also fit the question."""
 _COVERAGE = 0.9
 """A sentence is as much about the question as another if it has this share of the other's keywords."""
 _SOME_KEYWORDS, _MOST_KEYWORDS = 0.4, 2.0
@@ -37,12 +41,14 @@ def valid_sentences(found: Sequence[Sentence], question: str, today: str) -> lis
     upcoming = set() if asks_about_future(question, today) else _upcoming(found, today)
     best = sorted(found, key=lambda one: -one.score)[:_LEADING]
     scores, invalid = {one: one.score for one in found}, set[Sentence]()
+    # A new price says nothing about the place or the time that the old sentence may also give.
+    versions = [one for one in found if not is_about_money(one.text)] if asks_when_or_where(question) else found
     for leading in best:
         if leading.score < best[0].score - _LEADING_MARGIN:
             break
-        valid = _valid_version(leading, found, upcoming)
+        valid = _valid_version(leading, versions, upcoming)
         scores[valid] = max(scores[valid], leading.score + _LEAD)
-        if valid not in upcoming:
+        if valid in versions and valid not in upcoming:
             rivals = (one for one in found if _revises(valid, one) or (one in upcoming and _revises(one, valid)))
             invalid.update(one for one in rivals if _can_replace(valid, one))
     if asks_who(question):  # An election does not resemble the sentences that mention the office.
@@ -75,18 +81,21 @@ def _revises(new: Sentence, old: Sentence) -> bool:
     if new.source.date[: len(old.source.date) or None] <= old.source.date:
         return False
     similarity = _similarity(new, old)
-    if similarity >= _RESTATED and old.source.date and _covers(new, old):
+    if similarity >= _RESTATED and old.source.date and new.coverage >= _SOME_KEYWORDS and _covers(new, old):
         return True
-    if similarity < _RELATED or (_AMOUNT.search(old.text) and not _AMOUNT.search(new.text)):
+    if _AMOUNT.search(old.text) and not _AMOUNT.search(new.text):
         return False
-    if is_appointment(old.text) and not is_appointment(new.text):
+    if is_about_money(new.text) and not is_about_money(old.text) and not old.is_row:
         return False
-    return new.coverage >= _SOME_KEYWORDS and is_change(new.text)
+    if new.coverage < _SOME_KEYWORDS or similarity < (_LOOSELY_RELATED if new.coverage >= 1 else _RELATED):
+        return False
+    return is_appointment(new.text) if is_appointment(old.text) else is_change(new.text)
 
 
 def _can_replace(valid: Sentence, other: Sentence) -> bool:
     """Whether a model needs only the valid one of two versions. A decision may concern another row of a table, however similar it is."""
-    return _covers(valid, other) or (_similarity(valid, other) >= _SAME_MATTER and not other.is_row)
+    similarity = _similarity(valid, other)
+    return (similarity >= _RELATED and _covers(valid, other)) or (similarity >= _SAME_MATTER and not other.is_row)
 
 
 def _covers(one: Sentence, other: Sentence) -> bool:
