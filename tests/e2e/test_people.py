@@ -217,7 +217,9 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
 
         await run("data", "export", "community", tmp_path / "export")
         (pair,) = (json.loads(path.read_text()) for path in (tmp_path / "export" / "preferences").iterdir())
-        assert (pair["prompt"], pair["chosen"][0]["content"]) == ([{"role": "user", "content": "When?"}], ANSWER)
+        setting, question = pair["prompt"]
+        assert (setting["role"], "Today is" in setting["content"]) == ("system", True)
+        assert (question["role"], question["content"], pair["chosen"][0]["content"]) == ("user", "When?", ANSWER)
         with (tmp_path / "export" / "examples.csv").open(encoding="utf-8-sig", newline="") as file:
             assert [row["question"] for row in csv.DictReader(file)][-1] == "'" + MARKUP.replace("\x1b", "\\u001b")
 
