@@ -115,7 +115,7 @@ async def keeps_a_follow_up_private(tab, club):
 
 async def declines_above_many_passages(tab):
     page = tab.page
-    source = {"title": "Minutes " * 12, "text": "Near. Obey.", "spans": [[0, 11]], "omitted": [[6, 11]], "date": ""}
+    source = {"title": "Minutes " * 12, "text": "Near. Obey.", "spans": [[20, 30]], "omitted": [[6, 11]], "date": ""}
     await replies(page, "Not said.", answer_type="declined", sources=[source | {"id": str(id)} for id in range(8)])
     await tab.say("Is the pool heated?")
     await shows(page, "The nearest passages", "Near. …")

@@ -229,6 +229,13 @@ async def test_the_setting_keeps_the_requests_system_message_and_needs_no_search
     assert not hasattr(reply, "sources")
 
 
+async def test_a_greeting_starts_the_calibration():
+    async with member(model := Reader()) as client:
+        await ask(client, user("Hello!"))
+        await background()
+    assert model.cases == len(CASES)
+
+
 async def test_a_threshold_is_measured_once_for_the_same_weights_and_cases(tmp_path, monkeypatch):
     async def measured(folder=tmp_path, **changes):
         model = Reader(serving=replace(SERVING, **changes))

@@ -42,10 +42,8 @@ from dcnr.inference.detokenizer import Detokenizer
 from dcnr.inference.validation import fitting_tokens
 from dcnr.people.citations import Citer
 from dcnr.people.directory import OWNER
-from dcnr.people.examples import ExcerptReference, question_sha256, read_excerpts
-from dcnr.people.excerpts import Span
+from dcnr.people.examples import question_sha256, read_excerpts
 from dcnr.people.grounding import with_setting
-from dcnr.people.sentences import sentences
 from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Source
@@ -124,15 +122,10 @@ async def _held_out_sources(library: Library, prepared: m.BallotPrepared) -> tup
     for id, reference in zip_longest(prepared.passages, references):
         if (source := known.get(id)) is None:
             continue
-        whole = ExcerptReference(spans=tuple(sentences(source.passage.text)), date=source.date)
-        excerpt = (reference if reference and reference.spans else whole).of(source.passage)
-        if spans := tuple(span for span in excerpt.spans if not _overlaps(span, source.omitted)):
-            sources.append(replace(source, spans=spans, date=excerpt.date))
+        source = replace(source, date=reference.date).quoting(reference.spans) if reference else source.quoting()
+        if source.spans:
+            sources.append(source)
     return sources, context["setting"]["today"] if "setting" in context else current_date()
-
-
-def _overlaps(span: Span, others: Sequence[Span]) -> bool:
-    return any(start < span[1] and span[0] < end for start, end in others)
 
 
 def _shown(answer: TextChunk, sources: Sequence[Source]) -> dict[str, Any]:

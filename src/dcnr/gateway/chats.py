@@ -28,9 +28,8 @@ from dcnr.gateway.personal_models import People, shared_model
 from dcnr.gateway.ports import TextModel
 from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.sampling_defaults import own_sampling
-from dcnr.people.grounding import GATE_QUESTION, Excerpt, with_excerpts, with_setting
+from dcnr.people.grounding import GATE_QUESTION, with_excerpts, with_setting
 from dcnr.people.language import language_of
-from dcnr.people.sentences import sentences
 from dcnr.retrieval.findings import Findings
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
@@ -136,12 +135,14 @@ async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
     await request.add_setting(library)
     await request.truncate(await reserved_tokens(request.model, found.sources, request.today) if library.count else 0)
     answer = await request.generation(found.sources)
+    # Asking starts the calibration, so even a greeting prepares the gate.
+    threshold = people.calibrations.threshold(shared_model(request.model)) if library.count else None
     if guesses:
         return answer.reporting(answer_type="guess")
     if not request.plain:
         return answer
     if corrects and (correction := await people.corrections.find(messages, found.sources)):
-        whole = [Excerpt(one.passage, tuple(sentences(one.passage.text))) for one in correction.sources]
+        whole = [one.quoting().excerpt for one in correction.sources]
         return answer.replaced_by(correction.answer, whole).reporting(
             answer_type="correction",
             sources=numbered(correction.sources),
@@ -152,7 +153,7 @@ async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
     unanswered = await _unanswered(request, answer, found, indexed=indexed)
     if not answer.citable:
         return unanswered
-    if (threshold := people.calibrations.threshold(shared_model(request.model))) is None:
+    if threshold is None:
         return answer
     asking = with_excerpts(request.chat.messages, answer.citable, request.today, GATE_QUESTION)
     question = await gate_question(request.model, replace(request.chat, messages=asking))

@@ -19,15 +19,19 @@ from dcnr.people.document_date import document_date
 from dcnr.people.documents import DocumentText
 from dcnr.people.injection import omitted_spans
 from dcnr.protocol import messages as m
+from dcnr.retrieval.index import shown_label
 
 ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
 """Reads a file in a sandbox, given its name and content. Returns its document, and a note on doubts."""
 
 
 def _with_omitted(document: dict[str, Any]) -> dict[str, Any]:
-    """Adds to each passage the spans that address the assistant, which a member's page does not show."""
-    passages = [one | {"omitted": omitted_spans(one["heading"], one["text"])} for one in document["passages"]]
-    return document | {"passages": passages}
+    """Adds to each passage the spans that address the assistant, which a member's page does not show. Empties such titles and headings."""
+    passages = [
+        one | {"heading": shown_label(one["heading"]), "omitted": omitted_spans(one["heading"], one["text"])}
+        for one in document["passages"]
+    ]
+    return document | {"title": shown_label(document["title"]), "passages": passages}
 
 
 def routes(read: ReadDocument) -> tuple[Route, ...]:

@@ -9,7 +9,7 @@ import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import DCNRError
@@ -93,7 +93,7 @@ class Corrections:
         answer = CITATION.sub(lambda citation: re.sub(r"\d+", renumber, citation[0]), one.answer)
         if cited.keys() - found.keys() or (ids and not found):
             return None
-        sources = tuple(replace(found[id], spans=tuple(map(tuple, spans.get(id, ())))) for id in cited)
+        sources = tuple(found[id].quoting(spans.get(id, ())) for id in cited)
         return Correction(one.id, one.question, answer, datetime.date.fromtimestamp(one.unix_s).isoformat(), sources)
 
     async def _gives_way(self, one: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:

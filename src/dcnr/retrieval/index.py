@@ -7,13 +7,15 @@ import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from dcnr.errors import CorruptObject, InvalidData
 from dcnr.people.documents import DocumentText, Passage
 from dcnr.people.excerpts import Excerpt, Span
+from dcnr.people.injection import addressing_sentences
+from dcnr.people.sentences import sentences
 from dcnr.retrieval import lexicon
 from dcnr.retrieval.database import delete_database, transaction
 from dcnr.retrieval.terms import Analyzed, analyze
@@ -52,10 +54,23 @@ class Source:
     def excerpt(self) -> Excerpt:
         return Excerpt(self.passage, self.spans, self.date)
 
+    def quoting(self, spans: Iterable[Span] = ()) -> Source:
+        """Returns the source with the excerpt that an example names, or else with all sentences, but never with an omitted one."""
+        text = self.passage.text
+        chosen = [(start, end) for start, end in spans if start < end <= len(text)] or sentences(text)
+        allowed = (one for one in chosen if not any(start < one[1] and one[0] < end for start, end in self.omitted))
+        return replace(self, spans=tuple(allowed))
+
     def to_json(self) -> dict[str, Any]:
         about = {"id": self.passage.id, "document": self.document, "name": self.name, "date": self.date}
         spans = {"spans": list(map(list, self.spans)), "omitted": list(map(list, self.omitted))}
-        return about | asdict(self.passage) | {"excerpt": self.excerpt.text} | spans
+        labels = {"title": shown_label(self.passage.title), "heading": shown_label(self.passage.heading)}
+        return about | asdict(self.passage) | labels | {"excerpt": self.excerpt.text} | spans
+
+
+def shown_label(label: str) -> str:
+    """Returns a title or heading; '' if it addresses the assistant."""
+    return "" if addressing_sentences(label) else label
 
 
 def analyze_source(source: Source) -> Analyzed:

@@ -58,8 +58,11 @@ export function usePassages({ passages: ids = [], excerpts, citations = [] }) {
   }, [String(ids), complete]);
   function sourceOf(id, at) {
     const source = known.get(id);
-    const marks = citations.filter(({ number }) => number === at + 1).flatMap(({ spans }) => spans);
-    return source && { ...source, spans: excerpts?.[at].spans, date: excerpts?.[at].date ?? source.date, marks };
+    if (!source) return null;
+    // As in training, an excerpt without a span inside its passage is all of it.
+    const spans = excerpts?.[at].spans.filter(([start, end]) => start < end && end <= [...source.text].length);
+    const marks = citations.filter(({ number }) => number === at + 1).flatMap((one) => one.spans);
+    return { ...source, spans, date: excerpts?.[at].date ?? source.date, marks };
   }
   return complete ? { sources: ids.map(sourceOf) } : { error };
 }

@@ -86,7 +86,7 @@ class StoredSubmissions:
         return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
 
     def _with_signed_setting(self, example: RatedExample) -> RatedExample:
-        """Empties the name and the instructions of a setting unless a version of the charter has them, because no reviewer sees them."""
+        """Empties the name and the instructions of a setting unless a version of the charter has them, because an author could invent them."""
         versions = self._effects.community.charters.versions if self._effects.community else ()
         signed = ((one.charter.name, one.charter.instructions) for one in versions)
         if not example.setting or (example.setting["community"], example.setting["instructions"]) in signed:
