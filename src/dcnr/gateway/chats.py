@@ -166,7 +166,7 @@ async def _unanswered(
     """What takes the place of ``answer`` if no excerpt answers the question. ``indexed``: the search index was complete."""
     if found.general:
         return await request.generation()
-    if not indexed or len(answer.citable) < len(found.sources):  # The documents may still have the answer.
+    if not indexed or len(answer.citable or ()) < len(found.sources):  # The documents may still have the answer.
         return answer.reporting(answer_type="guess")
     # A short follow-up may not show its language.
     languages = (language_of(one["content"]) for one in reversed(request.chat.messages) if one["role"] == "user")
