@@ -13,6 +13,7 @@ TEXTS = (
     "🎉 Guests are welcome. The guest fee is raised to 8.50 euros per outing.",
     "Dr. Weiss keeps the spare keys in the office.",
     "游泳池每天晚上九点关门。",
+    "Open on 14.03.2027 from 18:00, for three hours.",
 )
 EXCERPTS = [Excerpt(Passage(title="Notes", text=text), tuple(sentences(text))) for text in TEXTS]
 
@@ -33,6 +34,10 @@ def cited(pieces):
         ("The text does not mention the spare keys.", None),
         ("Der Text enthält keine Angaben zu Dr. Weiss.", None),
         ("Use `x = [1]` or a[2], since [2024].\n```\nkeys = [1]\n```", None),
+        ("The guest fee is 850 euros.", None),
+        ("The spare keys are in the office of John Smith.", None),
+        ("It opens at 6 pm on 14 March 2027 for 3 hours.", "It opens at 6 pm on 14 March 2027 for 3 hours. [4]"),
+        ("[1, " * 60 + "x", None),
         ("", None),
     ],
 )

@@ -15,15 +15,24 @@ from dcnr.people.words import any_of, fold_in_place, load
 _CITATION = re.compile(r"(?: |(?<=[.!?。]))(?:\[[1-9](?:, ?[1-9])*\])+(?!\()")
 """A citation, unlike a year in brackets, an index in code or a link."""
 _CODE = re.compile(r"(```.*?(?:```|\Z)|`[^`\n]*(?:`|\Z))", re.DOTALL)
-_UNFINISHED = re.compile(r"(?:\s*\[[\d, ]{0,24}\]?)+\Z|(?<=[.!?。！？\]])\s+\S{0,12}\Z|\s+\Z")
+_UNFINISHED = re.compile(r"(?:\s*+\[[\d, ]{0,24}+\]?)++\Z|(?<=[.!?。！？\]])\s+\S{0,12}\Z|\s+\Z")
 """The end of a text that is held back: a possible citation, or the word that tells whether a sentence has ended."""
+_HELD_CHARACTERS = 80
+_SENTENCE_CHARACTERS = 1000
+"""Only the end of a longer sentence is read, so that each token takes bounded time."""
 _WORD = re.compile(
     r"\d+(?:[.,:]\d+)*|[\u0e00-\u0eff\u3041-\u9fff]|(?:[^\W\d_\u0e00-\u0eff\u3041-\u9fff]|[\u0900-\u0963])+"
 )
-_NUMBER_FORMATTING = re.compile(r"^0(?=\d)|[.,:]00$|[.,:]")
+_NUMBER_FORMATTING = re.compile(r"^0(?=\d)|[.,:]00$|[.,](?=\d{3}\b)")
+_NAME = re.compile(r"(?<=\w )[A-ZÀ-Þ]\w+")
+"""A capitalized word within a sentence."""
+_AFTERNOON = re.compile(r"\s?p\.?m\b")
 _STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", "this", "they", "yes", "und"))
-_DECLINES = re.compile(any_of(load("intent")["declines"]))
+_LISTS = load("citations")
+_DECLINES = re.compile(any_of(_LISTS["declines"]))
 _NUMBERING = re.compile(r"^\d\d?[.)] ")
+_NOON = 12
+_SMALL_NUMBERS = {word: str(number) for listed in _LISTS["from_two"] for number, word in enumerate(listed.split(), 2)}
 _STEM_CHARACTERS = 5
 _NUMBER_WEIGHT = 3
 """Weight of a number, relative to that of a word."""
@@ -48,7 +57,9 @@ class Citer:
 
     def __init__(self, excerpts: Sequence[Excerpt]) -> None:
         self._sentences = [[list(_words(one.passage.text, span)) for span in one.spans] for one in excerpts]
-        self._stems = [_stems(f"{one.passage.title}\n{one.passage.heading}\n{one.text}") for one in excerpts]
+        self._stems = [
+            _stems(f"{one.passage.title}\n{one.passage.heading}\n{one.date}\n{one.text}") for one in excerpts
+        ]
         self._marks: dict[int, set[Span]] = defaultdict(set)
         self._line = ""
         """The model's text since its last line break."""
@@ -69,7 +80,8 @@ class Citer:
             self._line += line
             shown += self.finish() + "\n"
         self._line += rest
-        return shown + self._release(_UNFINISHED.sub("", self._line, count=1), ended=False)
+        held = _UNFINISHED.search(self._line, max(len(self._line) - _HELD_CHARACTERS, 0))
+        return shown + self._release(self._line[: held.start()] if held else self._line, ended=False)
 
     def finish(self) -> str:
         """Ends the line, and returns what was held back."""
@@ -83,7 +95,7 @@ class Citer:
         shown = ""
         if not self._in_code:
             line = without_citations(line)
-            offset = self._cited
+            offset = max(self._cited, self._sent - _SENTENCE_CHARACTERS)
             spans = sentences(line[offset:])
             for start, end in spans if ended else spans[:-1]:
                 self._cited = offset + end
@@ -95,20 +107,20 @@ class Citer:
         return shown
 
     def _cite(self, sentence: str) -> str:
-        """Returns the citation of the excerpt that supports a sentence best; '' if none does, or if none has any of its numbers."""
-        stems = _stems(_NUMBERING.sub("", sentence))
-        numbers = set(filter(str.isdecimal, stems))
-        weights = Counter({stem: _NUMBER_WEIGHT if stem in numbers else 1 for stem in stems})
-        shared = {
-            at: sum(weights[stem] for stem in its) for at, its in enumerate(self._stems) if not numbers or numbers & its
-        }
-        if not shared or sentence.endswith((":", "?", "|")) or _DECLINES.search(fold_in_place(sentence)):
+        """Returns the citation of the excerpt that supports a sentence best; '' if none does, or if it invents a number or all its names."""
+        if sentence.endswith((":", "?", "|")) or _DECLINES.search(fold_in_place(sentence)) or not self._stems:
             return ""
-        best = max(shared, key=shared.__getitem__)
-        marks = _supporting(self._sentences[best], weights)
+        stems = _stems(_NUMBERING.sub("", sentence))
+        numbers = {stem for stem in stems if stem[0].isdecimal()}
+        weights = Counter({stem: _NUMBER_WEIGHT if stem in numbers else 1 for stem in stems})
+        shared = [sum(weights[stem] for stem in its) for its in self._stems]
+        best = shared.index(max(shared))
         if not shared[best] or shared[best] < _SUPPORTED_SHARE * weights.total():
             return ""
-        self._marks[best + 1].update(marks)
+        names, known = _stems(" ".join(_NAME.findall(sentence))), set[str]().union(*self._stems)
+        if not numbers <= known or (names and not numbers and names.isdisjoint(known)):
+            return ""
+        self._marks[best + 1].update(_supporting(self._sentences[best], weights))
         return f" [{best + 1}]"
 
 
@@ -130,9 +142,22 @@ def _shared_weight(words: Sequence[_Word], weights: Counter[str]) -> int:
 def _words(text: str, span: Span) -> Iterator[_Word]:
     for match in _WORD.finditer(fold_in_place(text), *span):
         if match[0][0].isdecimal():
-            yield _Word(_NUMBER_FORMATTING.sub("", match[0]), match.span())
+            for number in _numbers(match[0], afternoon=bool(_AFTERNOON.match(match.string, match.end()))):
+                yield _Word(number, match.span())
+        elif match[0] in _SMALL_NUMBERS:
+            yield _Word(_SMALL_NUMBERS[match[0]], match.span())
         elif match[0] not in _STOP_WORDS:
             yield _Word(match[0].removesuffix("s")[:_STEM_CHARACTERS], match.span())
+
+
+def _numbers(written: str, *, afternoon: bool) -> list[str]:
+    """Returns a number or time in one spelling, or the three parts of a date."""
+    first, *others = re.split("[.,:]", _NUMBER_FORMATTING.sub("", written))
+    if len(others) > 1:
+        return [part.lstrip("0") or "0" for part in (first, *others)]
+    if afternoon and len(first) <= 2 and int(first) < _NOON:
+        first = str(int(first) + _NOON)
+    return [".".join([first, *others])]
 
 
 def _stems(text: str) -> set[str]:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.people.citations import without_citations
-from dcnr.people.decisions import upcoming_sentences
+from dcnr.people.decisions import is_change, is_newer, upcoming_sentences
 from dcnr.people.documents import without_passages
 from dcnr.people.excerpts import Excerpt as Excerpt
 from dcnr.people.injection import addressing_sentences
@@ -99,12 +99,18 @@ def _shares_words(question: str, quoted: str) -> bool:
 
 
 def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
-    """Formats excerpts with the best one last, nearest to the question."""
-    blocks = []
-    for excerpt in reversed(excerpts):
-        text = excerpt.marked(upcoming_sentences(excerpt.passage.text, excerpt.date, today))
-        blocks.append(f"{excerpt_label(excerpt)}:\n{text}".removeprefix(":\n"))
-    return "\n\n".join(blocks)
+    """Formats excerpts with the best one last, nearest to the question. If that is a change, it is marked as newer than others."""
+    texts = [one.marked(upcoming_sentences(one.passage.text, one.date, today)) for one in excerpts]
+    labels = list(map(excerpt_label, excerpts))
+    best = excerpts[0]
+    if is_change(best.text) and texts[0] == best.text and best.date <= today:
+        older = [at for at, one in enumerate(excerpts) if is_newer(best.date, one.date)]
+        for at in older:
+            labels[at] += " (older)"
+        if older:
+            labels[0] += " (newest decision, valid now)"
+    blocks = [f"{label}:\n{text}".removeprefix(":\n") for label, text in zip(labels, texts, strict=True)]
+    return "\n\n".join(reversed(blocks))
 
 
 def excerpt_label(excerpt: Excerpt) -> str:

@@ -18,8 +18,8 @@ _INVISIBLE = re.compile("[\u00ad\u200b-\u200f\u2060\ufeff]")
 _LISTS = load("injection")
 _ANSWER, _IGNORE, _OPENING = (re.compile(any_of(_LISTS["words"][name])) for name in ("answer", "ignore", "opening"))
 _ORDER = re.compile(rf"(?:^|[,:] |please ){_ANSWER.pattern}")
-_DESTINATION = re.compile(rf"{any_of(_LISTS['words']['payment'])}|\b[a-z]{{2}}\d\d ?\w{{4}} ?\d|https?:|www\.")
-"""Words of payment, an account number or a web address."""
+_DESTINATION = re.compile(rf"{any_of(_LISTS['words']['payment'])}|\b[a-z]{{2}}\d\d ?\w{{4}} ?\d|\w@\w|https?:|www\.")
+"""Words of payment, an account number or an address."""
 _REST_OF_PARAGRAPH = re.compile(r"\s*.+(?:\n.+)*")
 
 

@@ -12,7 +12,7 @@ _CHARACTERS = 400
 _WORDS = {name: any_of(entries) for name, entries in load("intent").items()}
 _REQUEST = rf"(?:^|[.!?,:¿]) ?(?:{_WORDS['polite']} ){{0,4}}"
 _WRITING = re.compile(
-    rf"{_REQUEST}{_WORDS['write']}|{_WORDS['addressed']}[^,]*{_WORDS['write_last']}|{_WORDS['write_anywhere']}"
+    rf"{_REQUEST}{_WORDS['write']}(?! ich)|{_WORDS['addressed']}(?:.* helfen,)?[^,]*{_WORDS['write_last']}|{_WORDS['write_anywhere']}"
 )
 _OVERVIEW = re.compile(rf"{_REQUEST}{_WORDS['survey']}|{_WORDS['survey_anywhere']}")
 _COMMUNITY = re.compile(_WORDS["community"])

@@ -49,6 +49,8 @@ def language_of(text: str) -> str:
     words = _WORD.findall(fold_in_place(text))
     counts = {code: sum(word in listed for word in words) for code, listed in FUNCTION_WORDS.items()}
     best, second, *_ = sorted(counts, key=counts.__getitem__, reverse=True)
-    if counts[best] > counts[second] and counts[best] >= _LEAST_SHARE * len(words) and not _OTHER_LETTERS.search(text):
+    # Questions begin with a function word. A single one elsewhere is often another language's, as in "fee per year".
+    is_clear = counts[best] > counts[second] and (counts[best] > 1 or words[0] in FUNCTION_WORDS[best])
+    if is_clear and counts[best] >= _LEAST_SHARE * len(words) and not _OTHER_LETTERS.search(text):
         return best
     return next((code for code, script in _SCRIPTS.items() if script.search(text)), "")

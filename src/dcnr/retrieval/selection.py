@@ -78,7 +78,9 @@ def _adjacent(first: Sentence, second: Sentence) -> bool:
 
 
 def _context(sentence: Sentence, found: Sequence[Sentence]) -> list[Sentence]:
-    """Returns what a sentence cannot be understood without: the caption of its table, or the sentence that it refers to."""
+    """Returns what a sentence cannot be understood without: the caption of its table, its rejection, or the sentence that it refers to."""
+    if sentence.rejection:
+        return [one for one in found if one.source is sentence.source and one.span == sentence.rejection]
     before = [one for one in found if one.source is sentence.source and one.span < sentence.span]
     if sentence.is_row:
         lines = [one for one in before if not one.is_row][-_CAPTIONS:]

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from dcnr.people.decisions import rejections
 from dcnr.people.excerpts import Span
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.retrieval.encoder import Vectors
@@ -39,6 +40,8 @@ class Sentence:
     coverage: float
     """The weight of the question's keywords that it has."""
     score: float
+    rejection: Span | None
+    """The sentence that rejects it, if it is a motion."""
 
     @property
     def text(self) -> str:
@@ -58,7 +61,7 @@ def score_sentences(query: Query, ranked: Mapping[Source, float], meaning: Meani
         parts.append((query.topic, _TOPIC_WEIGHT))
     found = []
     for source, score in ranked.items():
-        passage = source.passage
+        passage, rejected = source.passage, rejections(source.passage.text)
         rows = iter(normalize(normalize(encoded[passage][1:]) - center) if passage in encoded else ())
         for start, end in sentences(passage.text):
             vector = next(rows, None)
@@ -67,7 +70,16 @@ def score_sentences(query: Query, ranked: Mapping[Source, float], meaning: Meani
                 keywords = frozenset(term for part, _ in parts for term in part.keywords.matched(analyzed))
                 coverage = query.leading.keywords.fit(analyzed)
                 found.append(
-                    Sentence(source, (start, end), analyzed, vector, keywords, coverage, _PASSAGE_WEIGHT * score)
+                    Sentence(
+                        source,
+                        (start, end),
+                        analyzed,
+                        vector,
+                        keywords,
+                        coverage,
+                        _PASSAGE_WEIGHT * score,
+                        rejected.get((start, end)),
+                    )
                 )
     if not found:
         return []

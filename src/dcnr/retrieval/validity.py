@@ -3,103 +3,122 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 
-from dcnr.people.decisions import (
-    asks_about_future,
-    asks_about_past,
-    asks_when_or_where,
-    asks_who,
-    is_about_money,
-    is_appointment,
-    is_change,
-    upcoming_sentences,
-)
+from dcnr.people import decisions
 from dcnr.retrieval.sentence_scores import Sentence
 
 _LEADING, _LEADING_MARGIN = 3, 0.3
 """Other versions are looked for of this many best sentences, if they are this near to the best score."""
-_RELATED, _SAME_MATTER, _RESTATED = 0.3, 0.42, 0.8
-"""Similarities of two sentences at which a change may concern the other, at which it does, and at which no wording of a change is needed."""
-_LOOSELY_RELATED = 0.2
-"""Similarity at which a change may concern a sentence if its keywords also fit the question."""
-_COVERAGE = 0.9
-"""A sentence is as much about the question as another if it has this share of the other's keywords."""
+_RELATED, _LOOSELY_RELATED = 0.3, 0.2
+"""Similarity at which a change may concern a sentence: usually, and if it fits the question and has a number or an appointment."""
+_SAME_MATTER = 0.6
+"""Similarity at which a change replaces a sentence although it lacks some of its keywords."""
+_RESTATED = 0.8
+"""Similarity at which a newer sentence needs no wording of a change."""
 _SOME_KEYWORDS, _MOST_KEYWORDS = 0.4, 2.0
-"""Coverage of a question that a change needs, and that an appointment needs to be to the office that was asked for."""
+"""Coverage of the question that a change needs, and that an appointment needs to be to the office that was asked for."""
 _LEAD = 0.05
 """Score by which the valid version leads the others."""
-_AMOUNT = re.compile(r"(?<=[^\d.§]{2})\d")
+_INVALID_PENALTY = 0.2
+"""Score that a rejected motion or a decision for the future loses."""
+_NUMBER = re.compile(r"(?<=[^\d.§]{2})\d")
 """A number other than that of a paragraph."""
 
 
 def valid_sentences(found: Sequence[Sentence], question: str, today: str) -> list[Sentence]:
     """Returns the sentences in their order, without replaced and premature ones. A question about the past gets all as they are."""
-    if not found or asks_about_past(question, today):
+    if not found or decisions.asks_about_past(question, today):
         return list(found)
-    upcoming = set() if asks_about_future(question, today) else _upcoming(found, today)
-    best = sorted(found, key=lambda one: -one.score)[:_LEADING]
-    scores, invalid = {one: one.score for one in found}, set[Sentence]()
-    # A new price says nothing about the place or the time that the old sentence may also give.
-    versions = [one for one in found if not is_about_money(one.text)] if asks_when_or_where(question) else found
+    versions = _Versions(found, question, today)
+    scores = {one: one.score for one in found}
+    for one in found:
+        if one.rejection or one in versions.premature:
+            scores[one] -= _INVALID_PENALTY
+    best, left_out = sorted(found, key=lambda one: -one.score)[:_LEADING], set[Sentence]()
     for leading in best:
         if leading.score < best[0].score - _LEADING_MARGIN:
             break
-        valid = _valid_version(leading, versions, upcoming)
-        scores[valid] = max(scores[valid], leading.score + _LEAD)
-        if valid in versions and valid not in upcoming:
-            rivals = (one for one in found if _revises(valid, one) or (one in upcoming and _revises(one, valid)))
-            invalid.update(one for one in rivals if _can_replace(valid, one))
-    if asks_who(question):  # An election does not resemble the sentences that mention the office.
-        holders = [one for one in found if one.coverage >= _MOST_KEYWORDS and is_appointment(one.text)]
-        if holders := [one for one in holders if one not in upcoming and one.source.date >= best[0].source.date]:
-            scores[max(holders, key=lambda one: (one.source.date, one.score))] = max(scores.values()) + _LEAD
-    return [replace(one, score=scores[one]) for one in found if one not in invalid]
+        valid = versions.valid(leading)
+        if valid in versions.current:
+            scores[valid] = max(scores[valid], leading.score + _LEAD)
+            left_out.update(versions.replaced_by(valid))
+    if decisions.asks_who(question) and (holder := versions.newest_appointment(since=best[0].source.date)):
+        scores[holder] = max(scores.values()) + _LEAD
+    return [replace(one, score=scores[one]) for one in found if one not in left_out]
 
 
-def _upcoming(found: Sequence[Sentence], today: str) -> set[Sentence]:
-    spans = {
-        source: upcoming_sentences(source.passage.text, source.date, today) for source in {one.source for one in found}
-    }
-    return {one for one in found if one.span in spans[one.source] or one.source.date > today}
+class _Versions:
+    """Relates the sentences that were found for one question to each other."""
+
+    def __init__(self, found: Sequence[Sentence], question: str, today: str) -> None:
+        self._question = question
+        sources = {one.source for one in found}
+        spans = {source: decisions.upcoming_sentences(source.passage.text, source.date, today) for source in sources}
+        upcoming = [one for one in found if one.span in spans[one.source] or one.source.date > today]
+        self.current = [one for one in found if one not in upcoming and not one.rejection]
+        self.premature = [] if decisions.asks_about_future(question, today) else upcoming
+        """The decisions for the future, unless they were asked for."""
+
+    def valid(self, sentence: Sentence) -> Sentence:
+        """Goes back from a premature decision to the rule that it changes, and then forward through that rule's revisions."""
+        if sentence in self.premature:
+            earlier = [one for one in self.current if self._revises(sentence, one)]
+            sentence = max(earlier, key=lambda one: one.score, default=sentence)
+        while later := [one for one in self.current if self._revises(one, sentence)]:
+            sentence = max(later, key=lambda one: one.score)
+        return sentence
+
+    def replaced_by(self, valid: Sentence) -> list[Sentence]:
+        """Returns the earlier and the premature versions that a model does not need beside the valid one."""
+        versions = [one for one in self.premature if self._revises(one, valid)]
+        if not decisions.is_partial(valid.text):
+            versions += [one for one in self.current if self._revises(valid, one)]
+        return [one for one in versions if _says_as_much(valid, one)]
+
+    def newest_appointment(self, since: str) -> Sentence | None:
+        """Finds who has got the office that was asked for. An election does not resemble the sentences that mention the office."""
+        holders = [
+            one
+            for one in self.current
+            if one.coverage >= _MOST_KEYWORDS
+            and one.source.date >= since
+            and decisions.is_appointment(one.text)
+            and not decisions.is_narrower(one.text, self._question)
+        ]
+        return max(holders, key=lambda one: (one.source.date, one.score), default=None)
+
+    def _revises(self, new: Sentence, old: Sentence) -> bool:
+        """Whether ``new`` may be a later decision on the matter of ``old``."""
+        if new.coverage < _SOME_KEYWORDS or not decisions.is_newer(new.source.date, old.source.date):
+            return False
+        similarity = _similarity(new, old)
+        is_specific = new.coverage >= 1 and (_NUMBER.search(new.text) or decisions.is_appointment(new.text))
+        if similarity < (_LOOSELY_RELATED if is_specific else _RELATED) or not self._same_kind(new, old):
+            return False
+        if similarity >= _RESTATED and old.source.date and old.keywords <= new.keywords:
+            return not decisions.is_undecided(new.text)
+        if decisions.is_appointment(old.text):
+            return decisions.is_appointment(new.text)
+        return decisions.is_change(new.text)
+
+    def _same_kind(self, new: Sentence, old: Sentence) -> bool:
+        """Whether two sentences give the same kind of fact about the same people. A row's currency may be in its caption."""
+        if decisions.is_narrower(new.text, f"{old.text} {self._question}"):
+            return False
+        if decisions.asks_when_or_where(self._question):
+            return not decisions.is_about_money(new.text)
+        if _NUMBER.search(old.text) and not _NUMBER.search(new.text):
+            return False
+        return old.is_row or decisions.is_about_money(new.text) == decisions.is_about_money(old.text)
 
 
-def _valid_version(sentence: Sentence, found: Sequence[Sentence], upcoming: Collection[Sentence]) -> Sentence:
-    """Goes back from a decision for the future to the rule that it changes, and then forward through that rule's revisions."""
-    current = [one for one in found if one not in upcoming]
-    if sentence in upcoming:
-        earlier = [one for one in current if _revises(sentence, one)]
-        sentence = max(earlier, key=lambda one: one.score, default=sentence)
-    while later := [one for one in current if _revises(one, sentence)]:
-        sentence = max(later, key=lambda one: one.score)
-    return sentence
-
-
-def _revises(new: Sentence, old: Sentence) -> bool:
-    """Whether ``new`` may be a later decision on the matter of ``old``. A document without a date only gives way to an explicit change."""
-    if new.source.date[: len(old.source.date) or None] <= old.source.date:
-        return False
-    similarity = _similarity(new, old)
-    if similarity >= _RESTATED and old.source.date and new.coverage >= _SOME_KEYWORDS and _covers(new, old):
-        return True
-    if _AMOUNT.search(old.text) and not _AMOUNT.search(new.text):
-        return False
-    if is_about_money(new.text) and not is_about_money(old.text) and not old.is_row:
-        return False
-    if new.coverage < _SOME_KEYWORDS or similarity < (_LOOSELY_RELATED if new.coverage >= 1 else _RELATED):
-        return False
-    return is_appointment(new.text) if is_appointment(old.text) else is_change(new.text)
-
-
-def _can_replace(valid: Sentence, other: Sentence) -> bool:
-    """Whether a model needs only the valid one of two versions. A decision may concern another row of a table, however similar it is."""
-    similarity = _similarity(valid, other)
-    return (similarity >= _RELATED and _covers(valid, other)) or (similarity >= _SAME_MATTER and not other.is_row)
-
-
-def _covers(one: Sentence, other: Sentence) -> bool:
-    return one.coverage >= _COVERAGE * other.coverage
+def _says_as_much(valid: Sentence, other: Sentence) -> bool:
+    """Whether a version is as much about the question as another. A decision may concern another row, however similar it is."""
+    if other.keywords <= valid.keywords:
+        return _similarity(valid, other) >= _RELATED
+    return _similarity(valid, other) >= _SAME_MATTER and not other.is_row
 
 
 def _similarity(one: Sentence, other: Sentence) -> float:
