@@ -6,7 +6,7 @@ import tomllib
 from collections.abc import Sequence
 from importlib.resources import files
 from itertools import product
-from statistics import fmean
+from statistics import fmean, pstdev
 from typing import Any
 
 from dcnr.people.documents import Passage
@@ -15,7 +15,7 @@ from dcnr.people.grounding import GATE_QUESTION, Setting, with_excerpts, with_se
 from dcnr.people.sentences import sentences
 
 _SETTING = Setting(community="", today="2026-01-15")
-_LEAST_AUC = 0.75
+_LEAST_AUC = 0.7
 """A model can tell if it scores an answerable question above an open one in this share of all pairs."""
 
 
@@ -40,4 +40,7 @@ def choose_threshold(scores: Sequence[float], answerable: Sequence[bool]) -> flo
     unanswered = [score for score, label in zip(scores, answerable, strict=True) if not label]
     if fmean(yes > no for yes, no in product(answered, unanswered)) < _LEAST_AUC:
         return None
-    return (fmean(answered) + fmean(unanswered)) / 2
+    # The threshold is equally many standard deviations from both means. The best cut of so few scores would be noisy.
+    spread = pstdev(answered) + pstdev(unanswered)
+    share = pstdev(unanswered) / spread if spread else 1 / 2
+    return fmean(unanswered) + share * (fmean(answered) - fmean(unanswered))

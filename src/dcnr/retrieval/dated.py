@@ -90,6 +90,8 @@ def _kind_of_latest(question: Question) -> str:
     names_no_kind = not after or _OCCASION.fullmatch(after[0]) or _DELIBERATION.fullmatch(after[0])
     if names_no_kind and _DELIBERATION.search(text) and not _MEETING.search(text):
         return "meeting"
+    if marker[0] == "previous" and not (_MEETING.search(text) or _PERIODICAL.search(text)):  # "The previous fee"
+        return ""
     if kind := list(takewhile(question.words.__contains__, after[:_KIND_WORDS])):
         return " ".join(kind)
     if marker[0] == "last":  # "How long does a meeting last?"

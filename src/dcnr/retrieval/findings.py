@@ -6,7 +6,7 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from sqlite3 import Connection
 
-from dcnr.people.decisions import asks_about_past, is_change
+from dcnr.people.decisions import is_change
 from dcnr.people.examples import EXAMPLE_PASSAGES
 from dcnr.people.injection import omitted_spans
 from dcnr.people.intent import Intent, intent_of, names_community
@@ -75,7 +75,7 @@ class Search:
         found = score_sentences(query, ranked, self.meaning)
         if intent is Intent.WRITING and not any(one.coverage >= 1 for one in found):
             return Findings()
-        if named and (intent is Intent.OVERVIEW or not asks_about_past(query.text, today)):
+        if named:
             found = _favoring(found, named, intent)
         else:
             found = valid_sentences(found, query.text, today)
