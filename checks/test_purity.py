@@ -83,6 +83,15 @@ EXTRA = {
     "dcnr.people.document_date": {"re", "unicodedata"},
     "dcnr.people.sentences": {"re"},
     "dcnr.people.injection": {"re"},
+    # The wording of questions, decisions and answers. The prompt spells out a date that it is given.
+    "dcnr.people.citations": {"re"},
+    "dcnr.people.decisions": {"re"},
+    "dcnr.people.grounding": {"re", "datetime"},
+    "dcnr.people.intent": {"re"},
+    "dcnr.people.language": {"re"},
+    "dcnr.people.token_estimate": {"re"},
+    # Control characters in the instructions.
+    "dcnr.trust.charter": {"re"},
     # Ids in a text.
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},

@@ -27,8 +27,8 @@ class Intent(Enum):
 
 def intent_of(message: str) -> Intent:
     text = _beginning(message)
-    if _OVERVIEW.search(text):
-        return Intent.OVERVIEW
+    if _OVERVIEW.search(text):  # A long message brings the text that is to be summarized.
+        return Intent.OVERVIEW if len(message) <= _CHARACTERS else Intent.WRITING
     return Intent.WRITING if _WRITING.search(text) else Intent.FACT
 
 
