@@ -73,6 +73,14 @@ async def test_other_decisions_leave_the_rule_in_place(tmp_path, decision):
     assert {RULE, decision.replace("\n\n", "\n")} <= set(texts(found))
 
 
+async def test_an_election_leads_although_the_question_does_not_name_the_office(tmp_path):
+    store = Store()
+    store.add("rules", "The treasurer is Martin Vogel.", heading="Board members", date="2025")
+    store.add("minutes", "The board met.\n\nPriya Nair was elected treasurer.", date="2026")
+    (found,) = await find(store, tmp_path, "Who are our board members?")
+    assert "Priya Nair" in texts(found)[0]
+
+
 async def test_a_row_comes_with_its_caption_and_a_list_gets_more_than_a_fact(tmp_path):
     store = Store()
     store.add("prices", "In euros\n\nGroup: Adult | Dues: 320\nGroup: Student | Dues: 170")

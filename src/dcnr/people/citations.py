@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
+from dcnr.people.dates import YEAR
 from dcnr.people.excerpts import Excerpt, Span
 from dcnr.people.language import FUNCTION_WORDS
 from dcnr.people.sentences import sentences
@@ -35,9 +36,12 @@ _NOON = 12
 _SMALL_NUMBERS = {word: str(number) for listed in _LISTS["from_two"] for number, word in enumerate(listed.split(), 2)}
 _STEM_CHARACTERS = 5
 _NUMBER_WEIGHT = 3
-"""Weight of a number, relative to that of a word."""
+"""Weight of a number other than a year, relative to that of a word."""
 _SUPPORTED_SHARE = 0.4
 """Share of a sentence's weight that an excerpt must contain to support it."""
+_LABEL_SHARE = 0.6
+"""That share if only the excerpt's title, heading and date have the words."""
+_YEAR = re.compile(YEAR)
 _JOINED_CHARACTERS = 8
 """Supporting words with no more than this between them are marked as one."""
 
@@ -112,7 +116,9 @@ class Citer:
             return ""
         stems = _stems(_NUMBERING.sub("", sentence))
         numbers = {stem for stem in stems if stem[0].isdecimal()}
-        weights = Counter({stem: _NUMBER_WEIGHT if stem in numbers else 1 for stem in stems})
+        weights = Counter(
+            {stem: _NUMBER_WEIGHT if stem in numbers and not _YEAR.fullmatch(stem) else 1 for stem in stems}
+        )
         shared = [sum(weights[stem] for stem in its) for its in self._stems]
         best = shared.index(max(shared))
         if not shared[best] or shared[best] < _SUPPORTED_SHARE * weights.total():
@@ -120,7 +126,10 @@ class Citer:
         names, known = _stems(" ".join(_NAME.findall(sentence))), set[str]().union(*self._stems)
         if not numbers <= known or (names and not numbers and names.isdisjoint(known)):
             return ""
-        self._marks[best + 1].update(_supporting(self._sentences[best], weights))
+        marks = list(_supporting(self._sentences[best], weights))
+        if not marks and shared[best] < _LABEL_SHARE * weights.total():
+            return ""
+        self._marks[best + 1].update(marks)
         return f" [{best + 1}]"
 
 

@@ -22,6 +22,7 @@ _VAGUE_DATE = re.compile(
 _WHEN_WHERE = re.compile(rf"\W*(?:\w+ )?{_WORDS['when_where']}")
 _RELATIVE_AMOUNT = re.compile(rf"{_WORDS['by']} [€$£]?\d(?!.*{_WORDS['resulting']} [€$£]?\d)")
 """Matches "by 10 euros", but not "by 10 euros to 60"."""
+_HOLDER = re.compile(rf"(?P<office>{any_of(load('tables')['series']['offices'])})(?::| is| ist| est| es) ")
 _CLAUSE_END = re.compile(rf";|{_WORDS['contrast']}")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
@@ -49,6 +50,14 @@ def is_change(sentence: str) -> bool:
 def is_appointment(sentence: str) -> bool:
     """Whether a sentence says that somebody gets an office."""
     return _has(sentence, "appointment") and not is_undecided(sentence)
+
+
+def fills_office(sentence: str, other: str) -> bool:
+    """Whether a sentence appoints somebody to the office of which another names the holder, as in "The treasurer is Ann Lee"."""
+    holder = _HOLDER.search(fold_in_place(other))
+    if not holder or not other[holder.end() :][:1].isupper() or holder["office"] not in fold_in_place(sentence):
+        return False
+    return is_appointment(sentence) and not is_narrower(sentence, other) and not is_narrower(other, sentence)
 
 
 def is_partial(change: str) -> bool:

@@ -13,12 +13,14 @@ _LEADING, _LEADING_MARGIN = 3, 0.3
 """Other versions are looked for of this many best sentences, if they are this near to the best score."""
 _RELATED, _LOOSELY_RELATED = 0.3, 0.2
 """Similarity at which a change may concern a sentence: usually, and if it fits the question and has a number or an appointment."""
+_CLOSELY_RELATED = 0.45
+"""That similarity if the question has other words than both sentences."""
 _SAME_MATTER = 0.6
 """Similarity at which a change replaces a sentence although it lacks some of its keywords."""
 _RESTATED = 0.8
 """Similarity at which a newer sentence needs no wording of a change."""
 _SOME_KEYWORDS, _MOST_KEYWORDS = 0.4, 2.0
-"""Coverage of the question that a change needs, and that an appointment needs to be to the office that was asked for."""
+"""Coverage of the question that counts, and that an appointment needs to be to the office that was asked for."""
 _LEAD = 0.05
 """Score by which the valid version leads the others."""
 _INVALID_PENALTY = 0.2
@@ -53,7 +55,7 @@ class _Versions:
     """Relates the sentences that were found for one question to each other."""
 
     def __init__(self, found: Sequence[Sentence], question: str, today: str) -> None:
-        self._question = question
+        self._question, self._asks_who = question, decisions.asks_who(question)
         sources = {one.source for one in found}
         spans = {source: decisions.upcoming_sentences(source.passage.text, source.date, today) for source in sources}
         upcoming = [one for one in found if one.span in spans[one.source] or one.source.date > today]
@@ -91,13 +93,14 @@ class _Versions:
 
     def _revises(self, new: Sentence, old: Sentence) -> bool:
         """Whether ``new`` may be a later decision on the matter of ``old``."""
-        if new.coverage < _SOME_KEYWORDS or not decisions.is_newer(new.source.date, old.source.date):
+        if not decisions.is_newer(new.source.date, old.source.date):
             return False
+        if self._asks_who and decisions.fills_office(new.text, old.text):
+            return True
         similarity = _similarity(new, old)
-        is_specific = new.coverage >= 1 and (_NUMBER.search(new.text) or decisions.is_appointment(new.text))
-        if similarity < (_LOOSELY_RELATED if is_specific else _RELATED) or not self._same_kind(new, old):
+        if similarity < _least_similarity(new, old) or not self._same_kind(new, old):
             return False
-        if similarity >= _RESTATED and old.source.date and old.keywords <= new.keywords:
+        if similarity >= _RESTATED and old.source.date and new.keywords and old.keywords <= new.keywords:
             return not decisions.is_undecided(new.text)
         if decisions.is_appointment(old.text):
             return decisions.is_appointment(new.text)
@@ -114,9 +117,17 @@ class _Versions:
         return old.is_row or decisions.is_about_money(new.text) == decisions.is_about_money(old.text)
 
 
+def _least_similarity(new: Sentence, old: Sentence) -> float:
+    """The similarity that a revision needs: the less, the better it fits the question."""
+    if new.coverage < _SOME_KEYWORDS:
+        return _CLOSELY_RELATED if old.coverage < _SOME_KEYWORDS else _SAME_MATTER
+    is_specific = new.coverage >= 1 and (_NUMBER.search(new.text) or decisions.is_appointment(new.text))
+    return _LOOSELY_RELATED if is_specific else _RELATED
+
+
 def _says_as_much(valid: Sentence, other: Sentence) -> bool:
     """Whether a version is as much about the question as another. A decision may concern another row, however similar it is."""
-    if other.keywords <= valid.keywords:
+    if valid.keywords and other.keywords <= valid.keywords:
         return _similarity(valid, other) >= _RELATED
     return _similarity(valid, other) >= _SAME_MATTER and not other.is_row
 
