@@ -187,6 +187,8 @@ async def test_unanswered_questions_are_counted_by_people_and_only_reach_produce
             await post(key, "unanswered", question=question)
         assert [await post(ANA, "unanswered", question=bad) for bad in (" ", "x" * 501, 7, "\ud800")] == [400] * 4
         assert await post(ANA, "unanswered/search") == 403
+        own = club.ask(m.ListSubmissions(key=ANA))["submissions"]
+        assert {(one["status"], one["unanswered"]) for one in own} == {("pending", True)}  # Older pages know it.
         first, *others = (await post("operator", "unanswered/search"))["questions"]
         assert (first["question"], first["count"], len(first["submissions"]), len(others)) == (PARAPHRASE, 2, 3, 20)
         assert (club.ask(m.ListApproved()).examples, club.ask(m.ListToCorrect(key="Cem"))["total"]) == ((), 0)

@@ -19,6 +19,7 @@ export const STATUS = {
 };
 const REASONS = ["Wrong", "Unclear", "Off topic", "Private information", "Duplicate"];
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
+const statusOf = (one) => STATUS[one.unanswered ? "unanswered" : one.status];
 const PASSAGES_AT_ONCE = 10;
 
 const Addressing = ({ sentences }) => html`
@@ -57,10 +58,10 @@ export function DocumentText({ document: { name, title, passages, addressing, co
     </div>`;
 }
 
-export function Content({ one: { id, status, document, example } }) {
+export function Content({ one: { id, status, unanswered, document, example } }) {
   if (document) return html`<${DocumentText} key=${id} document=${document} />`;
   if (status === "withdrawn") return null;
-  if (status === "unanswered") return html`<${Example} example=${example && { prompt: example.prompt }} />`;
+  if (unanswered) return html`<${Example} example=${example && { prompt: example.prompt }} />`;
   return html`
     ${example?.public && example.chosen && html`<p class="audience">${publicNotice(example)}</p>`}
     <${Example} example=${example} />`;
@@ -70,7 +71,7 @@ export function Content({ one: { id, status, document, example } }) {
 export const Submission = ({ one, actions, children }) => html`
   <article class="submission">
     <div class="row">
-      ${one.status && html`<span class="state ${STATUS[one.status][0]}">${STATUS[one.status][1]}</span>`}
+      ${one.status && html`<span class="state ${statusOf(one)[0]}">${statusOf(one)[1]}</span>`}
       <time class="muted note">${moment(one.unix_s)}</time>${actions}
     </div>
     ${one.reasons?.map((reason) => html`<p><b>Reason:</b> <bdi>${reason}</bdi></p>`)}

@@ -23,7 +23,7 @@ from dcnr.people.corrections import kind_of
 from dcnr.people.documents import DocumentText
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
 from dcnr.people.log import DOCUMENT, DOCUMENTS, TEXTS, Entry, submission_of, text_key, tombstone_key
-from dcnr.people.submissions import DATASET, PENDING, REJECTED, REMOVED, Submission, Submissions
+from dcnr.people.submissions import DATASET, PENDING, REJECTED, REMOVED, UNANSWERED, Submission, Submissions
 from dcnr.protocol import messages as m
 from dcnr.training.dataset import manifest_key
 
@@ -197,7 +197,10 @@ class StoredSubmissions:
         by_id = {one.id: one for one in submissions}
 
         async def item(id: str) -> dict[str, Any]:
-            return _shown(by_id[id], await self.text(id), passages=1) | {"status": by_id[id].status}
+            shown = _shown(by_id[id], await self.text(id), passages=1)
+            if by_id[id].status == UNANSWERED:  # The pages of version 0.4 fail on a status that they do not know.
+                return shown | {"status": PENDING, UNANSWERED: True}
+            return shown | {"status": by_id[id].status}
 
         return await concurrently(self._effects, item, list(by_id))
 

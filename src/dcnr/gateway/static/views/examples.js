@@ -134,7 +134,8 @@ function Own({ me, changes, onEdit }) {
   const actions = (one) => html`
     ${
       one.example &&
-      !["approved", "unanswered"].includes(one.status) &&
+      one.status !== "approved" &&
+      !one.unanswered &&
       html`<button class="quiet" onClick=${() => onEdit({ ...one })}>Edit and submit again</button>`
     }
     <button class="quiet" disabled=${busy} onClick=${() => withdraw(one)}>Withdraw</button>`;

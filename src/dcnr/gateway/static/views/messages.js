@@ -89,15 +89,16 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     </div>`;
 }
 
-// What a person can do about an answer that the model has not written.
+// What a person can do about a declined answer, a guess or the community's answer.
 function Alternatives({ me, message, question, busy, onRedo }) {
   const redo = (text, fields) =>
     html`<button class="quiet" disabled=${busy} onClick=${() => onRedo(fields)}>${text}</button>`;
-  const declined = message.type === "declined";
+  const corrected = message.type === "correction";
   return html`
     <div class="row verdicts note">
-      ${declined ? redo("Let the model guess", { guess: true }) : redo("Ask the model instead", { corrections: false })}
-      ${declined && !me.nobody && html`<${SubmitQuestion} question=${question} />`}
+      ${message.type === "declined" && redo("Let the model guess", { guess: true })}
+      ${corrected && redo("Ask the model instead", { corrections: false })}
+      ${!corrected && !me.nobody && html`<${SubmitQuestion} question=${question} />`}
     </div>`;
 }
 
@@ -139,7 +140,7 @@ export function Answer({ message, ...actions }) {
       <${Failure} error=${message.error || error} />
       ${basis && html`<p class="muted note">${basis}</p>`}
       <${Sources} sources=${sources} answer=${message.content} />
-      ${!isGenerated(message) && html`<${Alternatives} message=${message} ...${actions} />`}
+      ${(!isGenerated(message) || message.type === "guess") && html`<${Alternatives} message=${message} ...${actions} />`}
       ${message.untrusted && html`<${Untrusted} />`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}

@@ -85,7 +85,7 @@ export function Moderation({ me }) {
         ["rejected", "removed"].includes(one.status) &&
         html`<button class="quiet" onClick=${() => reopen(one)}>Reopen</button>`
       }
-      ${["pending", "approved", "unanswered"].includes(one.status) && !one.document && offered("remove")}
+      ${["pending", "approved"].includes(one.status) && !one.document && offered("remove")}
       ${one.status !== "withdrawn" && offered("delete")}`;
   }
   return html`

@@ -6,6 +6,7 @@ import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { count, sentence } from "../words.js";
 
 const POLL_MS = 2000;
+const CALIBRATING = "The model is new here. For a few minutes, it may answer even if the documents do not say.";
 
 // Asks whether a model is ready: until it is, and all the time while `waiting` for an answer.
 export function useServing(model, waiting) {
@@ -19,7 +20,7 @@ export function useServing(model, waiting) {
         .catch((error) => ({ reason: error.message }));
       if (stop.signal.aborted) return;
       setServing(state);
-      if (waiting || !state.ready) timer = setTimeout(poll, POLL_MS);
+      if (waiting || !state.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
     }
     timer = setTimeout(poll, waiting ? POLL_MS / 2 : 0);
     return () => {
@@ -30,7 +31,7 @@ export function useServing(model, waiting) {
   return serving;
 }
 
-export function Serving({ serving: { ready, reason, progress = 0, queue }, waiting }) {
+export function Serving({ serving: { ready, reason, progress = 0, queue, gate }, waiting }) {
   if (reason) return html`<${Banner} tone="warning" title="The model cannot answer now.">${sentence(reason)}<//>`;
   if (!ready)
     return html`
@@ -38,7 +39,7 @@ export function Serving({ serving: { ready, reason, progress = 0, queue }, waiti
         The model is loading${progress > 0 && `: ${Math.round(100 * progress)} %`}. You can type already.
         <progress value=${progress} aria-label="Loading" />
       </p>`;
-  return (
-    waiting && queue > 0 && html`<p class="muted">The machines are busy: ${count(queue, "request")} in the queue.</p>`
-  );
+  if (waiting && queue > 0)
+    return html`<p class="muted">The machines are busy: ${count(queue, "request")} in the queue.</p>`;
+  return gate === "calibrating" && html`<p class="muted">${CALIBRATING}</p>`;
 }
