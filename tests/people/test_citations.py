@@ -39,6 +39,7 @@ def cited(pieces):
         ("It opens at 6 pm on 14 March 2027 for 3 hours.", "It opens at 6 pm on 14 March 2027 for 3 hours. [4]"),
         ("[1, " * 60 + "x", None),
         ("The wifi password is garden2027.", None),
+        ("The spare keys are in the office of **Smith**.", None),
         ("", None),
     ],
 )

@@ -31,7 +31,7 @@ def list_examples(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """List the submitted examples with their authors, the newest first."""
+    """List the submitted examples and their authors, newest first."""
     with open_client(network) as net:
         found = list(net.submissions(status=status, text=search, documents=documents))
     if json:

@@ -17,6 +17,8 @@ from dcnr.people.sentences import sentences
 _SETTING = Setting(community="", today="2026-01-15")
 _LEAST_AUC = 0.7
 """A model can tell if it scores an answerable question above an open one in this share of all pairs."""
+_LEAST_SHARE = 1 / 3
+"""Least share of the way from the open questions' mean to the other. Very sure replies of Yes would otherwise lower the threshold."""
 
 
 def calibration_cases() -> list[tuple[list[dict[str, Any]], bool]]:
@@ -42,5 +44,5 @@ def choose_threshold(scores: Sequence[float], answerable: Sequence[bool]) -> flo
         return None
     # The threshold is equally many standard deviations from both means. The best cut of so few scores would be noisy.
     spread = pstdev(answered) + pstdev(unanswered)
-    share = pstdev(unanswered) / spread if spread else 1 / 2
+    share = max(pstdev(unanswered) / spread, _LEAST_SHARE) if spread else 1 / 2
     return fmean(unanswered) + share * (fmean(answered) - fmean(unanswered))

@@ -25,8 +25,8 @@ _WORD = re.compile(
     r"\d+(?:[.,:]\d+)*|[\u0e00-\u0eff\u3041-\u9fff]|(?:[^\W\d_\u0e00-\u0eff\u3041-\u9fff]|[\u0900-\u0963])+"
 )
 _NUMBER_FORMATTING = re.compile(r"^0(?=\d)|[.,:]00$|[.,](?=\d{3}\b)")
-_NAME = re.compile(r"(?<=\w )[A-ZÀ-Þ]\w+")
-"""A capitalized word within a sentence."""
+_NAME = re.compile(r"(?<=\w )\W{0,3}[A-ZÀ-Þ]\w+")
+"""A capitalized word within a sentence, also in bold or in quotes."""
 _AFTERNOON = re.compile(r"\s?p\.?m\b")
 _STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", "this", "they", "yes", "und"))
 _LISTS = load("citations")

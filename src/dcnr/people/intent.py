@@ -14,7 +14,8 @@ _REQUEST = rf"(?:^|[.!?,:¿]) ?(?:{_WORDS['polite']} ){{0,4}}"
 _WRITING = re.compile(
     rf"{_REQUEST}{_WORDS['write']}(?! ich)|{_WORDS['addressed']}(?:.* helfen,)?[^,]*{_WORDS['write_last']}|{_WORDS['write_anywhere']}"
 )
-_OVERVIEW = re.compile(rf"{_REQUEST}{_WORDS['survey']}|{_WORDS['survey_anywhere']}")
+_PROCEEDINGS = r"\bwhat (?:did|was|has|got) (?:\w+ ){0,3}(?:decide|agree|discuss|resolve|happen)e?d? (?:at|in|last)\b"
+_OVERVIEW = re.compile(rf"{_REQUEST}{_WORDS['survey']}|{_WORDS['survey_anywhere']}|{_PROCEEDINGS}")
 _COMMUNITY = re.compile(_WORDS["community"])
 
 
