@@ -39,6 +39,8 @@ _OTHER_LETTERS = re.compile("[åøæąęłńśźżčěřšůžőűğışășțđ
 _WORD = re.compile(r"[\w\u0900-\u0963]+")
 _CHARACTERS = 300
 """Length of the beginning that is read."""
+_LEAD = 1.1
+"""Factor by which a text's language leads the next one."""
 _LEAST_SHARE = 0.2
 """Share of a text's words that are function words of its language."""
 
@@ -50,7 +52,7 @@ def language_of(text: str) -> str:
     counts = {code: sum(word in listed for word in words) for code, listed in FUNCTION_WORDS.items()}
     best, second, *_ = sorted(counts, key=counts.__getitem__, reverse=True)
     # Questions begin with a function word. A single one elsewhere is often another language's, as in "fee per year".
-    is_clear = counts[best] > counts[second] and (counts[best] > 1 or words[0] in FUNCTION_WORDS[best])
+    is_clear = counts[best] > _LEAD * counts[second] and (counts[best] > 1 or words[0] in FUNCTION_WORDS[best])
     if is_clear and counts[best] >= _LEAST_SHARE * len(words) and not _OTHER_LETTERS.search(text):
         return best
     return next((code for code, script in _SCRIPTS.items() if script.search(text)), "")
