@@ -89,6 +89,8 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     </div>`;
 }
 
+const hasAlternatives = (message) => !isGenerated(message) || message.type === "guess";
+
 // What a person can do about a declined answer, a guess or the community's answer.
 function Alternatives({ me, message, question, busy, onRedo }) {
   const redo = (text, fields) =>
@@ -140,7 +142,7 @@ export function Answer({ message, ...actions }) {
       <${Failure} error=${message.error || error} />
       ${basis && html`<p class="muted note">${basis}</p>`}
       <${Sources} sources=${sources} answer=${message.content} />
-      ${(!isGenerated(message) || message.type === "guess") && html`<${Alternatives} message=${message} ...${actions} />`}
+      ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}
       ${message.untrusted && html`<${Untrusted} />`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
