@@ -40,7 +40,7 @@ _NUMBER_WEIGHT = 3
 _SUPPORTED_SHARE = 0.4
 """Share of a sentence's weight that an excerpt must contain to support it."""
 _LABEL_SHARE = 0.6
-"""That share if only the excerpt's title, heading and date have the words."""
+"""Share of a sentence's weight that is needed if only an excerpt's title, heading and date have its words."""
 _YEAR = re.compile(YEAR)
 _JOINED_CHARACTERS = 8
 """Supporting words with no more than this between them are marked as one."""

@@ -32,16 +32,16 @@ class Sentence:
     source: Source
     span: Span
     analyzed: Analyzed
-    """Its terms, with those of its heading."""
+    """The index terms of the sentence and its heading."""
     vector: Vectors | None
-    """Its centered unit vector, if it has been encoded."""
+    """The sentence's centered unit vector; ``None`` = it has not been encoded."""
     keywords: frozenset[str]
-    """The terms of the query that it has."""
+    """The terms of the query that the sentence has."""
     coverage: float
-    """The weight of the question's keywords that it has."""
+    """The weight of the question's keywords that the sentence has."""
     score: float
     rejection: Span | None
-    """The sentence that rejects it, if it is a motion."""
+    """For a rejected motion, the span of the sentence that rejects it."""
 
     @property
     def text(self) -> str:

@@ -1,4 +1,4 @@
-"""Of several decisions on one matter, puts the one first that is valid today, and leaves out those that it surely replaces."""
+"""Reranks retrieved sentences so that the decision in force today leads, and drops superseded ones."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _LEADING, _LEADING_MARGIN = 3, 0.3
 _RELATED, _LOOSELY_RELATED = 0.3, 0.2
 """Similarity at which a change may concern a sentence: usually, and if it fits the question and has a number or an appointment."""
 _CLOSELY_RELATED = 0.45
-"""That similarity if the question has other words than both sentences."""
+"""Similarity at which a change may concern a sentence if the question has other words than both sentences."""
 _SAME_MATTER = 0.6
 """Similarity at which a change replaces a sentence although it lacks some of its keywords."""
 _RESTATED = 0.8
