@@ -90,6 +90,8 @@ class Ask(Message):
     A full replica divides its batch equally among the salts."""
     constraint: Constraint | None = None
     """PNodes of version 0.2.0 ignore it."""
+    no_drafts: bool = False
+    """Turns speculative decoding off, so that the timing does not depend on the text. It changes no token, so receipts omit it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,3 +120,7 @@ class Answered(Message):
     """Log probabilities of the next prompt tokens, starting at the second. All are sent before the completion."""
     receipt: tuple[Signed, ...] = ()
     """The PNode's signed :class:`dcnr.trust.responses.ResponseReceipt`, in the last message and only in a community."""
+    drafted: int = 0
+    """Number of draft tokens that speculative decoding has tried for the whole request, in the last message."""
+    accepted: int = 0
+    """Number of the ``drafted`` tokens that matched the sampled ones."""

@@ -136,6 +136,7 @@ class Answers:
         min_tokens: int = 0,
         cache_salt: str = "",
         constraint: m.Constraint | None = None,
+        drafts: bool = True,
         trusted_only: bool = False,
         prefer: Collection[PeerId] = (),
     ) -> AsyncGenerator[TokenChunk]:
@@ -144,6 +145,7 @@ class Answers:
         ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
         ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
         Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
+        ``drafts``: whether replicas may decode speculatively, which changes no token, but makes the timing depend on the text.
         ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
         ``prefer``: PNodes that have the prompt's beginning in their prefix cache.
 
@@ -164,6 +166,7 @@ class Answers:
                 min_tokens=min_tokens,
                 cache_salt=cache_salt,
                 constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
+                drafts=drafts,
             )
             completion = _Completion(
                 request=request, tokenizer=model.tokenizer, trusted_only=trusted_only, prefer=prefer
@@ -420,7 +423,7 @@ class _Completion:
         self._scored_by_replica += len(part.prompt_logprobs)
         self.scored += len(scores)
         chunk = replace(self.origin, tokens=part.tokens, logprobs=part.logprobs, prompt_logprobs=scores)
-        return replace(chunk, finish=part.finish, cached=part.cached)
+        return replace(chunk, finish=part.finish, cached=part.cached, drafted=part.drafted, accepted=part.accepted)
 
 
 class _FailoverQueue:

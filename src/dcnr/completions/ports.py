@@ -99,6 +99,7 @@ class LanguageModel(Protocol):
         min_tokens: int,
         cache_salt: str = "",
         constraint: Constraint | None = None,
+        drafts: bool = True,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion; closing the generator aborts it. Raises the errors of :meth:`dcnr.client.inference.Answers.stream`."""
         ...

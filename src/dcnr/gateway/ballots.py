@@ -1,9 +1,9 @@
 """The endpoints of a blind vote: generates a pair of answers, remembers which is the candidate's, and casts the ballot.
 
 Only the texts of the answers depend on which is whose. The seeds and the order are secret, both models use the same sampling
-settings and no shared prefix cache, and both decode as many tokens as the longer answer has before either is shown. Reasoning
-is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate, whose
-threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
+settings, no shared prefix cache and no speculative decoding, and both decode as many tokens as the longer answer has before either is
+shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate,
+whose threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ async def _decode(model: TextModel, prompt: Prompt, max_tokens: int, most: int) 
         prompt_logprobs=False,
         min_tokens=0,
         cache_salt=secrets.token_hex(16),
+        drafts=False,
     )
     finish, answered = "", 0
     async with aclosing(chunks):

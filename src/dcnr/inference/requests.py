@@ -25,6 +25,7 @@ def new_request(
     min_tokens: int,
     cache_salt: str = "",
     constraint: Constraint | None = None,
+    drafts: bool = True,
 ) -> Ask:
     """Returns a request that names no replica, shortened to fit into ``context`` tokens. ``seed`` replaces that of ``sampling``; ``None`` =
     a random one. Raises :class:`~dcnr.errors.UsageError` if the prompt does not fit."""
@@ -45,4 +46,5 @@ def new_request(
         min_tokens=min_tokens if stop else 0,
         cache_salt=cache_salt,
         constraint=constraint and replace(constraint, feature=CONSTRAINTS),
+        no_drafts=not drafts,
     )

@@ -96,3 +96,7 @@ class Served(Event):
     open: int = 0
     waiting: int = 0
     slots: int = 0
+    prefill_per_s: float = 0.0
+    prefill_tokens: int = 0
+    mean_prompt_tokens: int = 0
+    mean_completion_tokens: int = 0

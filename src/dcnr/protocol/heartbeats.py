@@ -59,6 +59,15 @@ class ServingState(Message):
     """Digest of the GGUF base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
     preemptible: bool = False
     """Whether only standbys lease the replica, so that the PNode ends it if the store's orchestrator needs its memory."""
+    prefill_per_s: float = 0.0
+    """Measured prefill speed of the whole replica, in tokens per second. Older PNodes and pipeline stages after the first report 0 for
+    this and the next three fields."""
+    prefill_tokens: int = 0
+    """Number of prompt tokens that the replica's requests still have to compute."""
+    mean_prompt_tokens: int = 0
+    """Moving average of the prompt tokens per request that were not in the prefix cache."""
+    mean_completion_tokens: int = 0
+    """Moving average of the generated tokens per request."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -93,6 +93,10 @@ class Replica(Message):
     """Entries of :data:`dcnr.training.recipe.FEATURES` that all PNodes of the replica support."""
     context: int = 0
     """Longest sequence that the replica serves, in tokens; 0 = :attr:`Replicas.context`."""
+    prefill_per_s: float = 0.0
+    """Prefill speed in tokens per second; 0 = unknown."""
+    prefill_tokens: int = 0
+    """Number of prompt tokens that the replica's requests still have to compute."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

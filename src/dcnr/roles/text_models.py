@@ -85,6 +85,7 @@ class UncachedGenerator:
         min_tokens: int,
         cache_salt: str = "",
         constraint: m.Constraint | None = None,
+        drafts: bool = True,
     ) -> AsyncGenerator[TokenChunk]:
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
         if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens or constraint:

@@ -39,6 +39,8 @@ MIN_TOKENS = "min-tokens"
 """Name of the PNode feature of supporting :attr:`dcnr.inference_types.Ask.min_tokens`."""
 INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
+PIPELINED_PREFILL = "pipelined-prefill"
+"""The PNode feature of serving a split model with several batches of one sequence in flight."""
 LONG_CONTEXT = "long-context"
 """Name of the PNode feature of serving sequences that are longer than a model's declared input, which no recipe needs."""
 LORA = "lora"
@@ -507,6 +509,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     RELEASES: lambda *_: False,
     MIN_TOKENS: lambda *_: False,
     LONG_CONTEXT: lambda *_: False,
+    PIPELINED_PREFILL: lambda *_: False,
     **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
 }
 """Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use. A session is

@@ -268,6 +268,8 @@ class ServedModels:
             audited=not all(trusts(self._effects, self._effects.nodes[host]) for host in replica.hosts),
             features=tuple(name for name in offered[0] if all(name in features for features in offered)),
             context=replica.context,
+            prefill_per_s=0.0 if state is None else state.prefill_per_s,
+            prefill_tokens=0 if state is None else state.prefill_tokens,
         )
 
 

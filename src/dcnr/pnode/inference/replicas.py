@@ -226,6 +226,10 @@ class LocalReplicas:
                 name=model.message.name,
                 base="" if model.memory is None else model.memory.base,
                 preemptible=self._is_preemptible(model),
+                prefill_per_s=model.status.prefill_per_s,
+                prefill_tokens=model.status.prefill_tokens,
+                mean_prompt_tokens=model.status.mean_prompt_tokens,
+                mean_completion_tokens=model.status.mean_completion_tokens,
             )
             for serving, model in self._models.items()
         )

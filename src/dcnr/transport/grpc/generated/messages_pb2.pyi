@@ -392,7 +392,7 @@ class Progress(_message.Message):
     def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., tasks_done: _Optional[int] = ..., task_age_s: _Optional[float] = ..., task_usual_s: _Optional[float] = ..., owner: _Optional[str] = ..., reserved_bytes: _Optional[int] = ...) -> None: ...
 
 class ServingState(_message.Message):
-    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes", "base", "preemptible")
+    __slots__ = ("serving", "state", "progress", "reason", "serving_class", "tokens_per_s", "open", "waiting", "slots", "reserved_bytes", "name", "context", "spare_bytes", "base", "preemptible", "prefill_per_s", "prefill_tokens", "mean_prompt_tokens", "mean_completion_tokens")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -408,6 +408,10 @@ class ServingState(_message.Message):
     SPARE_BYTES_FIELD_NUMBER: _ClassVar[int]
     BASE_FIELD_NUMBER: _ClassVar[int]
     PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
+    PREFILL_PER_S_FIELD_NUMBER: _ClassVar[int]
+    PREFILL_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    MEAN_PROMPT_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    MEAN_COMPLETION_TOKENS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     state: str
     progress: float
@@ -423,7 +427,11 @@ class ServingState(_message.Message):
     spare_bytes: int
     base: str
     preemptible: bool
-    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: bool = ...) -> None: ...
+    prefill_per_s: float
+    prefill_tokens: int
+    mean_prompt_tokens: int
+    mean_completion_tokens: int
+    def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: bool = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ...) -> None: ...
 
 class PackedWeights(_message.Message):
     __slots__ = ("user", "network", "size_bytes")
@@ -1820,7 +1828,7 @@ class Sampling(_message.Message):
     def __init__(self, temperature: _Optional[float] = ..., top_k: _Optional[int] = ..., top_p: _Optional[float] = ..., min_p: _Optional[float] = ..., repetition_penalty: _Optional[float] = ..., presence_penalty: _Optional[float] = ..., frequency_penalty: _Optional[float] = ..., seed: _Optional[int] = ...) -> None: ...
 
 class Ask(_message.Message):
-    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt", "constraint")
+    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt", "constraint", "no_drafts")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
@@ -1833,6 +1841,7 @@ class Ask(_message.Message):
     MIN_TOKENS_FIELD_NUMBER: _ClassVar[int]
     CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
     CONSTRAINT_FIELD_NUMBER: _ClassVar[int]
+    NO_DRAFTS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     prompt: _containers.RepeatedScalarFieldContainer[int]
@@ -1845,7 +1854,8 @@ class Ask(_message.Message):
     min_tokens: int
     cache_salt: str
     constraint: Constraint
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ...) -> None: ...
+    no_drafts: bool
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: bool = ...) -> None: ...
 
 class Constraint(_message.Message):
     __slots__ = ("grammar", "logit_bias", "tokenizer", "feature")
@@ -1880,20 +1890,24 @@ class TokenLogprobs(_message.Message):
     def __init__(self, token: _Optional[int] = ..., logprob: _Optional[float] = ..., top_tokens: _Optional[_Iterable[int]] = ..., top_logprobs: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Answered(_message.Message):
-    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt")
+    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted")
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     FINISH_FIELD_NUMBER: _ClassVar[int]
     CACHED_FIELD_NUMBER: _ClassVar[int]
     PROMPT_LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    DRAFTED_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     tokens: _containers.RepeatedScalarFieldContainer[int]
     logprobs: _containers.RepeatedCompositeFieldContainer[TokenLogprobs]
     finish: str
     cached: int
     prompt_logprobs: _containers.RepeatedCompositeFieldContainer[TokenLogprobs]
     receipt: _containers.RepeatedCompositeFieldContainer[Signed]
-    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
+    drafted: int
+    accepted: int
+    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
     __slots__ = ("receipt",)
@@ -1934,7 +1948,7 @@ class FollowReplicas(_message.Message):
     def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context")
+    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -1949,6 +1963,8 @@ class Replica(_message.Message):
     AUDITED_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    PREFILL_PER_S_FIELD_NUMBER: _ClassVar[int]
+    PREFILL_TOKENS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -1963,7 +1979,9 @@ class Replica(_message.Message):
     audited: bool
     features: _containers.RepeatedScalarFieldContainer[str]
     context: int
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ...) -> None: ...
+    prefill_per_s: float
+    prefill_tokens: int
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ...) -> None: ...
 
 class Replicas(_message.Message):
     __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted")
