@@ -153,7 +153,7 @@ def test_a_gguf_file_alternates_with_int8_and_an_adapter(gguf_file, monkeypatch)
     lines = list(serve_gguf.speeds(gguf_file, ["int8", "adapter"], None, 2))
     four = {line["figure"]: list(line["samples"]) for line in lines if "_4_" in line["figure"]}
     assert four == {"gguf_256_4_answers": ["dcnr", "int8"], "gguf_256_4_answers_adapter": ["adapter", "dcnr"]}
-    assert [line["goal"] for line in lines] == [None, 0.9, 1.4, 0.9, None, None, 0.9, None, 0.9]
+    assert [line["goal"] for line in lines] == [None, 0.9, 1.4, 0.9, None, 0.9, 0.9, None, 0.9]
     assert {len(speeds) for line in lines for speeds in line["samples"].values()} == {2}
 
 

@@ -84,9 +84,10 @@ def bench(
         str | None,
         typer.Option(
             metavar="PART",
-            help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b. For finetune --lora: some of equal, "
-            "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory "
-            "and quality. For documents: search, meaning, answers, scale, vectors or encoding.",
+            help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
+            "overhead, stages, turns and up. For finetune --lora: some of equal, "
+            "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
+            "quality, drafts, overhead and answer. For documents: search, meaning, answers, scale, vectors or encoding.",
         ),
     ] = None,
     model: Annotated[
@@ -108,6 +109,9 @@ def bench(
         typer.Option(
             exists=True, dir_okay=False, help="For serve --gguf: also alternate with this build of llama-batched-bench."
         ),
+    ] = None,
+    baseline: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="For serve --only up: the folder src of another version.")
     ] = None,
     seed: Annotated[int | None, typer.Option(min=0, help="For finetune --lora: the seed of the first round.")] = None,
     pnodes: Annotated[
@@ -132,6 +136,7 @@ def bench(
         "only": (["serve", "finetune --lora", "documents"], only),
         "gguf": (["serve", "finetune --lora"], gguf),
         "llama_bench": (["serve --gguf"], llama_bench),
+        "baseline": (["serve"], baseline),
         "model": (["finetune --lora", "documents"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),
@@ -151,8 +156,8 @@ def bench(
     if folder and name != "documents":
         raise UsageError(f"a folder applies to the benchmark documents, not to {name}")
     chosen |= {"folder": folder} if folder else {}
-    if gguf and requests:
-        raise UsageError("give --gguf or --requests, not both")
+    if gguf and (requests or baseline):
+        raise UsageError(f"give --gguf or --{'requests' if requests else 'baseline'}, not both")
     if lora and name not in WITH_LORA:
         raise UsageError(f"--lora applies to the benchmarks {', '.join(WITH_LORA)}, not to {name}")
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"  # Do this before gRPC is loaded, because processes are started later.

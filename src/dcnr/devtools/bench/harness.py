@@ -96,11 +96,11 @@ def alternate(
     return samples
 
 
-def require(package: str) -> None:
-    """Raise :class:`Unavailable` unless the package of a baseline is installed."""
+def require(package: str, distribution: str = "") -> None:
+    """Raise :class:`Unavailable` unless the package of a baseline is installed. ``distribution``: its name for pip, if that differs."""
     if importlib.util.find_spec(package) is None:
         raise Unavailable(
-            f"this benchmark compares with {package}, which is not installed here: {pip_command(package)}"
+            f"this benchmark compares with {package}, which is not installed here: {pip_command(distribution or package)}"
         )
 
 

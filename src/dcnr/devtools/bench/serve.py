@@ -1,7 +1,7 @@
 """``dcnr bench serve``: prefill and decode speed, compared with llama.cpp and ``transformers``.
 
 The engines alternate in one child process with two threads each, so that other load affects them alike.
-``serve_quality`` compares their results, and ``serve_load`` and ``serve_latency`` have further figures that need a network.
+``serve_quality`` compares their results, and ``serve_load``, ``serve_latency`` and ``serve_cases`` have figures that need a network.
 """
 
 from __future__ import annotations
@@ -10,11 +10,12 @@ import importlib.util
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 from dcnr.cli.show.output import warn
 from dcnr.compute.environment import variables
-from dcnr.devtools.bench import serve_latency, serve_llama_cpp, serve_load, serve_quality
+from dcnr.devtools.bench import serve_cases, serve_latency, serve_llama_cpp, serve_load, serve_quality
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, ratio
 from dcnr.devtools.bench.processes import compute
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
@@ -48,7 +49,8 @@ GOALS: Final[Mapping[tuple[str, int, str, str], Mapping[int, float]]] = {
     **{(f"smollm2-{size}", 256, OWN, LLAMA_CPP): {0: 2.0, 1: 2.2, 4: 3.3, 16: 3.0} for size in ("135m", "360m")},
     ("gguf", 256, OWN, LLAMA_CPP): {0: 1.4, 1: 1.2, 4: 2.0, 16: 2.0},
     **{(f"gguf_{kind}", 256, OWN, LLAMA_CPP): {0: 1.5, 1: 1.2, 16: 2.0} for kind in ("experts", "gated_delta")},
-    ("gguf", 256, OWN, "int8"): {1: 1.4},
+    ("gguf", 256, OWN, "int8"): {1: 1.4, 4: 0.9},
+    **{("gguf", 256, OWN, f"llama-batched-bench -fa {flash}"): {4: 2.0} for flash in ("on", "off")},
     ("gguf", 256, "adapter", OWN): dict.fromkeys((0, *STEPS), 0.9),
     **{(f"smollm2-{size}", 256, GATEWAY, LLAMA_CPP): {1: 1.8, 16: 2.5} for size in ("135m", "360m")},
 }
@@ -57,16 +59,27 @@ concurrent sequences; 0 = prefill. Those of ``gguf`` are for Q4_K_M: of SmolLM2-
 active, and of Qwen3.5-2B."""
 
 
-def measure(rounds: int, requests: int | None = None, only: str | None = None) -> Iterator[Figure]:
+def measure(
+    rounds: int, requests: int | None = None, only: str | None = None, baseline: Path | None = None
+) -> Iterator[Figure]:
     """Yield each figure, and a line for each engine that is not installed. ``only``: one of :data:`MODELS`, :data:`NETWORK` or
-    :data:`QUALITY`. ``requests``: instead, send that many requests to a small model, and then measure failover."""
+    :data:`QUALITY`, or some of :data:`.serve_cases.CASES`. ``requests``: instead, send that many requests to a small model, and then
+    measure failover. ``baseline``: the sources of another version."""
+    cases = (only or "").split(",")
+    if ("up" in cases) != (baseline is not None) or (baseline and not (baseline / "dcnr" / "cli").is_dir()):
+        raise UsageError("give --only up together with --baseline, the folder src of another version")
     if requests is not None:
         yield from serve_load.growth(serve_load.tiny(), requests)
         yield from serve_load.pauses(serve_load.tiny(), rounds)
         return
+    if set(cases) <= serve_cases.CASES.keys():
+        yield from serve_cases.measure(cases, rounds, baseline=baseline)
+        return
     parts = (NETWORK, QUALITY, *MODELS)
     if only is not None and only not in parts:
-        raise UsageError(f"--only must be one of {', '.join(parts)}, found {only!r}")
+        raise UsageError(
+            f"--only must be one of {', '.join(parts)}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
+        )
     for part in parts[:-1] if only is None else (only,):
         if part == NETWORK:
             yield from serve_latency.times(serve_load.gpt2(), serve_latency.trained(), rounds)

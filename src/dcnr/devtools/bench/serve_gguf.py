@@ -11,7 +11,7 @@ from typing import Final
 
 from dcnr.client.ports import Pretrained
 from dcnr.compute.environment import variables
-from dcnr.devtools.bench import serve, serve_llama_cpp, serve_load, serve_quality
+from dcnr.devtools.bench import serve, serve_cases, serve_llama_cpp, serve_load, serve_quality
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, require
 from dcnr.devtools.bench.processes import compute, peak_bytes
 from dcnr.devtools.bench.serve import LLAMA_CPP, OWN, QUALITY, THREADS
@@ -37,8 +37,9 @@ def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = 
     """Yields the figures of the comma-separated :data:`PARTS` in ``only``; by default of all but the quality, which has one text per round,
     and int8 for a large file. ``llama_bench``: a build of ``llama-batched-bench`` that alternates too, with and without flash attention."""
     parts = only.split(",") if only else PARTS[:-1]
-    if not set(PARTS).issuperset(parts):
-        raise UsageError(f"with --gguf, --only must be some of {', '.join(PARTS)}, found {only!r}")
+    known = (*PARTS, *serve_cases.GGUF_CASES)
+    if not set(known).issuperset(parts):
+        raise UsageError(f"with --gguf, --only must be some of {', '.join(known)}, found {only!r}")
     if LLAMA_CPP in parts:
         require("xllamacpp")
     model = open_gguf(gguf)
@@ -48,6 +49,8 @@ def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = 
     if engines or llama_bench:
         program = llama_bench and llama_bench.resolve()
         yield from compute(speeds, gguf, engines, program, rounds, threads=THREADS, kernels=variables(THREADS))
+    if cases := [part for part in parts if part in serve_cases.GGUF_CASES]:
+        yield from serve_cases.measure(cases, rounds, gguf)
     if MEMORY in parts:
         yield from _memory(model.pretrained)
     if QUALITY in parts:

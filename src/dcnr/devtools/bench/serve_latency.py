@@ -19,6 +19,7 @@ from dcnr.errors import ComputeError
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph
+from dcnr.model.graph import Definition
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.splitting import layout_of
@@ -125,7 +126,7 @@ def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[Figure]:
     warn(f"a model on {', '.join(map(str, STAGES))} PNodes")
     with ExitStack() as stack:
         networks = {
-            stages: stack.enter_context(serving(graph, stages, memory_bytes=_memory(graph, stages)))
+            stages: stack.enter_context(serving(graph, stages, memory_bytes=stage_memory(graph.definition(), stages)))
             for stages in STAGES
         }
         token_ms = asyncio.run(_token_ms(networks, rounds, tokens))
@@ -136,11 +137,11 @@ def hops(graph: Graph, rounds: int, tokens: int = TOKENS) -> Iterator[Figure]:
         yield _figure(f"hop_of_{stages}", value, "ms", against, {f"pnodes_{n}": token_ms[n] for n in (1, stages)})
 
 
-def _memory(graph: Graph, stages: int) -> int | None:
+def stage_memory(definition: Definition, stages: int) -> int | None:
     """Return the memory per PNode that forces ``stages`` pipeline stages: one byte too little for fewer."""
     if stages == 1:
         return None
-    network = rewritten(analyse(graph.definition()), SERVING)
+    network = rewritten(analyse(definition), SERVING)
     line, whole = layout_of(network, "int8"), memory(network, "int8", LIMITS)
     together = line.size(0, len(line.vnodes), line.cached(stages - 1, LIMITS))
     return min(whole.fixed + whole.least, LIMITS.serving_overhead_bytes + together // (stages - 1)) - 1

@@ -1,4 +1,4 @@
-"""llama.cpp as the baseline of ``dcnr bench serve``: its server within this process (``xllamacpp``), or its own benchmark program.
+"""llama.cpp as the baseline of ``dcnr bench serve``: its server within this process (``xllamacpp``), its benchmark program, or ``llama_cpp``.
 
 It runs a model's GGUF file, or else its weights in Q8_0.
 """
@@ -11,7 +11,8 @@ import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +27,9 @@ _FORCED: Final = 1000
 """A logit bias that makes a token the next one. The reported probabilities are those before the bias."""
 _CHARACTERS: Final = [chr(code) for code in range(33, 127)]
 _UNIFORM: Final = {"temperature": 100, "top_p": 1, "min_p": 0}
+_DRAFT_TOKENS: Final = (0, 3, 10)
+"""The draft lengths of llama.cpp's prompt lookup that are tried. The last one is its default."""
+_CONTEXT: Final = 1024
 
 
 class LlamaCppEngine:
@@ -114,6 +118,32 @@ class BatchedBenchEngine:
 
     def decode(self, text: list[int], count: int, steps: int) -> float:
         return self._run(len(text), count, steps)["t_tg"]
+
+
+class LookupEngine:
+    """``llama-cpp-python``, which pip builds for the machine, with and without its prompt lookup."""
+
+    def __init__(self, file: Path, threads: int, *, flash_attention: bool) -> None:
+        self._name = f"flash attention {'on' if flash_attention else 'off'}"
+        self._lookup = importlib.import_module("llama_cpp.llama_speculative").LlamaPromptLookupDecoding
+        options = {"n_threads": threads, "n_threads_batch": threads, "flash_attn": flash_attention, "n_ctx": _CONTEXT}
+        self._llama = importlib.import_module("llama_cpp").Llama(str(file), logits_all=True, verbose=False, **options)
+        self.seconds(range(8), 1)  # The first call includes page faults.
+
+    def seconds(self, prompt: Sequence[int], tokens: int) -> dict[str, float]:
+        """Returns the time of an uncached greedy response of ``tokens``, for each setting. All settings share one prefill."""
+        llama, begun = self._llama, time.perf_counter()
+        llama.reset()
+        llama._logits_all = False  # Only drafts need the logits of all rows, which would slow its prefill down.
+        llama.eval(prompt)
+        first = llama.sample(temp=0)
+        prefill_s, seconds = time.perf_counter() - begun, {}
+        for length in _DRAFT_TOKENS:
+            llama.draft_model = self._lookup(num_pred_tokens=length) if length else None
+            llama.n_tokens, llama._logits_all, begun = len(prompt), bool(length), time.perf_counter()
+            list(islice(llama.generate([first], temp=0, reset=False), tokens - 1))
+            seconds[f"{self._name}, drafts of {length}"] = prefill_s + time.perf_counter() - begun
+        return seconds
 
 
 def _write_model(path: Path, model: BenchModel) -> None:

@@ -1,0 +1,48 @@
+"""Runs the cases of ``dcnr bench serve`` that time whole responses of real PNodes, with SmolLM2-1.7B-Instruct or a GGUF file."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from dcnr.devtools.bench.harness import Figure, Testbed
+from dcnr.devtools.bench.serve_drafts import answer, drafts, overhead, stages
+from dcnr.devtools.bench.serve_models import model_folder, open_gguf
+from dcnr.devtools.bench.serve_pools import Pools
+from dcnr.devtools.bench.serve_prefill import prefill, turns, up
+from dcnr.errors import ComputeError, DCNRError
+from dcnr.huggingface import read_pretrained
+
+MODEL: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
+CASES: Final = {case.__name__: case for case in (prefill, drafts, overhead, stages, turns, up)}
+GGUF_CASES: Final = {case.__name__: case for case in (drafts, overhead, answer)}
+
+
+def measure(
+    names: Sequence[str], rounds: int, gguf: Path | None = None, baseline: Path | None = None
+) -> Iterator[Figure]:
+    model = open_gguf(gguf).pretrained if gguf else read_pretrained(model_folder(MODEL))
+    with Testbed() as bed:
+        yield from run(Pools(folder=bed.folder, model=model, gguf=gguf, baseline=baseline), names, rounds)
+
+
+def run(pools: Pools, names: Sequence[str], rounds: int) -> Iterator[Figure]:
+    """Yields the figures of each case as they are measured. If cases fail, :class:`ComputeError` is raised after the others have run."""
+    failed = []
+    for name in names:
+        figures = (GGUF_CASES if pools.gguf else CASES)[name](pools, rounds)
+        try:
+            with asyncio.Runner() as runner:
+                while line := runner.run(_next(figures)):
+                    yield line
+        except (DCNRError, OSError) as error:
+            failed.append(name)
+            yield {"case": name, "failed": str(error) or type(error).__name__}
+    if failed:
+        raise ComputeError(f"these cases have failed: {', '.join(failed)}")
+
+
+async def _next(figures: AsyncGenerator[Figure]) -> Figure | None:
+    return await anext(figures, None)
