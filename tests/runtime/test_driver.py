@@ -7,6 +7,7 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -81,6 +82,7 @@ from dcnr.protocol.messages import (
     InlineTensor,
     Leave,
     Message,
+    PartData,
     Refusal,
     Registered,
     RowsRef,
@@ -269,6 +271,19 @@ def test_a_run_begins_with_a_tick_and_ends_with_flushed_links(tmp_path: Path) ->
     assert world.run(nothing) == 0
     assert world.machine.told == [Tick(), Shutdown(reason="test ends")]
     assert world.links.done == [("stop", None)]
+
+
+def test_data_of_a_pipeline_stage_bypasses_the_machine(tmp_path: Path) -> None:
+    world, passed = World(tmp_path), []
+    world.ports["servings"] = SimpleNamespace(pass_stage_data=lambda *arguments: passed.append(arguments))
+    message = PartData(serving="model", part=1, data=b"rows")
+
+    async def receive(world: World) -> None:
+        world.driver.received(PeerId("a"), ME, message)
+        assert passed == [("a", message)]
+
+    assert world.run(receive) == 0
+    assert world.machine.told[1:-1] == []
 
 
 def test_events_keep_their_order_and_never_enter_the_machine_twice(tmp_path: Path) -> None:

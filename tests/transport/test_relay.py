@@ -21,6 +21,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError
 from dcnr.ids import PeerId
 from dcnr.membership.reachability import near_address, relayed_address
+from dcnr.protocol.messages import PartData
 from dcnr.runtime.keys import PrivateKey
 from dcnr.transport.grpc import transport, tunnels
 from dcnr.transport.grpc.generated import relay_pb2
@@ -73,6 +74,18 @@ async def test_tensors_pass_a_relay_both_ways() -> None:
         a.hub.close(b.id, "enough")
         await b.events.count("down", 1)
         assert b.events.kinds("down") == [("down", a.id, "closed by the peer: enough")]
+
+
+async def test_queued_batches_of_a_pipeline_stage_pass_a_relay_in_order() -> None:
+    sizes = (LIMITS.stage_frame_bytes, 10) * 8
+    sent = [PartData(serving="model", part=1, data=bytes([number]) * size) for number, size in enumerate(sizes)]
+    async with Peer("a") as a, Peer("b") as b, Peer("c", relay=True) as relay, attached(b, relay) as address:
+        a.hub.dial(b.id, (address,))
+        await a.events.count("up", 1)
+        for message in sent:
+            a.hub.send(b.id, message)
+        await b.events.count("received", len(sent))
+        assert b.events.messages() == sent
 
 
 async def test_an_attached_peer_can_be_dialled_again_and_by_many() -> None:

@@ -44,14 +44,6 @@ class Permit(Effect):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PassPart(Effect):
-    """Forward a ``PartData`` message from another pipeline stage of a split model to the local inference worker process."""
-
-    peer: PeerId
-    message: Any
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class DrawAgain(Effect):
     """Audit another PNode's completion by sampling its tokens again; ends in ``DrawnAgain``."""
 

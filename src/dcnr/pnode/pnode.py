@@ -27,7 +27,6 @@ from dcnr.machine import (
     LinkDown,
     LinkUp,
     MemoryOffered,
-    PassPart,
     Pause,
     Persist,
     Persisted,
@@ -559,8 +558,6 @@ class PNodeMachine:
                 hosts.hold_replicas(peer, message)
             case m.ServeModel():
                 self._servings.serve(self._now, peer, message, self._handover.away)
-            case m.PartData():
-                self._out.append(PassPart(peer=peer, message=message))
             case m.EndServing(serving=serving):
                 self._servings.end(peer, serving)
             case m.AuditAnswer(receipt=receipt):

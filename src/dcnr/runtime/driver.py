@@ -17,7 +17,7 @@ from dcnr import machine as e
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, Unreachable
 from dcnr.ids import Incarnation, PeerId, SessionId
-from dcnr.protocol.messages import Message, Registered, RowsRef, TensorFrame
+from dcnr.protocol.messages import Message, PartData, Registered, RowsRef, TensorFrame
 from dcnr.runtime.clients import PendingCalls
 from dcnr.runtime.ports import (
     EventSink,
@@ -223,7 +223,11 @@ class Driver:
             self.post(e.LinkDown(peer=name, reason=reason, address=address))
 
     def received(self, peer: PeerId, incarnation: Incarnation, message: Message) -> None:
-        self.post(e.Received(peer=peer, incarnation=incarnation, message=message))
+        if isinstance(message, PartData) and self._ports is not None and self._ports.servings is not None:
+            # Each token of a split model waits for this, and the state machine has nothing to decide about it.
+            self._ports.servings.pass_stage_data(peer, message)
+        else:
+            self.post(e.Received(peer=peer, incarnation=incarnation, message=message))
 
     def check_frame(self, peer: PeerId, frame: TensorFrame) -> str | None:
         return "the process is starting" if self._ports is None else self._ports.check_frame(peer, frame)
@@ -308,8 +312,6 @@ class Driver:
                 self._start(self._servings.serve(effect, ports.transfer, ports.links, self.post), effect)
             case e.Permit(serving=serving, tokens=tokens, read=read, source=source):
                 self._servings.permit(serving, tokens, read, source)
-            case e.PassPart(peer=peer, message=message):
-                self._servings.pass_stage_data(peer, message)
             case e.DrawAgain():
                 self._start(self._servings.draw_again(effect, self.post), effect)
             case e.StopServing(serving=serving, patience_s=patience_s):

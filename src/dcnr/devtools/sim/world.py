@@ -203,8 +203,6 @@ class World(Driver):
                 self.servings.permit(process, serving, tokens)
             case e.DrawAgain():
                 self.servings.draw_again(process, effect)
-            case e.PassPart():
-                pass
             case _:
                 super()._perform(process, effect)
 
