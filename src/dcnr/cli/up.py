@@ -84,7 +84,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 )
 @pnode_flags(
     "up",
-    threads={"help": "Threads of each PNode."},
+    threads={"help": "Threads of each PNode. Default: 1 for training, and all cores for inference.", "default": None},
     memory={
         "help": "Memory for the model on each PNode, such as 2GiB. Default: all PNodes together offer what is available."
     },
@@ -165,6 +165,7 @@ def up(
             f"`dcnr up` already runs on this machine (process {running.pid}), {place}: use that, or start another one with "
             "--home FOLDER --listen 127.0.0.1:PORT"
         )
+    flags["serving_threads"] = flags["threads"]
     options = pnode_keywords({name: flags.pop(name) for name in _OF_NETWORK})
     pnode_keywords(flags)  # Reports mistakes before a process starts.
     typed = [

@@ -18,7 +18,7 @@ from dcnr.protocol.messages import Capabilities
 logger = logging.getLogger("dcnr.roles.pnode")
 
 SERVING_THREADS = 1, 2, 4, 8
-"""Allowed thread counts of an inference worker. The count changes bits, so a few usual ones let more machines continue each other's
+"""Allowed thread counts of inference in torch. The count changes its bits, so a few usual ones let more machines continue each other's
 responses. 8 cores saturate the usual memory bandwidth: one reads 13 GB/s (measured)."""
 
 

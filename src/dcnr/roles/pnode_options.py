@@ -186,8 +186,9 @@ class PNodeOptions:
     """Faults to inject (:data:`dcnr.pnode.audit.misbehaving.KINDS`). The process exits unless the charter declares a test network."""
     yields: bool = False
     """Whether the PNode throttles itself while other programs need the processor, and rests if that lasts."""
-    serving_threads: int = 0
-    """Maximum number of threads for inference; 0 = one for each core."""
+    serving_threads: int = flag(
+        0, "Most threads for inference; 0 = one for each core.", of="pnode", min=0, max=LIMITS.threads
+    )
     tell_group: Callable[[str], None] = logging.getLogger("dcnr.roles.pnode").info
     """Callback that gets status lines about the group of machines that this PNode leads: how to join it, and how large it is."""
     page: DashboardOptions | None = None

@@ -30,6 +30,7 @@ from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.platform import allocator, children, processes
+from dcnr.platform.cores import physical_cores
 from dcnr.platform.machine_name import alias
 from dcnr.pnode.activity import Activity, short_sentence
 from dcnr.pnode.audit.misbehaving import announced
@@ -40,7 +41,7 @@ from dcnr.pnode.fence import FENCE
 from dcnr.pnode.limits import VolunteerLimits
 from dcnr.pnode.pnode import INT8_WITHDRAWN, PNodeMachine
 from dcnr.protocol.messages import Capabilities, Register, Registered
-from dcnr.roles.capabilities import default_memory_bytes, serving_threads
+from dcnr.roles.capabilities import default_memory_bytes
 from dcnr.roles.group import lead
 from dcnr.roles.joining import Membership, presence
 from dcnr.roles.kernel_process import KernelProcess
@@ -212,7 +213,7 @@ class PNodeProcess:
     # --- components ----------------------------------------------------------------------------------------
 
     def _serving_processes(self) -> ServingProcesses:
-        arguments, environment = [serving_threads(self.options.serving_threads)], dict(os.environ)
+        arguments, environment = [self.options.serving_threads or physical_cores()], dict(os.environ)
 
         async def start() -> children.AsyncChild:
             # A new program, because the fork servers have loaded torch.

@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,6 +27,7 @@ from dcnr.runtime.frames import Pipes
 if TYPE_CHECKING:
     from dcnr.inference.compiler import Backend
     from dcnr.inference.constraints.matcher import Vocabulary
+    from dcnr.model.network import Network
     from dcnr.workers.serving.loop import Codec
 
 logger = logging.getLogger("dcnr")
@@ -56,7 +58,7 @@ def main() -> int:
 
 
 def _serve(pipes: Pipes) -> None:
-    from dcnr.inference.model_runner import load, threads_for
+    from dcnr.inference.model_runner import load
     from dcnr.kernels.target import cache_in
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
@@ -71,9 +73,7 @@ def _serve(pipes: Pipes) -> None:
     node_packages.install()
     written = analyse(from_canonical_json(settings["definition"].encode()))
     most = int(sys.argv[1])
-    while most > settings.get("threads", 0) > 0:
-        most //= 2  # Powers of two keep the number of torch's serving classes small.
-    backend = chosen_backend(settings["precision"], threads_for(written, most))
+    backend = serving_backend(written, settings["precision"], min(most, settings.get("threads") or most))
     if backend.fallback:
         logger.warning("the native kernels are not used: %s; %s", backend.fallback, FALLBACK)
     runner = load(written, settings, backend, lambda share: pipes.report({"prepared": share}))
@@ -82,6 +82,22 @@ def _serve(pipes: Pipes) -> None:
         run_later_stage(runner, pipes)
     else:
         EngineLoop(runner, pipes, codec, settings.get("parser_bytes", 0)).run()
+
+
+def serving_backend(written: Network, precision: str, most: int) -> Backend:
+    """The backend of a replica with at most ``most`` threads. Torch gets one of a few usual counts, because its bits depend on it."""
+    from dcnr.inference.model_runner import threads_for
+    from dcnr.inference.serving_class import backend_for
+    from dcnr.model.rewrite import SERVING, rewritten
+    from dcnr.roles.capabilities import serving_threads
+
+    backend, threads = (
+        chosen_backend(precision, threads_for(written, serving_threads(most))),
+        threads_for(written, most),
+    )
+    if threads > backend.threads and backend_for(rewritten(written, SERVING), backend).target is not None:
+        return replace(backend, threads=threads)
+    return backend
 
 
 def chosen_backend(precision: str, threads: int) -> Backend:
