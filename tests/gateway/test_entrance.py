@@ -166,6 +166,7 @@ async def test_figures_for_prometheus():
     assert "dcnr_http_requests_open 1.0" in lines
     assert "dcnr_answer_tokens_total 6.0" in lines
     assert "dcnr_prompt_tokens_cached_total 6.0" in lines
+    assert {"dcnr_draft_tokens_total 4.0", "dcnr_draft_tokens_accepted_total 2.0"} <= set(lines)
     assert "dcnr_first_token_seconds_count 2.0" in lines
 
 

@@ -256,7 +256,8 @@ class Endless(Model):
     pause: int
     decoded: int = 0
 
-    async def stream(self, prompt, *, max_tokens, **settings):
+    async def stream(self, prompt, *, max_tokens, drafts=True, **settings):
+        self.asked.append({"drafts": drafts})
         for token in [*self.says.encode(), self.end, *b"x" * max_tokens][:max_tokens]:
             for _ in range(self.pause):
                 await asyncio.sleep(0)
@@ -287,6 +288,13 @@ async def test_reasoning_is_hidden_and_takes_nothing_from_the_answer(prompt, say
     answers = await answer_pair([thinking, plain], prompts, 10, 50)
     assert [(one.text, one.finish) for one in answers] == [expected, ("n" * 10, "length")]
     assert plain.decoded >= answers[0].tokens, "the time does not tell which model has reasoned"
+
+
+async def test_ballots_use_no_drafts():
+    model = Endless(says="Hello", pause=1)
+    async with gateway(model, Orchestrator(voting=True)) as call:
+        await call("/api/v1/vote/pair", {"question": "Hi"})
+    assert model.asked == [{"drafts": False}] * 2
 
 
 async def test_a_pair_does_not_say_which_answer_is_whose():

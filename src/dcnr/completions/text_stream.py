@@ -68,6 +68,9 @@ class TextChunk:
     token_ids: tuple[int, ...] = ()
     reasoning_tokens: int = 0
     cached: int = 0
+    drafted: int = 0
+    accepted: int = 0
+    """Number of the ``drafted`` tokens of speculative decoding that were kept."""
     fingerprint: str = ""
     untrusted: frozenset[str] = frozenset()
     """The untrusted PNodes that generated the chunk."""
@@ -201,6 +204,8 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 token_ids=chunk.tokens[:count],
                 reasoning_tokens=reasoning_tokens,
                 cached=chunk.cached,
+                drafted=chunk.drafted,
+                accepted=chunk.accepted,
                 fingerprint=chunk.fingerprint,
                 untrusted=frozenset({chunk.untrusted_peer} - {""}),
             )

@@ -25,6 +25,8 @@ class Metrics:
         self.prompt_tokens = counter("dcnr_prompt_tokens", "Tokens of prompts.")
         self.cached_tokens = counter("dcnr_prompt_tokens_cached", "Prompt tokens found in the prefix cache.")
         self.completion_tokens = counter("dcnr_answer_tokens", "Tokens of completions.")
+        self.drafted_tokens = counter("dcnr_draft_tokens", "Tokens that speculative decoding has drafted.")
+        self.accepted_tokens = counter("dcnr_draft_tokens_accepted", "Drafted tokens that were kept.")
         self.first_token_s = Histogram(
             "dcnr_first_token_seconds",
             "Time from a request to its first token.",

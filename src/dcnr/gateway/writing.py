@@ -133,6 +133,8 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
             writer.total = writer.total.counted(chunk)
             metrics.completion_tokens.inc(chunk.tokens)
             metrics.cached_tokens.inc(chunk.cached)
+            metrics.drafted_tokens.inc(max(chunk.drafted, 0))
+            metrics.accepted_tokens.inc(max(chunk.accepted, 0))
             yield number, writer.cite(number, chunk)
 
 
