@@ -24,7 +24,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
-from dcnr.roles.text_models import CachedGenerator
+from dcnr.roles.text_models import TextModels
 from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 
@@ -307,14 +307,71 @@ async def test_load_decides_between_equal_pnodes() -> None:
     assert sorted(name for name, _ in network.questions) == ["a", "b", "b", "b"]
 
 
-async def test_a_generator_stays_with_the_replica_that_has_its_prefix_unless_that_has_a_queue() -> None:
+async def test_an_answer_follows_its_gate_unless_that_replica_has_a_queue() -> None:
     network, peers = Network(replica("a"), replica("b", open=1)), []
     async with network.client() as client, client.answers("it") as answers:
-        generator = CachedGenerator(answers=answers, model=await answers.model())
-        for load in ({}, {"open": 3}, {"open": 3, "waiting": 1}):
-            answers.replicas.ready = (replica("a", context=8, **load), replica("b", context=8, open=1))
-            peers.append([chunk.peer async for chunk in generator.stream([1, 2], max_tokens=1)][-1])
+        await answers.model()
+        for number, load in enumerate(({}, {"open": 5}, {"open": 5, "waiting": 1})):
+            answers.replicas.ready = (replica("a", context=40, **load), replica("b", context=40, open=1))
+            peers.append([chunk.peer async for chunk in answers.stream([*PROMPT, number], max_tokens=30)][-1])
     assert peers == ["a", "a", "b"]
+
+
+async def test_four_conversations_on_two_replicas_always_return_to_their_caches() -> None:
+    network = Network(replica("a"), replica("b"))
+    texts, peers = [[1, *[number] * 3] for number in range(4)], [set() for _ in range(4)]
+
+    async def turn(number: int) -> None:
+        pieces = [piece async for piece in answers.stream(tuple(texts[number]), max_tokens=4)]
+        texts[number] += [*tokens(pieces), 9, 9]
+        peers[number].add(pieces[-1].peer)
+
+    async with network.client() as client, client.answers("it") as answers:
+        for order in ((0, 1, 2, 3), (0, 2, 1, 3), (3, 2, 1, 0), (1, 3, 0, 2), (2, 0, 3, 1)):
+            await asyncio.gather(*map(turn, order))
+            network.tell(replica("a", open=order[0]), replica("b", tokens_per_s=8.0 + order[1]))
+            await news()
+    assert peers == [{"a"}, {"b"}, {"a"}, {"b"}]
+
+
+@pytest.mark.parametrize("drafts", [True, False])
+async def test_the_choice_of_drafts_survives_a_failover(drafts: bool) -> None:
+    network = Network(replica("a"), replica("b"))
+    network.breaks["a"] = [(3, Unreachable("it was killed"))]
+    async with network.client() as client, client.answers("it") as answers:
+        await ask(answers, drafts=drafts)
+    assert [question.no_drafts for _, question in network.questions] == [not drafts] * 2
+
+
+async def test_a_gateway_keeps_current_loaded_while_there_are_people_and_it_cannot_block_training() -> None:
+    class Club(Network):
+        promoted, following = False, 0
+
+        async def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
+            assert message == m.FollowReplicas(target="current", preemptible=True)
+            if not self.promoted:
+                self.promoted = True
+                raise UnknownName("no release is promoted")
+            self.following += 1
+            try:
+                yield self.replicas
+                await asyncio.Event().wait()
+            finally:
+                self.following -= 1
+
+    network, person = (
+        Club(replica("a")),
+        m.PersonInfo(person="p", name="", key_sha256="", added_unix_s=0.0, named=False, machines=0, flops=0.0),
+    )
+    async with network.client(replace(QUICK, serving_poll_s=0.0, serving_retry_s=0.0)) as client:
+        keeping = asyncio.create_task(TextModels(client, None).keep_current_loaded())
+        for people, preempts, following in ((0, True, 0), (1, False, 0), (1, True, 1), (0, True, 0), (1, True, 1)):
+            network.answers[m.ListPersonalKeys] = m.PersonList(people=(person,) * people, url="", preempts=preempts)
+            for _ in range(10):
+                await news()
+            assert network.following == following
+        keeping.cancel()
+        await asyncio.wait({keeping})
 
 
 async def test_running_answers_finish_with_the_old_weights() -> None:

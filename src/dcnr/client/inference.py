@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncGenerator, Collection, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Self
 
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
+from dcnr.client.routing import Router, identity
 from dcnr.completions.outputs import TokenChunk
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
@@ -74,8 +75,7 @@ class Answers:
         self._replicas = ReplicaTracker(client, target, precision, replicas)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}
         """Backoff state of each model replica that has failed this client's requests, by PNode and weights."""
-        self._open_requests: dict[str, int] = {}
-        """Number of this client's open requests at each replica, by the replica's access token."""
+        self._router = Router()
         self._failover = _FailoverQueue()
         self._unsigned: set[PeerId] = set()
         """Untrusted PNodes that did not sign a response correctly. They get no more requests."""
@@ -117,7 +117,7 @@ class Answers:
     @property
     def busy(self) -> bool:
         """Whether a replica has an open request of this client."""
-        return bool(self._open_requests)
+        return self._router.busy
 
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
@@ -138,7 +138,6 @@ class Answers:
         constraint: m.Constraint | None = None,
         drafts: bool = True,
         trusted_only: bool = False,
-        prefer: Collection[PeerId] = (),
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
@@ -147,7 +146,6 @@ class Answers:
         Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
         ``drafts``: whether replicas may decode speculatively, which changes no token, but makes the timing depend on the text.
         ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
-        ``prefer``: PNodes that have the prompt's beginning in their prefix cache.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``.
@@ -168,9 +166,7 @@ class Answers:
                 constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
                 drafts=drafts,
             )
-            completion = _Completion(
-                request=request, tokenizer=model.tokenizer, trusted_only=trusted_only, prefer=prefer
-            )
+            completion = _Completion(request=request, tokenizer=model.tokenizer, trusted_only=trusted_only)
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
                     yield replace(completion.origin, finish=finish)
@@ -199,8 +195,8 @@ class Answers:
             return
         limits, loop = self._client.limits, asyncio.get_running_loop()
         asked_at = loop.time()
-        self._open_requests[replica.token] = self._open_requests.get(replica.token, 0) + 1
         request = completion.ask(replica)
+        routed = self._router.send(replica, request, asked_at)
         try:
             async with aclosing(self._client.data.answer(replica.addresses, request)) as chunks:
                 while not completion.finish:
@@ -210,8 +206,9 @@ class Answers:
                         raise Unavailable(f"PNode {replica.peer[:12]} has ended the response too early")
                     if replica.peer in self._replicas.distrusted:
                         raise Unavailable(f"the results of PNode {replica.peer[:12]} were wrong")
-                    self._failures.pop(_identity(replica), None)
+                    self._failures.pop(identity(replica), None)
                     completion.heard_at = loop.time()
+                    routed.received(chunk.tokens, completion.heard_at)
                     new = completion.append(chunk)
                     if chunk.finish and replica.audited and request.max_tokens:
                         try:
@@ -233,9 +230,7 @@ class Answers:
         except (Unavailable, Refused, ProtocolError) as error:
             self._record_failure(replica, completion, error, asked_at)
         finally:
-            self._open_requests[replica.token] -= 1
-            if not self._open_requests[replica.token]:
-                del self._open_requests[replica.token]
+            routed.end(loop.time())
 
     def _check_receipt(self, replica: m.Replica, request: m.Ask, completion: _Completion, last: m.Answered) -> None:
         """Reports an untrusted PNode's receipt for auditing. Raises :class:`ProtocolError` if it does not match the response."""
@@ -276,6 +271,7 @@ class Answers:
                     f"{self._target!r} has become a model for which these tokens mean another text: ask again"
                 )
             now = loop.time()
+            self._router.retain(self._replicas.ready)
             known = (*self._replicas.ready, *self._replicas.loading)
             allowed = [one for one in known if not (one.audited and completion.trusted_only)]
             if known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
@@ -300,14 +296,7 @@ class Answers:
                     )
             available = [replica for replica in ready if self._backoff_until(replica) <= now]
             if available:
-                return min(
-                    available,
-                    key=lambda one: (
-                        one.serving_class != completion.serving_class,
-                        completion.room(one) < whole,
-                        self._cost(one, completion.prefer),
-                    ),
-                )
+                return self._best(available, completion, now)
             if ready and isinstance(completion.lost, NoCapacity) and not completion.given:
                 raise completion.lost
             left_s = max(completion.heard_at, self._replicas.moved_at) + self._client.limits.client_patience_s - now
@@ -317,17 +306,18 @@ class Answers:
             await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
 
     def _backoff_until(self, replica: m.Replica) -> float:
-        failure = self._failures.get(_identity(replica))
+        failure = self._failures.get(identity(replica))
         return 0.0 if failure is None else failure.until
 
-    def _cost(self, replica: m.Replica, prefer: Collection[PeerId]) -> tuple[bool, bool, float]:
-        """Sort key that picks a replica for a request: first those without a queue, then trusted ones, then preferred ones, then by
-        expected latency. A batch job keeps all replicas equally busy, so that the faster ones get more requests."""
-        if self._batch_job:
-            return False, False, self._open_requests.get(replica.token, 0)
-        others = max(replica.open + replica.waiting, self._open_requests.get(replica.token, 0))
-        latency_s = replica.latency_s + (1 + others) / max(replica.tokens_per_s, 1e-9)
-        return replica.waiting > 0, replica.audited, 0.0 if replica.peer in prefer else latency_s
+    def _best(self, available: list[m.Replica], completion: _Completion, now: float) -> m.Replica:
+        """Routes a request among the replicas that continue it with the same tokens and have room for all of it, if there are such."""
+        request = completion.remaining()
+        whole = len(completion.request.prompt) + request.max_tokens
+        alike = [one for one in available if one.serving_class == completion.serving_class] or available
+        fitting = [one for one in alike if completion.room(one) >= whole] or alike
+        if self._batch_job:  # All replicas stay equally busy, so that the faster ones get more requests.
+            return min(fitting, key=self._router.open_requests)
+        return self._router.choose(fitting, request, now, self._replicas.updated_at)
 
     def _record_failure(self, replica: m.Replica, completion: _Completion, error: DCNRError, asked_at: float) -> None:
         """Backs off from a replica. Repeated failures are reported: the orchestrator cannot see that this client does not reach a PNode."""
@@ -338,21 +328,16 @@ class Answers:
             completion.attempts += 1
         if completion.attempts >= _ATTEMPTS:
             raise error
-        before = self._failures.get(_identity(replica))
+        before = self._failures.get(identity(replica))
         if before is not None and asked_at <= before.at:
             return
-        known = set(map(_identity, self._replicas.ready))
+        known = set(map(identity, self._replicas.ready))
         self._failures = {key: each for key, each in self._failures.items() if key in known or each.until > now}
         count = 1 if before is None else before.count + 1
         pause_s = min(limits.redial_most_s * 2.0 ** (count - 1), limits.serving_retry_s)
-        self._failures[_identity(replica)] = _Backoff(count=count, at=now, until=now + pause_s)
+        self._failures[identity(replica)] = _Backoff(count=count, at=now, until=now + pause_s)
         if count > 1 and not isinstance(error, NoCapacity):
             self._replicas.avoid(replica.peer)
-
-
-def _identity(replica: m.Replica) -> tuple[PeerId, str]:
-    """Identify a replica by PNode and weights. Its token changes whenever the only client of a model follows it anew."""
-    return replica.peer, replica.serving
 
 
 @dataclass(slots=True, kw_only=True)
@@ -363,7 +348,6 @@ class _Completion:
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
     trusted_only: bool
-    prefer: Collection[PeerId]
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)
@@ -386,23 +370,25 @@ class _Completion:
         scores = only_scores(self.request.max_tokens, self.request.prompt_logprobs)
         return replica.context + (scores and LONG_CONTEXT in replica.features)
 
+    def remaining(self) -> m.Ask:
+        """The request whose prompt includes the tokens so far."""
+        return replace(self.request, prompt=(*self.request.prompt, *self.given), given=len(self.given))
+
     def ask(self, replica: m.Replica) -> m.Ask:
-        """Switches to a replica, and returns the request for it, whose prompt includes the tokens so far."""
+        """Switches to a replica, and returns the request for it."""
         self.serving_class, self._scored_by_replica = replica.serving_class, 0
         # The stages of a split model may differ in their classes.
         fingerprint = "-".join(id[:FINGERPRINT_DIGITS] for id in (replica.serving, *replica.serving_class.split("+")))
         self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
         max_tokens = min(self.request.max_tokens, self.room(replica) - len(self.request.prompt))
         return replace(
-            self.request,
+            self.remaining(),
             max_tokens=max_tokens,
             min_tokens=self.request.min_tokens
             if max_tokens == self.request.max_tokens
             else min(self.request.min_tokens, max_tokens),
             serving=replica.serving,
             token=replica.token,
-            prompt=(*self.request.prompt, *self.given),
-            given=len(self.given),
             prompt_logprobs=self.request.prompt_logprobs and self.scored < len(self.request.prompt) - 1,
         )
 

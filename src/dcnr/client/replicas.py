@@ -85,7 +85,9 @@ def expected_context(network: Network | Definition, precision: str, nodes: Seque
 class ReplicaTracker:
     """Subscribes to the replicas of one model while the client uses them."""
 
-    def __init__(self, client: InferenceRequests, target: str, precision: str, replicas: int = 0) -> None:
+    def __init__(
+        self, client: InferenceRequests, target: str, precision: str, replicas: int = 0, *, preemptible: bool = False
+    ) -> None:
         self.loading: tuple[m.Replica, ...] = ()
         """The model's replicas that will accept requests when they have loaded the weights."""
         self.ready: tuple[m.Replica, ...] = ()
@@ -96,12 +98,14 @@ class ReplicaTracker:
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
         self.last_reason = ""
         """The newest :attr:`reason` since a replica was ready. It stays while a PNode tries to load the model again."""
+        self.updated_at = 0.0
+        """Event loop time of the orchestrator's newest update."""
         self.moved_at = 0.0
         """Event loop time of the last progress towards a ready replica. Each restarts the timeout of requests that wait for one."""
         self._failed_at: dict[PeerId, float] = {}
         """The progress at which each PNode has failed to load the model, since a replica was ready. To get that far again is none."""
         self._client = client
-        self._request = m.FollowReplicas(target=target, precision=precision, replicas=replicas)
+        self._request = m.FollowReplicas(target=target, precision=precision, replicas=replicas, preemptible=preemptible)
         self._model: Model | None = None
         self._error: DCNRError | None = None
         self._changed = asyncio.Event()
@@ -196,6 +200,7 @@ class ReplicaTracker:
             pause_s = min(2 * pause_s, limits.redial_most_s)
 
     def _apply(self, update: m.Replicas) -> None:
+        self.updated_at, known = asyncio.get_running_loop().time(), self._progress()
         if update.definition:  # The definition is only sent when the weights change.
             self._model = Model(
                 name=update.target,
@@ -222,10 +227,14 @@ class ReplicaTracker:
                 self._failed_at[one.peer] = max(one.progress, self._failed_at.get(one.peer, 0.0))
         if self.ready or update.definition:
             self._failed_at, self.last_reason = {}, ""
-        if not self._failed_at or any(one.progress > self._failed_at.get(one.peer, -1.0) for one in self.loading):
-            self.moved_at = asyncio.get_running_loop().time()
+        further = not self._failed_at or any(one.progress > self._failed_at.get(one.peer, -1.0) for one in self.loading)
+        if further and (update.definition or self._progress() != known):  # A change of the load is no progress.
+            self.moved_at = self.updated_at
         self.last_reason = update.reason or self.last_reason
         self._notify()
+
+    def _progress(self) -> tuple[object, ...]:
+        return self.reason, *((one.peer, one.state, one.progress) for one in (*self.ready, *self.loading))
 
     def _notify(self) -> None:
         self._changed.set()

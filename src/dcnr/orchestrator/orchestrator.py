@@ -56,6 +56,7 @@ from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.inference.audits import ResponseAudits
+from dcnr.orchestrator.inference.claims import TrainingClaims
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.overview import Overview, overview
@@ -188,6 +189,7 @@ class OrchestratorMachine:
             auditors=self._auditors,
             succession=self._succession,
         )
+        self._models.claimed = TrainingClaims(self._serving.registry, self._sessions.ongoing).claimed
         self._followers = Followers(self._effects, self._sessions, self._leases.store_health)
         self._effects.on_event = self._followers.tell
         self._clients = Clients(

@@ -67,6 +67,9 @@ class FollowReplicas(Message):
     replicas: int = 0
     """For a batch job such as an evaluation: the number of PNodes that are to load the model at once, as far as they have memory. They
     unload it as soon as the job has ended. 0 = the number of replicas follows the load."""
+    preemptible: bool = False
+    """Whether the subscriber only keeps the model loaded. Without other subscribers, replicas then yield their memory to training and to
+    other models. Older orchestrators ignore it: see :attr:`~dcnr.protocol.people.PersonList.preempts`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -71,6 +71,8 @@ class PersonList(Message):
     """Whether a vote is open."""
     standby_urls: tuple[str, ...] = ()
     """Addresses of the standbys' gateways."""
+    preempts: bool = False
+    """Whether the orchestrator knows ``FollowReplicas.preemptible``, so that keeping ``current`` loaded cannot block training."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -38,7 +38,7 @@ class GatewayOptions:
     """``keys``: API keys, of which every request needs one; without them, ``keys_for`` returns those that the network demands at the
     gateway's URL. ``hosts``: further host names that clients may use if ``listen`` is a loopback address. ``origins``: web origins that may
     call the API. ``precision``: of the weights, as in ``Client.answers``. ``public_url``: the address in personal links. ``tls``: serve
-    HTTPS with this certificate. ``model``: the default model, which is kept loaded; '' = ``current``, loaded on demand. ``ready`` is called
+    HTTPS with this certificate. ``model``: the default model, which is kept loaded; '' = ``current``. ``ready`` is called
     with the address, unless this is a child of `dcnr up`."""
 
     network: str
@@ -128,6 +128,7 @@ async def serve_gateway(
         tasks = {asyncio.create_task(_announce(client, url, announcing, public=bool(access.public_url)))}
         await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S if announcing.is_set() else 0)
         tasks |= {asyncio.create_task(end_when_stopping()), asyncio.create_task(people.library.watch())}
+        tasks.add(asyncio.create_task(models.keep_current_loaded()))
         if not access.keys:
             tasks.add(asyncio.create_task(local.watch()))
             if supervised():  # `dcnr up` tells the user of the key as soon as its gateway is ready.

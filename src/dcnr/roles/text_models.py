@@ -6,20 +6,20 @@ import asyncio
 import logging
 import secrets
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import ExitStack, aclosing
-from dataclasses import dataclass, field, replace
+from contextlib import ExitStack, aclosing, suppress
+from dataclasses import dataclass, replace
 from typing import Any, Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
-from dcnr.client.replicas import Model, analysed, expected_context
+from dcnr.client.replicas import Model, ReplicaTracker, analysed, expected_context
 from dcnr.completions.outputs import TokenChunk
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName, Unreachable
 from dcnr.gateway.ports import Listed, ServingState
-from dcnr.ids import NetworkId, PeerId
+from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import no_template_warning
 from dcnr.inference.special_tokens import import_advice
 from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
@@ -42,18 +42,14 @@ class CachedGenerator:
     answers: Answers
     model: Model
     trusted_only: bool = False
-    warm: set[PeerId] = field(default_factory=set)
-    """The PNodes that have finished a completion of this generator. Each HTTP request has its own, so an answer follows its gate."""
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
-        stream = self.answers.stream(prompt, **settings, trusted_only=self.trusted_only, prefer=self.warm)
+        stream = self.answers.stream(prompt, **settings, trusted_only=self.trusted_only)
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
-                if chunk.finish:
-                    self.warm.add(chunk.peer)
                 yield chunk
 
 
@@ -199,6 +195,24 @@ class TextModels:
                 if replicas.reason not in ("", said):
                     self._warn(f"waiting for a PNode: {(said := replicas.reason)}")
                 await replicas.changed(self._client.limits.heartbeat_interval_s)
+
+    async def keep_current_loaded(self) -> None:
+        """Keeps ``current`` loaded whenever the network has people, unless other work needs its memory. Runs until it is canceled."""
+        limits, wanted = self._client.limits, False
+        replicas = ReplicaTracker(self._client, CURRENT, self._precision, preemptible=True)
+        try:
+            while True:
+                with suppress(DCNRError):  # The last reply holds while no orchestrator answers.
+                    listed = await self._client.expect(m.ListPersonalKeys(), m.PersonList)
+                    wanted = bool(listed.people) and listed.preempts
+                if wanted:
+                    with replicas.used():  # It subscribes again after a refusal, as before the first promotion.
+                        await asyncio.sleep(limits.serving_retry_s if replicas.ready else limits.serving_poll_s)
+                else:
+                    await replicas.close()
+                    await asyncio.sleep(limits.serving_poll_s)
+        finally:
+            await replicas.close()
 
     async def models(self) -> list[Listed]:
         """Lists ``current``, the releases, and the models and sessions with a checkpoint, as far as they have a tokenizer."""

@@ -39,6 +39,7 @@ class Contributor:
     """Whether the contributor has accepted the invitation for the session's newest placement."""
     refusal: str = ""
     """The contributor's reason for refusing the session; '' = it has not refused."""
+    missing_bytes: int = 0
     retry_scheduled: bool = False
     """Whether a retry of the ``Contribute`` request is scheduled."""
     version: str = ""

@@ -209,7 +209,7 @@ class DataParallel(Strategy):
 
     def _contribution(self, peer: PeerId, message: m.Contribution) -> None:
         contributor, recipe = self._contributors[peer], self._session.recipe
-        contributor.refusal = message.refusal
+        contributor.refusal, contributor.missing_bytes = message.refusal, message.missing_bytes
         if not message.refusal and not is_well_formed(message, recipe):
             self._trust.doubt(peer)
             contributor.refusal = "its report is malformed"
@@ -255,6 +255,9 @@ class DataParallel(Strategy):
             contributor.numeric_class = numeric_class = class_of(session, node, contributor.numeric_class)
             contributor.throughput.gflops = microbatch_gflops(session.network, node.capabilities, numeric_class)
             session.effects.send(peer, invitation(session, peer, numeric_class))
+
+    def missing_bytes(self, peer: PeerId) -> int:
+        return self._contributors[peer].missing_bytes if self.uses(peer) else 0
 
     def uses(self, peer: PeerId) -> bool:
         return peer in self._contributors

@@ -6,7 +6,8 @@ serve until then. A name without subscribers causes no work.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -21,6 +22,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.precision import default_precision
+from dcnr.orchestrator.inference.replica_placement import unfit
 from dcnr.orchestrator.inference.replicas import FormerSplit, Replica, ReplicaSet
 from dcnr.protocol import messages as m
 
@@ -45,6 +47,12 @@ class _Subscription:
     """The subscribers' request ids, each with a summary of the replica list that it was last sent; ``None`` = nothing yet."""
     batch_jobs: dict[int, int] = field(default_factory=dict)
     """The request ids of the subscribers that are batch jobs, each with the number of replicas that it has asked for."""
+    preemptible: set[int] = field(default_factory=set)
+    """The request ids of the subscribers that only keep the model loaded."""
+
+    @property
+    def sets(self) -> list[ReplicaSet]:
+        return [self.served] if self.next is None else [self.served, self.next]
 
 
 class ServedModels:
@@ -61,6 +69,12 @@ class ServedModels:
         """Whether the next regular :meth:`reconcile` is scheduled."""
         self._resolving: set[int] = set()
         """Ids of the requests whose model name is being resolved."""
+        self.claimed: Callable[[Mapping[PeerId, int]], Flow[set[PeerId]]] | None = None
+        """Returns the PNodes whose memory training needs: :meth:`.TrainingClaims.claimed`."""
+        self._yielded: dict[PeerId, Instant] = {}
+        """The PNodes that models without requests must leave to other work, each with the time until which they do."""
+        self._watching = False
+        """Whether :meth:`_watch_claims` runs."""
 
     # --- clients --------------------------------------------------------------------------------------------
 
@@ -90,6 +104,10 @@ class ServedModels:
         subscription.followers[request] = None
         if message.replicas > 0:
             subscription.batch_jobs[request] = message.replicas
+        if message.preemptible:
+            subscription.preemptible.add(request)
+            if not self._watching:
+                self._effects.flows.start(self._watch_claims())
         subscription.served.avoid(message.avoid)
         if self._timer_set:
             self.reconcile()
@@ -106,13 +124,13 @@ class ServedModels:
 
     def _default_precision(self, name: str, weights: ModelVersion) -> str:
         subscription = self._subscriptions.get((name, ""))
-        current = () if subscription is None else (subscription.served, subscription.next)
-        return default_precision(weights, [each for each in current if each is not None], self._effects)
+        return default_precision(weights, [] if subscription is None else subscription.sets, self._effects)
 
     def gone(self, request: int) -> None:
         """Unsubscribes a client that has closed its stream."""
         self._resolving.discard(request)
         for key, subscription in list(self._subscriptions.items()):
+            subscription.preemptible.discard(request)
             batch_job = subscription.batch_jobs.pop(request, 0)
             if subscription.followers.pop(request, self) is not self and not subscription.followers:
                 del self._subscriptions[key]
@@ -141,7 +159,7 @@ class ServedModels:
         return self._served[weights.id]
 
     def _forget_unused(self, leave: Callable[[ReplicaSet], None]) -> None:
-        used = {one for each in self._subscriptions.values() for one in (each.served, each.next)}
+        used = {one for each in self._subscriptions.values() for one in each.sets}
         for id, served in list(self._served.items()):
             if served not in used:
                 del self._served[id]
@@ -187,12 +205,60 @@ class ServedModels:
             self._effects.refuse(request, error)
         self._forget_unused(ReplicaSet.end)
 
+    # --- models that are only kept loaded -------------------------------------------------------------------
+
+    def _idle(self) -> list[ReplicaSet]:
+        """The replica sets whose subscribers are all preemptible."""
+        asked = (each for each in self._subscriptions.values() if each.followers.keys() - each.preemptible)
+        used = {served for each in asked for served in each.sets}
+        return [served for served in self._served.values() if served not in used]
+
+    def _kept(self) -> dict[PeerId, int]:
+        """The bytes that idle replica sets have reserved on each PNode, those of spares first."""
+        kept, nodes = Counter[PeerId](), self._effects.nodes
+        for served in self._idle():
+            for replica in reversed(served.replicas.values()):
+                for host in replica.hosts:
+                    kept[host] += sum(
+                        one.reserved_bytes for one in nodes[host].servings if one.serving == replica.serving
+                    )
+        return kept
+
+    def _claimed_by_models(self, kept: Mapping[PeerId, int]) -> set[PeerId]:
+        """The PNodes of ``kept`` whose memory a requested model needs for its first replica: one, or all for a split."""
+        effects, idle, claimed = self._effects, self._idle(), set[PeerId]()
+        for served in self._served.values():
+            if served.replicas or served.failing or served in idle:
+                continue
+            need = served.weights.need
+            fit = (peer for peer, node in effects.nodes.items() if node.usable and not unfit(need, effects, node))
+            free = {peer: need.free_on(effects.nodes[peer], effects) + kept.get(peer, 0) for peer in fit}
+            if sum(free.values()) >= need.size_bytes:
+                enough = [peer for peer in kept if free.get(peer, 0) >= need.size_bytes]
+                claimed.update(enough[:1] or kept.keys() & free)
+        return claimed
+
+    async def _watch_claims(self) -> None:
+        """Renews the yielded PNodes while there are preemptible subscribers. Each stays so for a while, for the next session of a series."""
+        effects, self._watching = self._effects, True
+        while any(each.preemptible for each in self._subscriptions.values()):
+            kept = self._kept()
+            claimed = self._claimed_by_models(kept)
+            if self.claimed is not None:
+                claimed |= await self.claimed(kept)
+            self._yielded |= dict.fromkeys(sorted(claimed), Instant(effects.now + effects.limits.serving_retry_s))
+            self._yielded = {peer: until for peer, until in self._yielded.items() if until > effects.now}
+            await effects.pause(effects.limits.serving_poll_s)
+        self._watching = False
+
     # --- reconciling ----------------------------------------------------------------------------------------
 
     def reconcile(self) -> None:
         """Reconciles all replica sets, and sends changes to subscribers. Runs regularly, and after every event that cannot wait."""
+        idle = self._idle()
         for served in self._served.values():
             served.batch_replicas = 0
+            served.yield_memory(self._yielded if served in idle else ())
         for subscription in self._subscriptions.values():
             served = subscription.served
             served.batch_replicas = max((served.batch_replicas, *subscription.batch_jobs.values()))
@@ -227,8 +293,13 @@ class ServedModels:
         reason = "" if replicas else f"{why}. It will answer when that has changed"
         nodes = self._effects.nodes
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
-        view = weights.id, reason, tuple(map(_coarse, replicas)), distrusted
+        coarse = weights.id, reason, tuple(map(_coarse, replicas)), distrusted
+        loads = tuple((one.open, one.prefill_tokens, one.tokens_per_s, one.prefill_per_s) for one in replicas)
         for request, sent in subscription.followers.items():
+            routes = len(replicas) > 1 and not (
+                request in subscription.batch_jobs or request in subscription.preemptible
+            )
+            view = (*coarse, loads) if routes else coarse
             if sent == view:
                 continue
             # The definition and the release only change with the weights.
@@ -274,7 +345,7 @@ class ServedModels:
 
 
 def _coarse(replica: m.Replica) -> _View:
-    """The fields of a replica whose change a client must hear of at once. Request counts are left out: they change all the time."""
+    """The fields of a replica whose change every subscriber must hear of. Loads change all the time, and only matter for routing."""
     progress = int(20 * replica.progress)
     abilities = replica.serving_class, replica.context, replica.audited
     return replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0

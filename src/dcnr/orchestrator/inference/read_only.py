@@ -39,6 +39,8 @@ class Registry:
     placements: dict[SessionId, ReadOnlyPlacement] = field(default_factory=dict)
     unreadable: set[tuple[SessionId, int]] = field(default_factory=set)
     """(session, step) of checkpoints that a host could not read; older ones are used instead."""
+    unplaced: dict[SessionId, Problem] = field(default_factory=dict)
+    """The last placement that found no room, by the id of its source, until :mod:`.claims` has looked at it."""
 
     def readable(self, source: ModelSource) -> list[Base]:
         """The source's committed checkpoints that no host has failed to read, oldest first."""
@@ -138,6 +140,7 @@ class ReadOnlyPlacement(ABC):
             if self.closed:
                 return
             if isinstance(answer, str):
+                self.registry.unplaced = {self.source.id: problem}
                 self._refuse(answer)
             else:
                 self._load_manifest(dict(answer.spots))

@@ -21,6 +21,7 @@ from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, 
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 
+_YIELDED = "training or another model needs the memory"
 _FIRST_WAVE = 4
 """Number of PNodes that load a model together for a batch job. Later waves are as large as the number of ready replicas."""
 
@@ -92,6 +93,8 @@ class ReplicaSet:
     """Number of requests on the previous model version. This set needs capacity for as many before it takes over."""
     batch_replicas: int = 0
     """Number of replicas that batch jobs have asked for, whatever the load is."""
+    _yielded: Collection[PeerId] = ()
+    """PNodes whose memory this model version leaves to other work."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which a replica failed: the end of their backoff, and the reason."""
     _avoided: dict[PeerId, Instant] = field(default_factory=dict)
@@ -151,6 +154,13 @@ class ReplicaSet:
         for peer in peers:
             if peer in self.effects.nodes:
                 self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
+
+    def yield_memory(self, peers: Collection[PeerId]) -> None:
+        """Ends the replicas on these PNodes, and adds none there until the next call."""
+        self._yielded = peers
+        for peer, replica in list(self.replicas.items()):
+            if any(host in peers for host in replica.hosts):
+                self._dismiss(peer, _YIELDED)
 
     def release(self) -> None:
         """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
@@ -313,9 +323,9 @@ class ReplicaSet:
         return node if isinstance(node, Node) and need.context_on(node, effects) >= enough else None
 
     def recent_failures(self) -> dict[PeerId, str]:
-        """The failure reasons of the PNodes that are still in their backoff."""
+        """The failure reasons of the PNodes that are still in their backoff, or whose memory was yielded."""
         self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
-        return {peer: why for peer, (_, why) in self._failed.items()}
+        return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(self._yielded, _YIELDED)
 
     def load_another(self, suitable: Collection[PeerId]) -> bool:
         """Adds a replica for an audit on one of these PNodes, if possible. It is ended later like any other that is not needed."""

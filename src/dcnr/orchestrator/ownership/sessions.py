@@ -64,6 +64,8 @@ class Sessions:
         self._leases = leases
         self._evaluate = evaluate
         self._auditors = auditors
+        self._elsewhere: frozenset[SessionId] = frozenset()
+        """The sessions in the leases of other orchestrators."""
         self._being_read: dict[SessionId, list[Callable[[None], None]]] = {}
         """Sessions that are being read from the store, with the callbacks that wait for each."""
         self._unreadable: dict[SessionId, tuple[str, Instant]] = {}
@@ -251,6 +253,7 @@ class Sessions:
 
     def check_owners(self, owned: frozenset[SessionId]) -> None:
         """Finds new sessions and expired owners, after all leases have been read. ``owned``: the sessions that others claim."""
+        self._elsewhere = owned
         start = self._effects.flows.start
         for session in sorted(owned - self.owners.keys()):
             start(self.read(session))
@@ -318,6 +321,10 @@ class Sessions:
     def unfinished(self) -> int:
         """Number of sessions that have not ended, those of other orchestrators included."""
         return sum(owner.state.status not in ENDED for owner in self.owners.values())
+
+    def ongoing(self) -> dict[SessionId, Owner]:
+        """The sessions that this or another orchestrator runs or tries to place."""
+        return {id: owner for id, owner in self.owners.items() if owner.active or id in self._elsewhere}
 
     def place_if_waiting(self) -> None:
         """Retries the placement of all sessions that wait for one, oldest first."""

@@ -228,7 +228,9 @@ class People:
             for one in people
         )
         voting = bool(people) and (await self._votes.fresh()).running is not None
-        return m.PersonList(people=infos, url=self._directory.state.url, voting=voting, standby_urls=self._standby_urls)
+        return m.PersonList(
+            people=infos, url=self._directory.state.url, voting=voting, standby_urls=self._standby_urls, preempts=True
+        )
 
     async def _owners(self, peers: Iterable[str]) -> dict[str, str]:
         """Returns the id of the person to whom each PNode belongs, as far as it belongs to one."""

@@ -112,6 +112,10 @@ class Strategy(ABC):
     def invite(self, peer: PeerId) -> None:
         """Invite a PNode that has become usable to be a contributor of the session. A pipeline has none."""
 
+    def missing_bytes(self, peer: PeerId) -> int:
+        """The memory for lack of which a PNode has refused to contribute to the session; 0 = it has not."""
+        return 0
+
     def uses(self, peer: PeerId) -> bool:
         """Whether a PNode was invited to be a contributor of the session."""
         return False

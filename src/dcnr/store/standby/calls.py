@@ -121,7 +121,8 @@ class StandbyCalls:
                     yield update
                     return
                 if origin == _STORE:
-                    store_serves = isinstance(update, m.Replicas) and bool(update.replicas)
+                    # The standby must not take the memory that the store's orchestrator has yielded to training.
+                    store_serves = isinstance(update, m.Replicas) and (bool(update.replicas) or request.preemptible)
                     if own is not None and (store_serves or own.done()):
                         own.cancel()
                         own = None
