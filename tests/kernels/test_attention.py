@@ -59,6 +59,30 @@ def test_attention(dtype, error, seed, rows, kv_heads, group, size, window, key_
     assert np.array_equal(attended(q[:half], k[:half], v[:half], dtype, size**-0.5, window), found[:half])
 
 
+@pytest.mark.parametrize("window", [1, 3, 70, 1000])
+@pytest.mark.parametrize("group", [1, 3])
+def test_rows_that_read_pages_together_get_the_bits_of_single_rows(group, window):
+    """The rows cross the ends of pages and of windows, change their sequence, and go back."""
+    locations = [(0, at) for at in range(61, 71)] + [(1, at) for at in (71, 72, 90, 74, 73, *range(126, 137))]
+    rows, draw = len(locations), np.random.default_rng(0)
+    shared = {
+        "tables": np.arange(6).reshape(2, 3),
+        "cache": draw.integers(-5000, 5000, (6, 2, 2, 32, PAGE), np.int16),
+        "cache_scales": draw.random((6, 2, 2, PAGE), np.float32),
+        "scale": 1e-7,
+        "window": window,
+    }
+    own = {
+        "locations": np.array(locations),
+        "queries": draw.integers(-5000, 5000, (rows, 2 * group, 32), np.int16),
+        "query_scales": draw.random((rows, 2 * group), np.float32),
+        "y": poisoned(rows, 2 * group, 32),
+    }
+    for row, together in enumerate(run(attention.attend, **shared, **own)["y"]):
+        alone = run(attention.attend, **shared, **{name: array[row : row + 1] for name, array in own.items()})
+        assert np.array_equal(together, alone["y"][0])
+
+
 @pytest.mark.parametrize("target", RUNNABLE)
 def test_the_largest_integer_sums_do_not_overflow(target):
     """All keys are parallel or opposite to the queries, and all values are equal."""

@@ -12,6 +12,7 @@ that these indexes are in range.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import Final
 
 from dcnr.kernels.arithmetic import (
@@ -29,13 +30,19 @@ from dcnr.kernels.arithmetic import (
 from dcnr.kernels.binding import Sizes, blocks, kernel
 from dcnr.kernels.dots import Prefetcher, cases, dots, pair_of, step_bytes
 from dcnr.kernels.language import (
+    BYTES,
+    CACHE_LINE_BYTES,
     F32,
     I32,
+    I64,
     Array,
+    Index,
     Value,
     Variable,
     constant,
     loop,
+    prefetch,
+    repeat,
     scratch,
     select,
     vector,
@@ -46,7 +53,7 @@ from dcnr.model.weight_formats import PANEL
 
 PAGE: Final = KV_PAGE
 _QUERIES: Final = 4
-"""Most query heads that read a KV head's page together."""
+"""Most queries, of one or several rows, that read a KV head's page together."""
 _TYPICAL_CONTEXT: Final = 2048
 _HALVES: Final = range(0, PAGE, PANEL)
 
@@ -139,48 +146,79 @@ def attend(
     assert queries.kind == cache.kind
     rows, group, padded = y.size(0), y.size(1) // cache.size(1), queries.size(2)
     softmax, products = _OnlineSoftmax(cache.kind), scratch(F32, _QUERIES, PAGE)
-    for unit in loop(first, end):
-        kv_head, row = unit // rows, unit % rows
-        table, position = tables[locations[row].load(0)], locations[row].load(1)
-        oldest, last_page = at_least(position + 1 - window, 0), position // PAGE
-        next_unit = cache[tables[locations[(unit + 1) % rows].load(0)].load(0), (unit + 1) // rows].pointer
-        for head in loop(kv_head * group, (kv_head + 1) * group, _QUERIES):
-            count = at_most((kv_head + 1) * group - head, _QUERIES)
+    query_rows, query_heads = scratch(I64, _QUERIES), scratch(I64, _QUERIES)
+    weights = [softmax.weights[index] for index in range(_QUERIES)]
+
+    def own(array: Array, query: Index) -> Array:
+        return array[query_rows.load(query), query_heads.load(query)]
+
+    def visible(row: Value, number: Value) -> tuple[Value, Value]:
+        after = locations[row].load(1) + 1 - number * PAGE
+        return at_least(after - window, 0), at_most(after, PAGE)
+
+    # In float32, a weight of zero would not hide a later row's value that is not finite.
+    for unit, height in _runs(first, end, locations, window, 1 if cache.kind == F32 else _QUERIES):
+        kv_head, top, after = unit // rows, unit % rows, unit + height
+        table, (first_page, last_page) = tables[locations[top].load(0)], _pages(locations[top], window)
+        next_page, next_head = tables[locations[after % rows].load(0)].load(0), after // rows
+        for start in loop(0, height * group, _QUERIES):
+            count = at_most(height * group - start, _QUERIES)
             for query in loop(0, count):
+                query_rows.store(query, top + (start + query) // group)
+                query_heads.store(query, kv_head * group + (start + query) % group)
                 softmax.reset(query)
                 for at in y.chunks():
-                    y[row, head + query].write(at, zeros())
-            for number in loop(oldest // PAGE, last_page + 1):
+                    own(y, query).write(at, zeros())
+            vectors = [own(queries, at_most(count - 1, index)) for index in range(_QUERIES)]
+            for number in loop(first_page, last_page + 1):
                 page, following = table.load(number), table.load(at_most(number + 1, last_page))
-                ahead = select(number < last_page, cache[following, kv_head].pointer, next_unit)
-                prefetcher = Prefetcher(Variable(ahead), step_bytes(cache.kind))
-                visible = at_least(oldest - number * PAGE, 0), at_most(position + 1 - number * PAGE, PAGE)
-                own = Array(queries[row, head].pointer, queries.kind, (count, padded))
-                for at in loop(0, visible[1], PANEL):
-                    _dots_into(products, at, cache[page, kv_head, 0].address(at * padded), own, padded, prefetcher)
+                ahead = select(number < last_page, following, next_page), select(number < last_page, kv_head, next_head)
+                prefetcher = Prefetcher(Variable(cache[ahead].pointer), step_bytes(cache.kind))
+                for offset in range(0, 2 * PAGE, CACHE_LINE_BYTES // BYTES[F32]):
+                    prefetch(cache_scales[ahead].address(offset))
+                keys, values = cache[page, kv_head, 0], cache[page, kv_head, 1]
+                _, length = visible(top + height - 1, number)
+                for at in loop(0, length, PANEL):
+                    _dots_into(products, at, keys.address(at * padded), vectors, count, padded, prefetcher)
                 for query in loop(0, count):
-                    factor = query_scales[row].load(head + query) * scale
-                    softmax.add_page(query, products[query], factor, cache_scales[page, kv_head], *visible)
-                weights = Array(softmax.weights.pointer, cache.kind, (count, PAGE))
+                    factor, seen = own(query_scales, query).load() * scale, visible(query_rows.load(query), number)
+                    softmax.add_page(query, products[query], factor, cache_scales[page, kv_head], *seen)
                 for at in y.chunks():
-                    _dots_into(products, 0, cache[page, kv_head, 1].address(at * PAGE), weights, visible[1], prefetcher)
+                    _dots_into(products, 0, values.address(at * PAGE), weights, count, length, prefetcher)
                     for query in loop(0, count):
-                        before = y[row, head + query].read(at) * softmax.decay.load(query)
-                        y[row, head + query].write(
-                            at, before + products[query].load(0, PANEL) * softmax.scale.load(query)
-                        )
+                        output, added = own(y, query), products[query].load(0, PANEL) * softmax.scale.load(query)
+                        output.write(at, output.read(at) * softmax.decay.load(query) + added)
             for query in loop(0, count):
-                normalizer = 1.0 / fold(softmax.sums[query].load(0, PANEL))
+                output, normalizer = own(y, query), 1.0 / fold(softmax.sums[query].load(0, PANEL))
                 for at in y.chunks():
-                    y[row, head + query].write(at, y[row, head + query].read(at) * normalizer)
+                    output.write(at, output.read(at) * normalizer)
+
+
+def _pages(location: Array, window: Value) -> tuple[Value, Value]:
+    """Returns the numbers of the first and the last page that a row sees."""
+    return at_least(location.load(1) + 1 - window, 0) // PAGE, location.load(1) // PAGE
+
+
+def _runs(first: Value, end: Value, locations: Array, window: Value, most: int) -> Iterator[tuple[Value, Value]]:
+    """Loops over runs of at most ``most`` units with consecutive positions that see the same pages. Yields each one's first unit and length."""
+    done, rows = Variable(first), locations.size(0)
+    with repeat(lambda: done.get() < end):
+        top, height = done.get() % rows, Variable(constant(1))
+        for offset in loop(1, at_most(at_most(end - done.get(), rows - top), most)):
+            a, b = locations[top], locations[top + offset]
+            joins = height.get().equals(offset) & b.load(0).equals(a.load(0)) & b.load(1).equals(a.load(1) + offset)
+            for page, other in zip(_pages(a, window), _pages(b, window), strict=True):
+                joins &= page.equals(other)
+            height.add(select(joins, 1, 0))
+        yield done.get(), height.get()
+        done.add(height.get())
 
 
 def _dots_into(
-    products: Array, at: Value | int, panel: Value, rows: Array, length: Value, prefetcher: Prefetcher
+    products: Array, at: Index, panel: Value, rows: list[Array], count: Value, length: Value, prefetcher: Prefetcher
 ) -> None:
-    for count in cases(rows.size(0), range(1, _QUERIES + 1)):
-        results = dots(Array(panel, rows.kind, (1,)), [rows[index] for index in range(count)], length, prefetcher)
-        for index, result in enumerate(results):
+    for height in cases(count, range(1, _QUERIES + 1)):
+        for index, result in enumerate(dots(Array(panel, rows[0].kind, (1,)), rows[:height], length, prefetcher)):
             products[index].store(at, result)
 
 
