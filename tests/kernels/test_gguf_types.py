@@ -104,8 +104,8 @@ def test_products(name, seed, rows, outputs, count, size):
     assert np.array_equal(product(matrix, dy[-1:], backward=True, threads=1), dx[-1:])
 
 
-@pytest.mark.parametrize("rows", [1, 2])
-@pytest.mark.parametrize(("name", "fill"), [("Q6_K", 0), ("Q5_K", 255), ("IQ4_XS", 0), ("Q8_0", 128)])
+@pytest.mark.parametrize("rows", [1, 2, 3, 9])
+@pytest.mark.parametrize(("name", "fill"), [("Q4_K", 255), ("Q6_K", 0), ("Q5_K", 255), ("IQ4_XS", 0), ("Q8_0", 128)])
 def test_the_largest_integer_sums_do_not_overflow(name, fill, rows):
     kind = TENSOR_TYPES[name]
     blocks = np.full((256 * 512 // kind.block, kind.block_bytes), fill, np.uint8)

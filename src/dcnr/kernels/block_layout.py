@@ -9,7 +9,9 @@ and masks yield the pairs that :mod:`dcnr.kernels.dots` multiplies.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from itertools import product
 from typing import Final
 
 import numpy as np
@@ -27,6 +29,9 @@ from dcnr.kernels.language import (
     Index,
     Value,
     concatenate,
+    constant,
+    intrinsic,
+    loop,
     prefetch,
     target,
 )
@@ -40,6 +45,18 @@ CHUNK: Final = 32
 """Number of inputs whose codes fill whole words."""
 _STEPS: Final = CHUNK // 2
 _WORD_BITS: Final = 16
+_LOW_NIBBLES: Final = 0x0F0F
+_PMADDUBSW: Final = {32: "x86.avx2.pmadd.ub.sw", 64: "x86.avx512.pmaddubs.w.512"}
+"""The instruction that multiplies unsigned with signed bytes and adds the products in pairs, by the bytes of a register."""
+Steps = Iterator[tuple[Value, list[Value]]]
+"""Pairs of a block's inputs, in any order: the number of each, and registers with its weights as int16."""
+Words = Callable[[int], Value]
+"""Returns a register with a word of some rows' codes, by the word's number."""
+
+
+def has_nibbles(kind: TensorType) -> bool:
+    """Whether a type's levels are its 4-bit codes, which are the cheapest to unpack."""
+    return kind.bits == 4 and not kind.codebook
 
 
 def _section_ends(kind: TensorType) -> tuple[int, int]:
@@ -92,30 +109,58 @@ class PackedBlock:
     weights: Array
     panel: Value
     index: Value
+    width: int = PANEL
+    """Number of the panel's rows whose codes are read and prefetched."""
 
-    def levels(self, chunk: Index, step: int, first: int, raised: int = 0) -> Value:
-        """Returns a register with the levels of pair ``step`` of a chunk's inputs times ``2**raised``, for the panel's rows from ``first`` on."""
-        bits, columns = self.kind.bits, target().vector_bytes // 4
+    def parts(self, width: int) -> Iterator[tuple[Value, PackedBlock]]:
+        """Loops over the panel's rows, ``width`` at a time, which must be whole planes. Yields the first of them, and their block."""
+        for plane in loop(0, PLANES, width // ROWS):
+            yield plane * ROWS, replace(self, weights=self.weights.rows(plane, PLANES), width=width)
+
+    def words(self, start: Index, *, keep: bool = True) -> list[Words]:
+        """Returns the words from number ``start`` on, for each register of rows. ``keep``: whether a word is loaded only once."""
+        columns = target().vector_bytes // 4
+
+        def load(first: int, number: int) -> Value:
+            return self._load((start + number) * (4 * ROWS), I16, 2, first, columns)
+
+        return [partial(cache(load) if keep else load, first) for first in range(0, self.width, columns)]
+
+    def levels(self, words: Words, step: int, raised: int = 0) -> Value:
+        """Returns a register with the levels of pair ``step`` in ``words``, times ``2**raised``."""
+        bits = self.kind.bits
         word, shift = divmod(step * bits, _WORD_BITS)
-
-        def load(number: int) -> Value:
-            return self._load((chunk * bits + number) * (4 * ROWS), I16, 2, first, columns)
-
-        codes = load(word).shifted_down(shift - raised)
+        codes = words(word).shifted_down(shift - raised)
         if shift + bits > _WORD_BITS:
-            codes |= load(word + 1) << (_WORD_BITS - shift)
+            codes |= words(word + 1) << (_WORD_BITS - shift)
         codes &= (2**bits - 1) << raised
         return look_up(self.kind.codebook, codes) if self.kind.codebook else codes
 
     def pairs(self, chunk: Index) -> Iterator[Value]:
         """Yields the levels of each pair of a chunk's inputs as int16 [PANEL, 2], without their zero point."""
-        firsts = range(0, PANEL, target().vector_bytes // 4)
+        registers = self.words(chunk * self.kind.bits)
         for step in range(_STEPS):
-            yield concatenate([self.levels(chunk, step, first) for first in firsts]) - self.kind.zero_point
+            yield concatenate([self.levels(words, step) for words in registers]) - self.kind.zero_point
 
-    def subscales(self, group: Index, kind: str = I32) -> Value:
-        """Returns the subscales of a group of the block as integers [PANEL]."""
-        return self._load(_section_ends(self.kind)[0] + group * ROWS, I8, convert=lambda part: part.cast("sext", kind))
+    def integers(self, group: Value) -> Steps:
+        """Yields a group's *integer weights*: its levels without their zero point, times their subscales."""
+        kind, columns, steps = self.kind, target().vector_bytes // 4, self.kind.group // 2
+        registers = self.words(group * (steps * kind.bits // _WORD_BITS))
+        factors = [constant(1, I16)] * len(registers)
+        if kind.subscales:
+            at_bytes, twice = _section_ends(kind)[0] + group * ROWS, [lane // 2 for lane in range(2 * columns)]
+            subscales = (self._load(at_bytes, I8, 1, first, columns) for first in range(0, self.width, columns))
+            factors = [each.pick(twice).cast("sext", I16) for each in subscales]
+        if kind.name == "Q4_K" and target().x86 and target().vector_bytes in _PMADDUBSW:
+            yield from _scaled_nibbles(registers, factors, group * steps)
+            return
+        for step in range(steps):
+            levels = (self.levels(words, step) - kind.zero_point for words in registers)
+            yield group * steps + step, [each * factor for each, factor in zip(levels, factors, strict=True)]
+
+    def subscales(self, group: Index) -> Value:
+        """Returns the subscales of a group of the block as int32 [PANEL]."""
+        return self._load(_section_ends(self.kind)[0] + group * ROWS, I8, convert=lambda part: part.cast("sext", I32))
 
     def suboffsets(self, group: Index) -> Value:
         """Returns the suboffsets of a group of the block as float32 [PANEL]."""
@@ -129,7 +174,7 @@ class PackedBlock:
 
     def prefetch(self, first_byte: Index, size_bytes: int) -> None:
         """Prefetches a range of bytes in each plane, counted from the block's beginning."""
-        for plane in range(PLANES):
+        for plane in range(self.width // ROWS):
             for offset in range(0, size_bytes, CACHE_LINE_BYTES):
                 prefetch(self.weights[plane, self.panel, self.index].address(first_byte + offset))
 
@@ -143,3 +188,13 @@ class PackedBlock:
             field = Array(self.weights[row // ROWS, self.panel, self.index].address(at_bytes), kind, ())
             parts.append(convert(field.load(row % ROWS * per_row, min(count, ROWS) * per_row)))
         return concatenate(parts)
+
+
+def _scaled_nibbles(registers: list[Words], factors: list[Value], first_step: Value) -> Steps:
+    """Yields a chunk's 4-bit codes times ``factors`` from 0 to 127. One mask serves both bytes of a word, of which a factor selects one."""
+    multiply = partial(intrinsic, _PMADDUBSW[target().vector_bytes], I16, factors[0].lanes)
+    selectors = [[(factor << shift).view(I8) for factor in factors] for shift in (0, 8)]
+    for word, half in product(range(_STEPS // 4), (0, 1)):
+        codes = [(words(word).shifted_down(4 * half) & _LOW_NIBBLES).view(I8) for words in registers]
+        for byte, selector in enumerate(selectors):
+            yield first_step + (4 * word + 2 * byte + half), list(map(multiply, codes, selector))

@@ -15,8 +15,8 @@ from typing import Final
 
 from dcnr.kernels.arithmetic import at_least, at_most, fma, fold, int16_scale, largest_magnitude, sqrt, square, to_int16
 from dcnr.kernels.binding import Kernel, blocks, kernel
-from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock
-from dcnr.kernels.dots import Prefetcher, RegisterSums, cases, dots, most_rows, registers_per_row, row_word
+from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock, Steps, has_nibbles
+from dcnr.kernels.dots import RegisterSums, add_step, cases, most_rows, registers_per_row, row_tiles
 from dcnr.kernels.language import (
     F32,
     I16,
@@ -29,9 +29,9 @@ from dcnr.kernels.language import (
     concatenate,
     constant,
     loop,
-    repeat,
+    moved,
+    prefetch,
     scratch,
-    select,
     target,
     when,
     zeros,
@@ -50,6 +50,12 @@ _TOKENS: Final = 264
 """Number of tokens that use a tile before it is made again. It does not influence the result."""
 _PREFETCH_BYTES: Final = 1536
 """Distance at which each plane is prefetched."""
+_UNSCALED_TOKENS: Final = 2
+"""Number of tokens up to which it is cheaper to apply zero point and subscales to their sums than to the levels."""
+_REGISTERS: Final = 2
+"""Number of registers with sums of each token, if there are more tokens."""
+_ROUND: Final = 4
+"""Number of a tile's steps between two prefetches."""
 assert CHUNK == LANES
 
 
@@ -128,39 +134,71 @@ def matmul(kind: TensorType) -> Kernel:
     return block_matmul
 
 
-def _has_nibbles(kind: TensorType) -> bool:
-    """Whether a type's levels are its 4-bit codes, which are the cheapest to unpack."""
-    return kind.bits == 4 and not kind.codebook
-
-
 def _few(kind: TensorType) -> int:
-    """Returns the number of tokens up to which a tile of unpacked weights does not pay."""
-    return 4 if _has_nibbles(kind) else 2
+    """Returns the number of tokens up to which codes are unpacked in registers. Each number has its own code, which takes time to compile."""
+    return most_rows() if kind.name == "Q4_K" else 4
 
 
 def _add_few_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
     """Adds the products of a few tokens with the ``count`` blocks of a span to ``totals``. The codes are unpacked in registers."""
-    kind, rows, chunks = first.kind, x.size(0), first.kind.block // CHUNK
-    chunk_bytes, products = ROWS * kind.packed_block_bytes // chunks, scratch(I32, _few(kind), PANEL)
+    kind, rows, products = first.kind, x.size(0), scratch(I32, _few(first.kind), PANEL)
     for index in loop(0, count):
         block = replace(first, index=first.index + index)
         for height in cases(rows, range(1, _few(kind) + 1)):
-            for line in range(height):
-                products[line].store(0, zeros(I32))
-            for chunk in loop(0, chunks):
-                block.prefetch(_PREFETCH_BYTES + chunk * chunk_bytes, chunk_bytes)
-                inputs = [Array(x[line].address(index * kind.block + chunk * CHUNK), I16, ()) for line in range(height)]
-                for number in range(CHUNK // kind.group):
-                    group = chunk * (CHUNK // kind.group) + number
-                    for line, product in enumerate(_group_products(block, chunk, number, inputs)):
-                        if kind.zero_point:
-                            product -= _sum_of(kind, sums[line], index, group).cast("fptosi", I32) * kind.zero_point
-                        if kind.subscales:
-                            product *= block.subscales(group)
-                        products[line].store(0, products[line].load(0, PANEL) + product)
-        factors = _factors(block)
-        for row in loop(0, rows):
-            _add_block(kind, totals[row], products[row].load(0, PANEL).cast("sitofp", F32), factors, sums[row], index)
+            inputs = _inputs(x, height, index * kind.block)
+            if height <= _UNSCALED_TOKENS or (has_nibbles(kind) and not target().x86):
+                _multiply_levels(block, inputs, sums, index, products)
+            else:
+                for column, part in block.parts(_width()):
+                    _multiply(_unpacked(part), inputs, products, column)
+        _add_block(kind, totals.rows(0, rows), products, _factors(block), sums, index)
+
+
+def _inputs(x: Array, height: int, first: Value) -> list[Array]:
+    """Returns the activations of the first ``height`` tokens, from input ``first`` of their span on."""
+    return [Array(x[line].address(first), I16, ()) for line in range(height)]
+
+
+def _width() -> int:
+    """Returns the number of a panel's outputs that :func:`_multiply` computes."""
+    return _REGISTERS * target().vector_bytes // 4
+
+
+def _unpacked(block: PackedBlock) -> Steps:
+    """Loops over a block's integer weights, and prefetches the blocks that follow."""
+    groups = block.kind.block // block.kind.group
+    group_bytes = ROWS * block.kind.packed_block_bytes // groups
+    for group in loop(0, groups):
+        block.prefetch(_PREFETCH_BYTES + group * group_bytes, group_bytes)
+        yield from block.integers(group)
+
+
+def _multiply(steps: Steps, rows: Sequence[Array], products: Array, column: Value) -> None:
+    """Stores the dot products of ``rows`` with a block's integer weights in ``products``, for :func:`_width` outputs from ``column`` on."""
+    sums = [[RegisterSums(I32) for _ in range(_REGISTERS)] for _ in rows]
+    for step, weights in steps:
+        add_step(sums, weights, rows, step)
+    for line, row_sums in enumerate(sums):
+        products[line].store(column, concatenate([register.totals() for register in row_sums]))
+
+
+def _multiply_levels(block: PackedBlock, rows: Sequence[Array], sums: Array, index: Value, products: Array) -> None:
+    """Computes what :func:`_multiply` does for a whole panel, but applies zero point and subscales to each group's sums, not to its levels."""
+    kind, chunks = block.kind, block.kind.block // CHUNK
+    chunk_bytes = ROWS * kind.packed_block_bytes // chunks
+    for line in range(len(rows)):
+        products[line].store(0, zeros(I32))
+    for chunk in loop(0, chunks):
+        block.prefetch(_PREFETCH_BYTES + chunk * chunk_bytes, chunk_bytes)
+        inputs = [Array(row.address(chunk * CHUNK), I16, ()) for row in rows]
+        for number in range(CHUNK // kind.group):
+            group = chunk * (CHUNK // kind.group) + number
+            unscaled = _group_products(block, chunk, number, inputs)
+            subscales = block.subscales(group) if kind.subscales else 1
+            for line, product in enumerate(unscaled):
+                if kind.zero_point:
+                    product -= _sum_of(kind, sums[line], index, group).cast("fptosi", I32) * kind.zero_point
+                products[line].store(0, products[line].load(0, PANEL) + product * subscales)
 
 
 def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequence[Array]) -> list[Value]:
@@ -168,17 +206,17 @@ def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequenc
     kind, columns, registers = block.kind, target().vector_bytes // 4, registers_per_row(len(rows))
     steps = range(number * kind.group // 2, (number + 1) * kind.group // 2)
     # A word's inner nibbles are only masked, and their sums are shifted afterwards, as in Horner's method. That saves an instruction each.
-    raised = {step: (0, 4, 8, 0)[step % 4] if _has_nibbles(kind) else 0 for step in steps}
+    raised = {step: (0, 4, 8, 0)[step % 4] if has_nibbles(kind) else 0 for step in steps}
     results: list[list[Value]] = [[] for _ in rows]
-    for first in range(0, PANEL, registers * columns):
+    # A register within one plane is loaded by the instruction that masks it. A wider one has to be put together.
+    words = block.words(chunk * kind.bits, keep=columns > ROWS)
+    for first in range(0, len(words), registers):
         sums = [[RegisterSums(I32) for _ in range(registers)] for _ in rows]
         for bits in sorted(set(raised.values()), reverse=True):
             for step in (step for step in steps if raised[step] == bits):
-                levels = [block.levels(chunk, step, first + at * columns, bits) for at in range(registers)]
-                for row, row_sums in zip(rows, sums, strict=True):
-                    word = row_word(row, step)
-                    for part, register in zip(levels, row_sums, strict=True):
-                        register.add(part, word)
+                add_step(
+                    sums, [block.levels(each, step, bits) for each in words[first : first + registers]], rows, step
+                )
             if bits:
                 for register in chain(*sums):
                     register.shift_down(4)
@@ -189,45 +227,46 @@ def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequenc
 
 def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
     """Adds the products of several tokens with the ``count`` blocks of a span to ``totals``, through a tile of int16 weights."""
-    kind, rows, height = first.kind, x.size(0), most_rows()
-    per_span = SPAN // kind.block
-    rounds = kind.block // (2 * PLANES)
+    kind, rows, most = first.kind, x.size(0), most_rows()
+    per_span, width, lanes = SPAN // kind.block, _width(), target().vector_bytes // 2
     fields = 2 + kind.subscales if kind.has_offset else 1  # As many as `_factors` returns.
-    tile, factors = scratch(I16, per_span, PLANES, rounds, 2 * PANEL), scratch(F32, per_span, fields, PANEL)
+    tile = scratch(I16, per_span, PANEL // width, kind.block // 2, 2 * width)
+    factors, products = scratch(F32, per_span, fields, PANEL), scratch(I32, most, PANEL)
     for index in loop(0, count):
         block = replace(first, index=first.index + index)
         _unpack(block, tile[index])
         for field, factor in enumerate(_factors(block)):
             factors[index, field].store(0, factor)
     # The next span is prefetched evenly while this one is multiplied.
-    all_rounds, following = (rows + (height - 1)) // height * rounds, first.weights[0, first.panel, first.index + count]
-    pace = (all_rounds + (ROWS * kind.packed_block_bytes - 1)) // all_rounds
-    prefetcher = Prefetcher(Variable(following.pointer), pace, first.weights.step)
-    products, done = scratch(F32, height, PANEL), Variable(constant(0))
-    with repeat(lambda: done.get() < rows):
-        row = done.get()
-        taken = select(rows - row < height, at_most(rows - row, 4), height)
+    rounds = (rows + (most - 1)) // most * (PANEL // width * kind.block // (2 * _ROUND))
+    pace = (rounds + (ROWS * kind.packed_block_bytes - 1)) // rounds
+    ahead = Variable(first.weights[0, first.panel, first.index + count].pointer)
+    distances = [plane * first.weights.step for plane in range(PLANES)]
+
+    def stored(part: Array) -> Steps:
+        for start in loop(0, kind.block // 2, _ROUND):
+            for distance in distances:
+                prefetch(moved(ahead.get(), distance))
+            ahead.set(moved(ahead.get(), pace))
+            for step in (start + offset for offset in range(_ROUND)):
+                yield step, [part[step].load(at, lanes) for at in range(0, 2 * width, lanes)]
+
+    for row, taken in row_tiles(rows, most):
         for index in loop(0, count):
-            for lines in cases(taken, sorted({1, 2, 3, 4, height})):
-                starts = [Array(x[row + line].address(index * kind.block), I16, ()) for line in range(lines)]
-                for line, product in enumerate(dots(tile[index], starts, kind.block, prefetcher)):
-                    products[line].store(0, product)
-            for at in loop(0, taken):
-                stored = [factors[index, field].load(0, PANEL) for field in range(fields)]
-                _add_block(kind, totals[row + at], products[at].load(0, PANEL), stored, sums[row + at], index)
-        done.add(taken)
+            for height in cases(taken, range((most + 1) // 2, most + 1)):
+                inputs = _inputs(x.rows(row, rows), height, index * kind.block)
+                for number in loop(0, PANEL // width):
+                    _multiply(stored(tile[index, number]), inputs, products, number * width)
+            own = [factors[index, field].load(0, PANEL) for field in range(fields)]
+            _add_block(kind, totals.rows(row, row + taken), products, own, sums.rows(row, rows), index)
 
 
 def _unpack(block: PackedBlock, tile: Array) -> None:
-    """Writes a block's levels, without their zero point and times their subscales, to ``tile``, as the planes of a panel of int16."""
-    kind = block.kind
-    for chunk in loop(0, kind.block // CHUNK):
-        for step, pairs in enumerate(block.pairs(chunk)):
-            if kind.subscales and 2 * step % kind.group == 0:
-                subscales = block.subscales((chunk * CHUNK + 2 * step) // kind.group, I16)
-                subscales = subscales.pick(lane // 2 for lane in range(2 * PANEL))
-            place = tile[step % PLANES, chunk * (CHUNK // (2 * PLANES)) + step // PLANES]
-            place.store(0, pairs * subscales if kind.subscales else pairs)
+    """Writes a block's integer weights to ``tile``, in the order in which :func:`_multiply` reads them."""
+    for column, part in block.parts(_width()):
+        for group in loop(0, block.kind.block // block.kind.group):
+            for step, weights in part.integers(group):
+                tile[column // _width(), step].store(0, concatenate(weights))
 
 
 def _factors(block: PackedBlock) -> list[Value]:
@@ -244,15 +283,16 @@ def _sum_of(kind: TensorType, sums: Array, index: Value, group: Index) -> Value:
 
 
 def _add_block(
-    kind: TensorType, total: Array, products: Value, factors: Sequence[Value], sums: Array, index: Value
+    kind: TensorType, totals: Array, products: Array, factors: Sequence[Value], sums: Array, index: Value
 ) -> None:
-    """Adds one token's integer ``products`` with a block, times the scales, and the offsets' share, to ``total``."""
-    result = products * factors[0]
-    if kind.has_offset:
-        weighted = zeros() if kind.subscales else _sum_of(kind, sums, index, 0)
-        for group, suboffsets in enumerate(factors[2:]):
-            # The product is exact in float32, so FMA gives the same bits as the two operations.
-            own = _sum_of(kind, sums, index, group).splat(PANEL)
-            weighted = fma(suboffsets, own, weighted) if target().fma else suboffsets * own + weighted
-        result += weighted * factors[1]
-    total.store(0, total.load(0, PANEL) + result)
+    """Adds each token's integer ``products`` with a block, times the scales, and the offsets' share, to its row of ``totals``."""
+    for row in loop(0, totals.size(0)):
+        result = products[row].load(0, PANEL).cast("sitofp", F32) * factors[0]
+        if kind.has_offset:
+            weighted = zeros() if kind.subscales else _sum_of(kind, sums[row], index, 0)
+            for group, suboffsets in enumerate(factors[2:]):
+                # The product is exact in float32, so FMA gives the same bits as the two operations.
+                own = _sum_of(kind, sums[row], index, group).splat(PANEL)
+                weighted = fma(suboffsets, own, weighted) if target().fma else suboffsets * own + weighted
+            result += weighted * factors[1]
+        totals[row].store(0, totals[row].load(0, PANEL) + result)

@@ -1,6 +1,6 @@
 """Dot products of a few rows with a panel of columns: the inner loop of matrix multiplications and of attention.
 
-It is the only code that differs between targets. Each lane holds one column's sum. Integer sums cannot overflow, so their order is free;
+The code differs between targets. Each lane holds one column's sum. Integer sums cannot overflow, so their order is free;
 float sums go through the elements one by one.
 
 A *panel* holds :data:`PANEL` columns as [length / pair, PANEL, pair], where ``pair`` is 2 for integers and 1 for floats. Its steps along
@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dcnr.kernels.arithmetic import fma, widen
+from dcnr.kernels.arithmetic import at_most, fma, widen
 from dcnr.kernels.language import (
     BYTES,
     F32,
@@ -26,11 +26,14 @@ from dcnr.kernels.language import (
     Value,
     Variable,
     concatenate,
+    constant,
     emit,
     intrinsic,
     loop,
     moved,
     prefetch,
+    repeat,
+    select,
     target,
     when,
     zeros,
@@ -79,6 +82,16 @@ def cases(count: Value, possible: Sequence[int]) -> Iterator[int]:
             yield case
 
 
+def row_tiles(rows: Value, most: int) -> Iterator[tuple[Value, Value]]:
+    """Loops over ``rows`` in tiles of at most ``most``, and yields each one's first row and height. The last two share their rows evenly."""
+    done = Variable(constant(0))
+    with repeat(lambda: done.get() < rows):
+        left = rows - done.get()
+        height = select(left <= most, left, at_most((left + 1) // 2, most))
+        yield done.get(), height
+        done.add(height)
+
+
 def dots(
     planes: Array, rows: Sequence[Array], length: Index, prefetcher: Prefetcher, width: int = PANEL
 ) -> list[Value]:
@@ -104,10 +117,7 @@ def dots(
                 starts = (step * (PANEL * pair) + (first + columns * index) * pair for index in range(registers))
                 weights = [planes[plane].load(start, columns * pair) for start in starts]
                 weights = [part.cast("sext", I16) if part.kind == I8 else widen(part) for part in weights]
-                for row, row_sums in zip(rows, sums, strict=True):
-                    word = row_word(row, step * count + plane)
-                    for part, part_sums in zip(weights, row_sums, strict=True):
-                        part_sums.add(part, word)
+                add_step(sums, weights, rows, step * count + plane)
             prefetcher.pointer.set(moved(prefetcher.pointer.get(), (prefetcher.pace_bytes + (passes - 1)) // passes))
         for result, row_sums in zip(results, sums, strict=True):
             totals = [part_sums.totals() for part_sums in row_sums]
@@ -115,9 +125,14 @@ def dots(
     return [concatenate(result) for result in results]
 
 
-def row_word(row: Array, index: Index) -> Value:
-    """Returns four bytes of a row, a float32 or a pair of int16, repeated to fill a register."""
-    return Array(row.pointer, I32, ()).load(index).splat(target().vector_bytes // 4).view(row.kind)
+def add_step(
+    sums: Sequence[Sequence[RegisterSums]], weights: Sequence[Value], rows: Sequence[Array], step: Index
+) -> None:
+    """Adds the products of registers of ``weights`` with one step of each row, a float32 or a pair of int16, to that row's ``sums``."""
+    for row, row_sums in zip(rows, sums, strict=True):
+        word = Array(row.pointer, I32, ()).load(step).splat(target().vector_bytes // 4).view(row.kind)
+        for part, part_sums in zip(weights, row_sums, strict=True):
+            part_sums.add(part, word)
 
 
 class RegisterSums:
@@ -128,7 +143,7 @@ class RegisterSums:
         self._sums = Variable(zeros(kind, self._columns if target().x86 or kind == F32 else 2 * self._columns))
 
     def add(self, weights: Value, x: Value) -> None:
-        """Adds the products of a step of the columns with a :func:`row_word`."""
+        """Adds the products of a step of the columns with that of a row, which is repeated to fill ``x``."""
         sums = self._sums.get()
         if x.kind == F32:
             sums = fma(weights, x, sums)

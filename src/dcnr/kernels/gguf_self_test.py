@@ -35,6 +35,8 @@ KNOWN_ANSWERS: Final = {
 }
 """The digests of each type's forward and backward product. Fingerprints and numeric classes stand for them, so they never change."""
 _TOKENS: Final = (1, 2, 3, 4, 39)
+_FURTHER_TOKENS: Final = range(5, 17)
+"""Numbers of tokens that reach the code for all other heights of a tile. They must repeat the rows of the largest product."""
 _OUTPUTS, _WIDTH = 270, 544
 
 
@@ -80,6 +82,12 @@ def known_answer(tensor_type: str, target: Target, backward: bool) -> str:
     for tokens in _TOKENS:
         program(tokens)
         digest.update(y[:tokens].tobytes())
+    expected = y.copy()
+    for tokens in _FURTHER_TOKENS:
+        y[:] = 0
+        program(tokens)
+        if y[:tokens].tobytes() != expected[:tokens].tobytes():
+            return f"other bits for {tokens} tokens"
     return digest.hexdigest()[:12]
 
 

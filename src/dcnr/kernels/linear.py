@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from dcnr.kernels.arithmetic import at_most, int16_scale, largest_magnitude, to_int16, total
+from dcnr.kernels.arithmetic import int16_scale, largest_magnitude, to_int16, total
 from dcnr.kernels.binding import blocks, kernel
-from dcnr.kernels.dots import Prefetcher, cases, dots, most_rows, step_bytes
+from dcnr.kernels.dots import Prefetcher, cases, dots, most_rows, row_tiles, step_bytes
 from dcnr.kernels.language import (
     BYTES,
     F32,
@@ -18,7 +18,6 @@ from dcnr.kernels.language import (
     loop,
     moved,
     prefetch,
-    repeat,
     scratch,
     select,
     zeros,
@@ -87,16 +86,12 @@ def matmul(
     # Several tiles prefetch the next panel evenly while they compute with this one.
     distance = select(tiles > 1, groups * (BLOCK * BYTES[weights.kind]), _PREFETCH_BYTES)
     pace = (tiles + (step_bytes(weights.kind) - 1)) // tiles
-    done = Variable(constant(0))
     for panel in loop(first, end):
         prefetcher = Prefetcher(Variable(moved(weights[0, panel].pointer, distance)), pace)
-        done.set(constant(0))
-        with repeat(lambda: done.get() < rows):
-            row = done.get()
-            count = select(rows - row < tile, at_most(rows - row, 4), tile)
+        for row, count in row_tiles(rows, tile):
             for index in loop(0, count):
                 sums[index].store(0, zeros())
-            for height in cases(count, sorted({1, 2, 3, 4, tile})):
+            for height in cases(count, range(1, tile + 1)):
                 for group in loop(0, groups):
                     planes = Array(weights[0, panel, group].pointer, weights.kind, (PLANES, BLOCK), weights.stride)
                     products = dots(planes, [x[row + index, group] for index in range(height)], GROUP, prefetcher)
@@ -110,4 +105,3 @@ def matmul(
                 y[row + index].write(
                     panel * PANEL, sums[index].load(0, PANEL) * scale + offset + bias[panel].load(0, PANEL)
                 )
-            done.add(count)
