@@ -31,6 +31,7 @@ class Over(Exception):
 class Process:
     """Its time passes when it computes, waits, or gets something from another part."""
 
+    lost = ()
     context, position_bytes, max_tokens = 2000, 1, 128
     backend, kv_cache = Backend(target=None), SimpleNamespace(free=lambda slot: None)
 
@@ -76,12 +77,12 @@ class Process:
     # --- output ---
 
     def write(self, data):
-        """The other part of the model only answers for the first group."""
+        """The other part of the model loses the batches in ``lost``."""
         kind, _, _ = frames.unpack(data[: frames.HEAD_BYTES])
         if kind == frames.PART:
             group, work, _ = unpack_batch(data[frames.HEAD_BYTES :])
-            if group == 0:
-                self.now += 0.1
+            if group not in self.lost:
+                self.now = self.answered_at = self.now + 0.125
                 self.inbox.append((frames.PART, 0, pack_sampled(group, [(7, None) for _ in work.queries])))
 
     def flush(self):
@@ -89,7 +90,14 @@ class Process:
 
 
 def ask(prompt, answer):
-    return Ask(serving="", token="", prompt=(5,) * prompt, max_tokens=answer, sampling=Sampling(temperature=0.0))
+    return Ask(
+        serving="",
+        token="",
+        prompt=(5,) * prompt,
+        max_tokens=answer,
+        sampling=Sampling(temperature=0.0),
+        no_drafts=True,
+    )
 
 
 @pytest.mark.parametrize(("rows_per_s", "most"), [(10.0, 30), (1000.0, LIMITS.prefill_token_budget)])
@@ -151,8 +159,10 @@ def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):
     assert LIMITS.engine_step_s - 2 * LIMITS.response_keepalive_s <= times[-1] - times[0] < LIMITS.engine_step_s
 
 
-def test_a_lost_part_is_noticed_while_other_answers_go_on(monkeypatch):
+@pytest.mark.parametrize("lost", [[1], [20], range(20, 100)], ids=["a chunk", "a decode step", "all further batches"])
+def test_a_lost_part_is_noticed_while_other_answers_go_on(monkeypatch, lost):
     process = Process(monkeypatch, 1e6, parts=2)
+    process.lost = lost
     with pytest.raises(Unavailable, match="another pipeline stage of the model does not answer"):
         process.run(ask(10, 1000), ask(10, 1000))
-    assert process.now < LIMITS.stage_silence_s + 1
+    assert process.now - process.answered_at < LIMITS.stage_silence_s + 1

@@ -75,7 +75,7 @@ def scores(chunks):
 def uncached(runner, one):
     """The response from an empty cache, with other chunks than a scheduler with snapshots chooses."""
     engine = Engine(slots=range(1), kv_tokens=512, context=512, limits=LIMITS)
-    return scores(responses(engine, [runner], [one])[0])
+    return scores(responses(engine, [runner], [replace(one, no_drafts=True)])[0])
 
 
 @pytest.mark.parametrize("parts", [(), STAGES], ids=["whole", "split"])
@@ -143,21 +143,9 @@ def test_the_slots_follow_from_the_memory_and_fill_it(loaded, share, slots, sequ
     assert (runner.slots, reports[0]["slots"]) == (slots, sequences)
 
 
-def test_among_equally_busy_engines_a_conversation_gets_the_one_with_its_snapshot(loaded):
-    runners = [loaded(parts=STAGES, part=part, positions=6144) for part in (0, 1)]
-    loop = EngineLoop(runners[0], pipes=None, codec=None)
-    responses(loop._engines[1], runners, [ask(TEXT[:100])])
-    for number, prompt in enumerate((TEXT[:150], TEXT[:160])):
-        loop._accept(number, ask(prompt), 0)
-        assert [len(engine.requests) for engine in loop._engines] == [number, 1]
-
-
-def test_a_long_conversation_gets_the_engine_with_its_snapshot_until_that_is_full(loaded):
+def test_in_a_split_model_all_requests_share_the_snapshots(loaded):
     runners = [loaded(parts=STAGES, part=part, positions=10240) for part in (0, 1)]
-    loop = EngineLoop(runners[0], pipes=None, codec=None)
-    responses(loop._engines[1], runners, [ask(TEXT[:300])])
-    loads = []
-    for number in range(3):
-        loop._accept(number, ask(TEXT[:350]), 0)
-        loads.append([len(engine.requests) for engine in loop._engines])
-    assert loads == [[0, 1], [0, 2], [1, 2]]
+    engine = EngineLoop(runners[0], pipes=None, codec=None)._engine
+    responses(engine, runners, [ask(TEXT[:300])])
+    found = responses(engine, runners, [ask((*TEXT[:290], *TEXT[start : start + 30])) for start in range(3)])
+    assert [chunks[0].cached for chunks in found] == [284] * 3

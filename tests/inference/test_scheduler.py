@@ -25,7 +25,9 @@ def alone(prompt, length, stop=STOP):
 
 
 class Model:
-    def __init__(self, blocks=40, slots=6, max_num_seqs=3, token_budget=24, mixed_token_budget=6, snapshots=0):
+    def __init__(
+        self, blocks=40, slots=6, max_num_seqs=3, token_budget=24, mixed_token_budget=6, snapshots=0, stages=1
+    ):
         """With ``snapshots``, the model has state per sequence: the tokens that a slot has seen."""
         self.blocks = blocks
         self.scheduler = Scheduler(
@@ -36,14 +38,21 @@ class Model:
             token_budget=token_budget,
             mixed_token_budget=mixed_token_budget,
             snapshot_slots=range(slots, slots + snapshots),
+            rollback_slot=slots + snapshots if snapshots else None,
+            stages=stages,
         )
-        self.caches = [[] for _ in range(slots + snapshots)]
+        self.caches = [[] for _ in range(slots + snapshots + 1)]
         self.states = [[] for _ in self.caches] if snapshots else None
         self.computed, self.logits = 0, set()
 
     def step(self):
         """What is complete, and why; ``None`` = there was nothing to do."""
-        step = self.scheduler.schedule()
+        results = self.compute()
+        return None if results is None else self.deliver(results)
+
+    def compute(self, chunk=None, drafts=None):
+        """Runs the next step. Returns each row with logits, and the text that the KV cache had for it."""
+        step = self.scheduler.schedule(chunk, drafts)
         if step is None:
             return None
         for slot in step.frees:
@@ -62,16 +71,20 @@ class Model:
                 assert self.states[slot] == self.caches[slot], "the state is that of other tokens"
         assert sum(-(-len(cache) // BLOCK) for cache in self.caches) <= self.blocks
         self.computed += len(step.rows)
-        drawn = []
-        for row, answer, position in step.logits:
-            assert (answer, position) not in self.logits, "logits are given out once, also after a preemption"
-            self.logits.add((answer, position))
-            slot, place, token = step.rows[row]
-            assert (place, token) == (position, answer.token_ids[position])
-            if position + 1 == len(answer.token_ids):
-                assert self.caches[slot] == answer.token_ids
-                drawn.append(following(self.caches[slot]))
-        return self.scheduler.postprocess(step, drawn)
+        assert all(step.rows[row.row][1] == row.position for row in step.logits)
+        return [(row, self.caches[step.rows[row.row][0]][: row.position + 1]) for row in step.logits]
+
+    def deliver(self, results):
+        finished = {}
+        for row, text in results:
+            if not row.valid:
+                continue
+            assert (row.seq, row.position) not in self.logits, "logits are given out once, also after a preemption"
+            self.logits.add((row.seq, row.position))
+            assert text == (row.seq.token_ids if row.extends else row.seq.token_ids[: row.position + 1])
+            if finish := self.scheduler.postprocess(row, following(text)):
+                finished[row.seq] = finish
+        return finished
 
     def finish(self):
         done = {}
@@ -175,6 +188,24 @@ def test_nobody_waits_for_a_long_prompt():
     assert model.finish().keys() == {writing, long}
 
 
+def test_simultaneous_prompts_finish_one_after_the_other_and_the_shortest_first():
+    model = Model(token_budget=16)
+    seqs = [model.scheduler.add([token] * size, size + 1) for token, size in enumerate((48, 32, 32))]
+    finished_after = {}
+    while (done := model.step()) is not None:
+        finished_after |= dict.fromkeys(done, model.computed)
+    assert [finished_after[seq] for seq in seqs] == [112, 32, 64]
+
+
+def test_a_stream_of_short_prompts_does_not_starve_a_long_one():
+    model = Model(token_budget=16)
+    long = model.scheduler.add([0] * 64, 65)
+    for token in range(1, 33):
+        model.scheduler.add([token] * 16, 17)
+        model.step()
+    assert long.ended
+
+
 def test_a_large_answer_is_not_overtaken_while_it_waits_for_memory():
     model = Model(blocks=20)
     model.scheduler.add([0] * 90, 100)
@@ -203,7 +234,8 @@ def test_prompt_logprobs_take_few_rows_with_logits_in_a_step():
     while (step := scheduler.schedule()) is not None:
         assert len(step.logits) <= 32
         wanted += [row.seq for row in step.logits]
-        scheduler.postprocess(step, [])
+        for row in step.logits:
+            scheduler.postprocess(row, 1)
     assert [wanted.count(seq) for seq in sequences] == [99, 99, 10]
 
 

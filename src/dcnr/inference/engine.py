@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 
 from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.inference.constraints.matcher import GrammarMatcher
+from dcnr.inference.drafts import choose_drafts, extend_draft, with_recomputation
 from dcnr.inference.model_runner import Batch, ModelRunner
+from dcnr.inference.prompt_lookup import Guess, PromptLookup
 from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.inference.scheduler import LogitsRow, Scheduler, SchedulerOutput, Sequence
+from dcnr.inference.speeds import Speeds
 from dcnr.inference_types import Answered, Ask, TokenLogprobs
 from dcnr.kernels.attention import PAGE
 
 Outputs = list[tuple[int, Answered]]
 """The response chunks of one step, each with the id of its request."""
-_REQUEST_TOKENS = 256
-"""Prompt tokens that a snapshot must save for a request to prefer an engine that has one more request."""
+_LEAST_SLOTS_FOR_ROLLBACK = 8
+"""Slots from which a model with state per sequence spares one for drafts. With fewer, a snapshot saves more."""
+_RECENT_REQUESTS = 32
+"""Number of requests from which the typical lengths of prompts and completions are taken."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -26,21 +35,49 @@ class _Request:
     replica: int
     resample: int
     matcher: GrammarMatcher | None
+    lookup: PromptLookup | None
+    """The source of the request's drafts; ``None`` = it gets none."""
+    draft_masks: list[bytes] = field(default_factory=list)
+    """The grammar's mask after each token of the draft, while that is being scheduled."""
     has_output: bool = False
-    failed: bool = False
+
+    def guesses(self) -> Iterator[Guess]:
+        return self.lookup.guesses() if self.lookup else iter(())
 
 
-def _salt(ask: Ask, replica: int) -> str:
-    return f"{replica} {ask.cache_salt}"  # Keys, values and state depend on the adapter.
+@dataclass(slots=True)
+class _Chunk:
+    """The outputs of one step for one request."""
+
+    tokens: list[int] = field(default_factory=list)
+    logprobs: list[TokenLogprobs] = field(default_factory=list)
+    prompt_logprobs: list[TokenLogprobs] = field(default_factory=list)
+    finish: str = ""
 
 
 class Engine:
     """Serves requests with continuous batching. It uses the given ``slots`` of the KV cache, with memory for ``kv_tokens`` in all."""
 
-    def __init__(self, *, slots: range, kv_tokens: int, context: int, limits: Limits, stateful: bool = False) -> None:
-        """``stateful``: the model has state per sequence. Three of five slots then hold snapshots: one for each sequence, and earlier ones."""
+    def __init__(
+        self,
+        *,
+        slots: range,
+        kv_tokens: int,
+        context: int,
+        limits: Limits,
+        stateful: bool = False,
+        stages: int = 1,
+        clock: Callable[[], float] = time.perf_counter,
+    ) -> None:
+        """``stateful``: the model has state per sequence. Three of five slots then hold snapshots: one for each sequence, and earlier ones.
+        ``stages``: the number of pipeline stages. ``clock`` times the steps, which influences their sizes, but no output."""
+        self._limits, self._stateful, self._stages, self._clock = limits, stateful, stages, clock
         count = round(2 * len(slots) / 5) if stateful else len(slots)
-        self.max_num_seqs = min(limits.max_num_seqs, count)
+        self.max_num_seqs = min(stages * limits.max_num_seqs, count)
+        rollback_slot = None
+        if stateful and len(slots) >= _LEAST_SLOTS_FOR_ROLLBACK:
+            slots, rollback_slot = slots[:-1], slots[-1]
+        self._can_draft = not stateful or rollback_slot is not None
         self.scheduler = Scheduler(
             slots=slots[:count],
             num_blocks=kv_tokens // PAGE,
@@ -49,19 +86,41 @@ class Engine:
             token_budget=limits.prefill_token_budget,
             mixed_token_budget=limits.mixed_prefill_token_budget,
             snapshot_slots=slots[count:],
+            rollback_slot=rollback_slot,
+            stages=stages,
         )
         self.max_model_len = min(context, self.scheduler.max_model_len)
         self.requests: dict[Sequence, _Request] = {}
         """The running and waiting requests."""
-        self._in_flight: SchedulerOutput | None = None
-        self._deferred_aborts: list[int] = []
+        self.recent: deque[tuple[int, int]] = deque(maxlen=_RECENT_REQUESTS)
+        """The numbers of uncached prompt tokens and of generated tokens of the last requests."""
+        self.speeds = Speeds(stages, limits)
+        self._in_flight: deque[tuple[SchedulerOutput, float]] = deque()
+        """The steps without a result, the oldest first, each with its start time."""
+        self._stalled = False
+        """Whether all running sequences wait for results."""
         self.failures: dict[int, str] = {}
         """The reasons for which requests were dropped, by their ids. The caller removes the entries that it has reported."""
 
     @property
     def ready(self) -> bool:
-        """Whether a step can be scheduled: there are requests, and no step is in flight."""
-        return bool(self.requests) and self._in_flight is None
+        """Whether :meth:`schedule` may be called: there are requests, and the pipeline has room for a step."""
+        return bool(self.requests) and not self._stalled and len(self._in_flight) < self._pipeline_depth()
+
+    def _pipeline_depth(self) -> int:
+        """The most steps in flight: one for each stage, and one for each link unless others would have to queue behind them."""
+        steps = [step for step, _ in self._in_flight]
+        decoding = {row.seq for step in steps for row in step.logits if row.extends}
+        if self._stages == 1 or (decoding and len(self.requests) > 1):
+            return self._stages
+        if sum(step.prefill_tokens for step in steps) > self._limits.prefill_step_s * self.speeds.prefill_per_s:
+            return self._stages
+        return 2 * self._stages
+
+    @property
+    def waiting_since(self) -> float:
+        """The time since which the oldest step in flight is the next to finish; infinity = there is none."""
+        return max(self._in_flight[0][1], self.speeds.finished_at) if self._in_flight else math.inf
 
     def add_request(
         self, id: int, ask: Ask, resample: int = 0, matcher: GrammarMatcher | None = None, replica: int = 0
@@ -76,37 +135,91 @@ class Engine:
         logits_from = len(ask.prompt) - resample if resample else 0 if ask.prompt_logprobs else None
         if max_len == len(ask.prompt) and (logits_from is None or max_len == 1):
             return False
-        salt = _salt(ask, replica)
+        salt = f"{replica} {ask.cache_salt}"  # Keys, values and state depend on the adapter.
         seq = self.scheduler.add(
             ask.prompt, max_len, ask.stop, logits_from=logits_from, cache_salt=salt, given=ask.given
         )
-        self.requests[seq] = _Request(id=id, ask=ask, replica=replica, resample=resample, matcher=matcher)
+        lookup = PromptLookup(ask.prompt) if self._can_draft and not ask.no_drafts and not resample else None
+        self.requests[seq] = _Request(
+            id=id, ask=ask, replica=replica, resample=resample, matcher=matcher, lookup=lookup
+        )
+        self._stalled = False
         return True
 
-    def cost_of(self, ask: Ask, replica: int) -> tuple[bool, int]:
-        """Ranks the engines of a split model for a request: by whether it would wait, then by their load less a snapshot's saving."""
-        saved = self.scheduler.snapshots.longest(_salt(ask, replica), [*ask.prompt])
-        return len(self.requests) >= self.max_num_seqs, _REQUEST_TOKENS * len(self.requests) - saved
-
     def abort_request(self, id: int) -> None:
-        """Drops a request, unless it has finished already. While a step is in flight, this takes effect after it."""
-        if self._in_flight is not None:
-            self._deferred_aborts.append(id)
-            return
+        """Drops a request, unless it has finished already."""
         for seq in [seq for seq, request in self.requests.items() if request.id == id]:
             self.scheduler.abort(seq)
-            del self.requests[seq]
+            self._remove(seq)
+
+    def _remove(self, seq: Sequence) -> None:
+        """Forgets a request that has ended. An aborted one counts as work too, because a client ends it at a stop string."""
+        request = self.requests.pop(seq)
+        if generated := len(seq.token_ids) - len(request.ask.prompt):
+            self.recent.append((max(len(request.ask.prompt) - seq.num_cached_tokens, 1), generated))
 
     def step(self, runner: ModelRunner, max_prefill_tokens: int | None = None) -> tuple[Batch, Outputs]:
         """Runs one step of a whole model. With pipeline stages, the loop calls :meth:`schedule` and :meth:`postprocess` itself."""
         batch = self.schedule(max_prefill_tokens)
+        assert batch is not None
         sampled = runner.sample(batch, runner.forward(batch))
         return batch, self.postprocess(sampled)
 
-    def schedule(self, max_prefill_tokens: int | None = None) -> Batch:
-        """Returns the batch of the next step. The engine must be :attr:`ready`."""
-        scheduled = self._in_flight = self.scheduler.schedule(max_prefill_tokens)
-        assert scheduled is not None
+    def schedule(self, max_prefill_tokens: int | None = None) -> Batch | None:
+        """Returns the batch of the next step, or ``None`` if that needs the result of one in flight. The engine must be :attr:`ready`."""
+        started_at = self._clock()
+        drafts = {seq: self._within_grammar(seq, draft) for seq, draft in self._drafts().items() if draft}
+        scheduled = self.scheduler.schedule(max_prefill_tokens, drafts)
+        self._stalled = scheduled is None
+        batch = None
+        if scheduled is not None:
+            self._in_flight.append((scheduled, started_at))
+            batch = self._batch(scheduled)
+        for id in self.failures:
+            self.abort_request(id)
+        return batch
+
+    def _drafts(self) -> dict[Sequence, list[int]]:
+        """Chooses the next step's drafts. There are none beside a prefill or in a full batch, which leave no arithmetic unused."""
+        room, costs = self._limits.max_num_seqs - len(self.requests), self.speeds.row_costs.by_rows
+        if room <= 0 or self.scheduler.backlog():
+            return {}
+        if self._stateful:  # There is one slot for a rollback.
+            if len(self.requests) > 1 or self._in_flight:
+                return {}
+            costs = with_recomputation(costs)
+        if decoding := self.scheduler.decoding():
+            guesses = [self.requests[seq].guesses() for seq in decoding]
+            return dict(zip(decoding, choose_drafts(guesses, costs, room), strict=True))
+        if len(self.requests) > 1:
+            return {}
+        ((seq, request),) = self.requests.items()  # It would leave the first stage idle.
+        return {seq: extend_draft(request.guesses(), seq.draft, costs)}
+
+    def _within_grammar(self, seq: Sequence, tokens: list[int]) -> list[int]:
+        """Returns as many of the further draft ``tokens`` as the request's grammar allows, and keeps their masks."""
+        request = self.requests[seq]
+        if request.matcher is None:
+            return tokens
+        if not self._mask(seq, len(seq.token_ids)):
+            return []
+        request.draft_masks = request.matcher.draft_masks(seq.draft + tokens)
+        return tokens[: max(len(request.draft_masks) - len(seq.draft), 0)]
+
+    def _mask(self, seq: Sequence, position: int) -> bytes:
+        """The tokens that a request's grammar allows at a position; empty = all. An error is added to :attr:`failures`."""
+        request = self.requests[seq]
+        if request.matcher is None or request.id in self.failures:
+            return b""
+        if position > len(seq.token_ids):
+            return request.draft_masks[position - len(seq.token_ids) - 1]
+        try:
+            return request.matcher.mask_at(seq.token_ids, position)
+        except UsageError as error:
+            self.failures[request.id] = str(error)
+            return b""
+
+    def _batch(self, scheduled: SchedulerOutput) -> Batch:
         running = ((slot.number, self.requests[seq].replica) for seq, slot in self.scheduler.running.items())
         return Batch(
             frees=scheduled.frees,
@@ -125,56 +238,49 @@ class Engine:
             return TokenQuery(position=position, known=token_ids[position], logprobs=top, sampling=sampling)
         prompt_len = len(ask.prompt) - ask.given
         penalised = (sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty) != (1, 0, 0)
-        mask = b""
-        if request.matcher is not None and not request.failed:
-            try:
-                mask = request.matcher.next_mask(token_ids[row.position])
-            except UsageError as error:
-                request.failed, self.failures[request.id] = True, str(error)
-                self._deferred_aborts.append(request.id)
         return TokenQuery(
             position=position,
             known=-1,
             logprobs=ask.logprobs,
             sampling=sampling,
             prompt=token_ids[:prompt_len] if penalised else (),
-            answer=token_ids[prompt_len:position] if penalised else (),
+            answer=(token_ids + row.seq.draft)[prompt_len:position] if penalised else (),
             suppressed=ask.stop if position - prompt_len < ask.min_tokens else (),
             logit_bias=ask.constraint.logit_bias if ask.constraint else (),
-            mask=mask,
+            mask=self._mask(row.seq, position),
         )
 
     def postprocess(self, sampled: list[Sampled]) -> Outputs:
-        """Ends the engine's step: appends the ``sampled`` tokens, one per query of its batch, and returns the requests' new chunks."""
-        scheduled, self._in_flight = self._in_flight, None
-        assert scheduled is not None
-        new_tokens: dict[Sequence, int] = {}
-        resampled: dict[Sequence, list[int]] = {}
-        logprobs: dict[Sequence, list[TokenLogprobs]] = {}
+        """Ends the oldest step in flight: takes the ``sampled`` tokens, one per query of its batch, and returns the requests' new chunks."""
+        scheduled, started_at = self._in_flight.popleft()
+        self.speeds.record(scheduled, started_at, self._clock())
+        self._stalled = False
+        chunks: dict[Sequence, _Chunk] = {}
         for (token, logprob), row in zip(sampled, scheduled.logits, strict=True):
-            if row.extends:
-                new_tokens[row.seq] = token
-            elif self.requests[row.seq].resample:
-                resampled.setdefault(row.seq, []).append(token)
+            if not row.valid:
+                continue
+            request, chunk = self.requests[row.seq], chunks.setdefault(row.seq, _Chunk())
+            chunk.finish = self.scheduler.postprocess(row, token)
+            if row.extends or request.resample:
+                chunk.tokens.append(token)
+            if row.extends and request.lookup:
+                request.lookup.append(token)
             if logprob is not None:
-                logprobs.setdefault(row.seq, []).append(logprob)
-        finished = self.scheduler.postprocess(scheduled, new_tokens.values())
-        outputs = []
-        for seq in dict.fromkeys((*new_tokens, *resampled, *logprobs, *finished)):
-            request, scores = self.requests[seq], logprobs.get(seq, [])
-            prompt_scores = len(scores) - (seq in new_tokens and request.ask.logprobs >= 0)
-            chunk = Answered(
-                tokens=(new_tokens[seq],) if seq in new_tokens else tuple(resampled.get(seq, ())),
-                logprobs=tuple(scores[prompt_scores:]),
-                finish=finished.get(seq, ""),
-                cached=0 if request.has_output else seq.num_cached_tokens,
-                prompt_logprobs=tuple(scores[:prompt_scores]),
-            )
-            if not request.failed:
-                outputs.append((request.id, chunk))
-            request.has_output = True
-            if seq in finished:
-                del self.requests[seq]
-        while self._deferred_aborts:
-            self.abort_request(self._deferred_aborts.pop(0))
-        return outputs
+                (chunk.logprobs if row.extends else chunk.prompt_logprobs).append(logprob)
+        return [self._output(seq, chunk) for seq, chunk in chunks.items()]
+
+    def _output(self, seq: Sequence, chunk: _Chunk) -> tuple[int, Answered]:
+        request = self.requests[seq]
+        answered = Answered(
+            tokens=tuple(chunk.tokens),
+            logprobs=tuple(chunk.logprobs),
+            finish=chunk.finish,
+            cached=0 if request.has_output else seq.num_cached_tokens,
+            prompt_logprobs=tuple(chunk.prompt_logprobs),
+            drafted=seq.num_drafted_tokens if chunk.finish else 0,
+            accepted=seq.num_accepted_tokens if chunk.finish else 0,
+        )
+        request.has_output = True
+        if chunk.finish:
+            self._remove(seq)
+        return request.id, answered

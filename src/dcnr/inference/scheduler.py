@@ -7,12 +7,18 @@ is left, a sequence is preempted and later recomputed, which gives the same toke
 The sequences with one cache salt, such as a person's, are a *tenant*. Tenants share the batch equally: the one that runs the fewest is
 admitted first, and the one that runs the most is preempted, also to admit another's. Within that order, it is first come, first served.
 
+Several steps may be in flight in a pipeline. Each stage runs them in order, so a token counts as computed once it is scheduled, and a
+prompt's next chunk need not wait for a result. A *draft* is a chunk of guessed tokens: each of its rows samples a token as usual, and
+at the first that differs from the guess, the sequence is cut back, and its later rows in flight are ignored.
+
 For a model with state per sequence, a slot also has the state after its computed tokens. Prefill chunks then end where a later request is
-likely to branch off, and the state there is kept in a snapshot.
+likely to branch off, and the state there is kept in a snapshot. The state before a draft is kept too: a rollback restores it, and
+the accepted tokens are computed again.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -25,6 +31,8 @@ _MIN_COPY_TOKENS = 16
 """A cached prefix is copied from another slot if that saves this many tokens. A copy costs as much as computing a few."""
 _MAX_LOGITS = 32
 """Rows with logits at which a step takes no more for prompt logprobs or audits. With a large vocabulary, each needs megabytes."""
+_OLDEST_PROMPT_TURN = 8
+"""Every so many steps, the oldest prompt is prefilled first, so that a stream of shorter ones cannot starve it."""
 _GENERATION_PROMPT_TOKENS = 16
 """Last tokens of a prompt that the next turn may lack: chat templates remove the reasoning block, which the generation prompt opens."""
 _MESSAGE_TOKENS = 256
@@ -50,8 +58,15 @@ class Sequence:
     """Number of prompt tokens that were found in the prefix cache."""
     appended: bool = False
     """Whether the prompt begins with the whole prompt of the sequence whose slot it has taken over, as after a tool call."""
-    last_prefill_step: int = 0
-    """The newest step that had a prefill chunk of this sequence. The sequence that has waited longest gets the next chunk."""
+    last_step: int = 0
+    """The newest step that had rows of this sequence."""
+    draft: list[int] = field(default_factory=list)
+    """The guessed tokens after ``token_ids`` that are in flight."""
+    rollbacks: int = 0
+    """How often the sequence was cut back. Tokens are only sampled from rows that were scheduled since the last time."""
+    num_drafted_tokens: int = 0
+    num_accepted_tokens: int = 0
+    ended: bool = False
 
     @property
     def num_needed_tokens(self) -> int:
@@ -65,11 +80,14 @@ class LogitsRow(NamedTuple):
     row: int
     seq: Sequence
     position: int
+    extends: bool
+    """Whether the token after the row was unknown when it was scheduled, so that it is sampled and appended."""
+    rollbacks: int
 
     @property
-    def extends(self) -> bool:
-        """Whether the row is the sequence's last token, so that a new token is sampled and appended."""
-        return self.position + 1 == len(self.seq.token_ids)
+    def valid(self) -> bool:
+        """Whether the row's result is still needed, after those of all earlier rows."""
+        return not self.seq.ended and (not self.extends or self.rollbacks == self.seq.rollbacks)
 
 
 @dataclass(slots=True)
@@ -83,6 +101,8 @@ class SchedulerOutput:
     rows: list[tuple[int, int, int]] = field(default_factory=list)
     """Tokens to compute: slot, position, token id."""
     logits: list[LogitsRow] = field(default_factory=list)
+    prefill_tokens: int = 0
+    draft_tokens: int = 0
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -96,8 +116,9 @@ class _Slot:
     prompt_len: int = 0
     cache_salt: str = ""
     num_computed_tokens: int = 0
+    """Tokens that the KV cache has after the steps in flight, a draft included."""
     num_cache_tokens: int = 0
-    """Length of the slot in the KV cache. It exceeds ``num_computed_tokens`` from a takeover until the first write."""
+    """Length of the slot in the KV cache. It exceeds ``num_computed_tokens`` from a takeover or a rollback until the next write."""
     num_blocks: int = 0
     """Blocks that the slot holds or has reserved. The KV cache never has more in it."""
     released_step: int = 0
@@ -105,7 +126,7 @@ class _Slot:
 
 
 class Scheduler:
-    """Chooses the tokens of each step. :meth:`schedule` and :meth:`postprocess` alternate; other calls come between steps."""
+    """Chooses the tokens of each step. :meth:`postprocess` gets their results in the order of :meth:`schedule`."""
 
     def __init__(
         self,
@@ -117,14 +138,20 @@ class Scheduler:
         token_budget: int,
         mixed_token_budget: int,
         snapshot_slots: range = range(0),
+        rollback_slot: int | None = None,
+        stages: int = 1,
     ) -> None:
         """``token_budget``: prefill tokens per step; ``mixed_token_budget``: the same for a step in which other sequences decode.
-        ``snapshot_slots``: further slots, for a model with state per sequence and only then."""
+        ``snapshot_slots``: further slots, for a model with state per sequence and only then. ``rollback_slot``: one more, with which such a
+        model can have one draft in flight."""
         assert max_num_seqs <= len(slots) <= len(snapshot_slots or slots)
         self._slots = {number: _Slot(number=number) for number in slots}
         self._num_blocks, self._block_size, self._max_num_seqs = num_blocks, block_size, max_num_seqs
-        self._token_budget, self._mixed_token_budget = token_budget, mixed_token_budget
-        self._step, self._stateful, self.snapshots = 0, bool(snapshot_slots), Snapshots(snapshot_slots)
+        self._token_budget, self._mixed_token_budget, self._stages = token_budget, mixed_token_budget, stages
+        self._step, self._stateful, self.snapshots = 1, bool(snapshot_slots), Snapshots(snapshot_slots)
+        self._rollback_slot, self._rollback_length = rollback_slot, 0
+        self._next = SchedulerOutput()
+        """The next step, which keeps its evictions and rollbacks while it has no rows."""
         self.waiting: deque[Sequence] = deque()
         self.running: dict[Sequence, _Slot] = {}
         """The admitted sequences, the oldest first."""
@@ -158,6 +185,7 @@ class Scheduler:
 
     def abort(self, seq: Sequence) -> None:
         """Drops a sequence, unless it has finished already."""
+        seq.ended = True
         if seq in self.waiting:
             self.waiting.remove(seq)
         if (slot := self.running.get(seq)) is not None:
@@ -165,67 +193,124 @@ class Scheduler:
 
     # --- steps -------------------------------------------------------------------------------------------------
 
-    def schedule(self, max_prefill_tokens: int | None = None) -> SchedulerOutput | None:
-        """Returns the next step, or ``None`` if there is nothing to compute. ``max_prefill_tokens`` lowers the token budget."""
-        self._step += 1
-        output = SchedulerOutput()
-        # Continuous batching: waiting sequences join the batch at any step, and each decoding sequence gets one token in every step.
+    def decoding(self) -> list[Sequence]:
+        """The sequences that the next step decodes: its share of those that wait for no result, so that each stage gets a batch."""
+        missing = {seq: seq.num_needed_tokens - slot.num_computed_tokens for seq, slot in self.running.items()}
+        share = math.ceil(sum(count <= 1 for count in missing.values()) / self._stages)
+        return sorted((seq for seq, count in missing.items() if count == 1), key=lambda seq: seq.last_step)[:share]
+
+    def backlog(self) -> int:
+        """The number of prompt tokens that are still to be scheduled."""
+        missing = (seq.num_needed_tokens - slot.num_computed_tokens for seq, slot in self.running.items())
+        return sum(count for count in missing if count > 1) + sum(seq.num_needed_tokens for seq in self.waiting)
+
+    def schedule(
+        self, max_prefill_tokens: int | None = None, drafts: Mapping[Sequence, list[int]] | None = None
+    ) -> SchedulerOutput | None:
+        """Returns the next step, or ``None`` if nothing can be computed now. ``max_prefill_tokens`` lowers the token budget.
+
+        ``drafts``: guessed tokens that follow each sequence and its draft in flight. They are only allowed without a :meth:`backlog`.
+        """
+        assert not drafts or not self.backlog()
+        output, drafts = self._next, drafts or {}
+        # Continuous batching: waiting sequences join the batch at any step.
         if self._grow(output):
             self._admit(output)
-        prefilling = []
-        for seq, slot in self.running.items():
-            if seq.num_needed_tokens - slot.num_computed_tokens == 1:
-                self._add_rows(output, slot, seq, seq.num_needed_tokens)
-            else:
-                prefilling.append((seq, slot))
-        # Chunked prefill: prompts share a token budget, round robin, so that a long one does not stall the others.
-        token_budget = self._mixed_token_budget if output.rows else self._token_budget
+        for seq in dict.fromkeys((*self.decoding(), *drafts)):
+            if slot := self.running.get(seq):
+                self._extend_draft(output, slot, seq, drafts.get(seq, ()))
+                self._add_rows(output, slot, seq, seq.num_needed_tokens + len(seq.draft))
+        decodes = any(
+            seq.prompt_len < len(seq.token_ids) <= slot.num_computed_tokens for seq, slot in self.running.items()
+        )
+        token_budget = self._mixed_token_budget if output.rows or decodes else self._token_budget
         if max_prefill_tokens is not None:
             token_budget = min(token_budget, max_prefill_tokens)
-        for seq, slot in sorted(prefilling, key=lambda pair: pair[0].last_prefill_step):
-            if token_budget <= 0:
+        self._prefill(output, token_budget)
+        assert self.running or not self.waiting, "a sequence waits for memory that nobody will free"
+        if not output.rows:
+            return None
+        for number, position, _ in output.rows:
+            self._slots[number].num_computed_tokens = self._slots[number].num_cache_tokens = position + 1
+        for seq, slot in self.running.items():
+            # A slot that was taken over or cut back gives up its surplus with the next write.
+            slot.num_blocks = min(slot.num_blocks, self._blocks_for(max(slot.num_cache_tokens, seq.num_needed_tokens)))
+        self._next = SchedulerOutput()
+        self._step += 1
+        return output
+
+    def _extend_draft(self, output: SchedulerOutput, slot: _Slot, seq: Sequence, tokens: Iterable[int]) -> None:
+        """Adds guessed tokens to a sequence's draft, until one would end the sequence or need another sequence's memory."""
+        for token in tokens:
+            length = len(seq.token_ids) + len(seq.draft) + 1
+            if length >= seq.max_len or token in seq.stop_token_ids or not self._reserve(output, slot, length):
+                return
+            if self._stateful and not seq.draft:
+                assert self._rollback_slot is not None
+                self._rollback_length = slot.num_computed_tokens
+                output.copies.append((slot.number, self._rollback_slot, 0, slot.number))
+            seq.draft.append(token)
+            seq.num_drafted_tokens += 1
+            output.draft_tokens += 1
+
+    def _prefill(self, output: SchedulerOutput, token_budget: int) -> None:
+        """Chunked prefill: gives the token budget to the prompts with the least work left, which minimizes the mean time to first token."""
+        prompts = [seq for seq, slot in self.running.items() if seq.num_needed_tokens - slot.num_computed_tokens > 1]
+        if self._step % _OLDEST_PROMPT_TURN:
+            prompts.sort(key=lambda seq: seq.num_needed_tokens - self._longest_prefix(seq)[1])
+        for seq in prompts:
+            slot, left = self.running[seq], token_budget - output.prefill_tokens
+            if left <= 0:
                 break
             if seq.logits_from is not None and len(output.logits) >= _MAX_LOGITS:
                 continue
-            seq.last_prefill_step = self._step
             self._copy_prefix(output, slot, seq)
-            end = min(seq.num_needed_tokens, slot.num_computed_tokens + token_budget)
+            end = min(seq.num_needed_tokens, slot.num_computed_tokens + left)
             if seq.logits_from is not None:
                 end = min(end, max(slot.num_computed_tokens, seq.logits_from - 1) + _MAX_LOGITS - len(output.logits))
-            if end < seq.num_needed_tokens and (aligned := end - end % self._block_size) > slot.num_computed_tokens:
-                end = aligned
+            if slot.num_computed_tokens + self._block_size <= end < seq.num_needed_tokens:
+                end -= end % self._block_size
+                token_budget = 0  # The rest would only delay this prompt.
             end = self._plan_snapshots(output, slot, seq, end)
-            token_budget -= end - slot.num_computed_tokens
+            output.prefill_tokens += end - slot.num_computed_tokens
             self._add_rows(output, slot, seq, end)
-        assert output.rows or not self.waiting, "a sequence waits for memory that nobody will free"
-        return output if output.rows else None
 
-    @staticmethod
-    def _add_rows(output: SchedulerOutput, slot: _Slot, seq: Sequence, end: int) -> None:
-        """Schedules the sequence's tokens that are not in the KV cache, up to position ``end``."""
+    def _add_rows(self, output: SchedulerOutput, slot: _Slot, seq: Sequence, end: int) -> None:
+        """Schedules the tokens of the sequence and its draft that are not in the KV cache, up to position ``end``."""
+        seq.last_step, known = self._step, len(seq.token_ids)
         for position in range(slot.num_computed_tokens, end):
-            following = position + 1
-            if following == len(seq.token_ids) or (seq.logits_from is not None and following >= seq.logits_from):
-                output.logits.append(LogitsRow(len(output.rows), seq, position))
-            output.rows.append((slot.number, position, seq.token_ids[position]))
+            extends = position + 1 >= known
+            if extends or (seq.logits_from is not None and position + 1 >= seq.logits_from):
+                output.logits.append(LogitsRow(len(output.rows), seq, position, extends, seq.rollbacks))
+            token = seq.token_ids[position] if position < known else seq.draft[position - known]
+            output.rows.append((slot.number, position, token))
 
-    def postprocess(self, output: SchedulerOutput, sampled: Iterable[int]) -> dict[Sequence, str]:
-        """Appends the tokens sampled for the rows that extend a sequence. Returns the finished sequences, with ``stop`` or ``length``."""
-        for number, position, _ in output.rows:
-            self._slots[number].num_computed_tokens = self._slots[number].num_cache_tokens = position + 1
-        finished: dict[Sequence, str] = {}
-        for seq, token in zip([row.seq for row in output.logits if row.extends], sampled, strict=True):
+    def postprocess(self, row: LogitsRow, token: int) -> str:
+        """Takes the result of a :attr:`~LogitsRow.valid` row. Returns ``stop`` or ``length`` if it ends its sequence, and otherwise ''."""
+        seq, finish = row.seq, LENGTH if row.position + 2 == row.seq.max_len else ""
+        if row.extends:
+            if seq.draft[:1] == [token]:
+                del seq.draft[0]
+                seq.num_accepted_tokens += 1
+            elif seq.draft:
+                self._roll_back(self.running[seq], seq)
             seq.token_ids.append(token)
+            if seq.logits_from is not None:  # Logits are given out once, also if a rollback computes the row again.
+                seq.logits_from = len(seq.token_ids)
             if token in seq.stop_token_ids:
-                finished[seq] = STOP
-        for seq, slot in list(self.running.items()):
-            # A slot that was taken over has given up its surplus with the first write.
-            slot.num_blocks = min(slot.num_blocks, self._blocks_for(max(slot.num_cache_tokens, seq.num_needed_tokens)))
-            if len(seq.token_ids) == seq.max_len and slot.num_computed_tokens >= seq.max_len - 1:
-                finished.setdefault(seq, LENGTH)
-            if seq in finished:
-                self._release(slot)
-        return finished
+                finish = STOP
+        if finish:
+            self.abort(seq)
+        return finish
+
+    def _roll_back(self, slot: _Slot, seq: Sequence) -> None:
+        """Drops a sequence's draft, and the tokens that are being sampled for it. The next write truncates the KV cache in all stages."""
+        if seq.draft and self._rollback_slot is not None:
+            slot.num_computed_tokens = self._rollback_length
+            self._next.copies.append((slot.number, slot.number, self._rollback_length, self._rollback_slot))
+        seq.draft.clear()
+        seq.rollbacks += 1
+        slot.num_computed_tokens = min(slot.num_computed_tokens, len(seq.token_ids))
 
     # --- KV memory and prefix caching --------------------------------------------------------------------------
 
@@ -237,19 +322,23 @@ class Scheduler:
         return self._num_blocks - sum(slot.num_blocks for slot in slots)
 
     def _grow(self, output: SchedulerOutput) -> bool:
-        """Gives the running sequences the blocks for their next token: free ones, then those of the prefix cache, then those of
-        preempted sequences. Returns whether none was."""
+        """Gives the running sequences the blocks for their next token, by preemption if need be. Returns whether none was preempted."""
         count = len(self.running)
         for seq, slot in list(self.running.items()):
-            needed = self._blocks_for(seq.num_needed_tokens)
-            while seq in self.running and slot.num_blocks < needed:
-                if self._blocks_beside(self._slots.values()) > 0:
-                    slot.num_blocks += 1
-                elif cached := [idle for idle in self._slots.values() if idle.seq is None and idle.num_blocks]:
-                    self._evict(output, min(cached, key=lambda idle: idle.released_step))
-                else:
-                    self._preempt(self._victim())
+            while seq in self.running and not self._reserve(output, slot, seq.num_needed_tokens):
+                self._preempt(self._victim())
         return len(self.running) == count
+
+    def _reserve(self, output: SchedulerOutput, slot: _Slot, num_tokens: int) -> bool:
+        """Gives a slot the blocks for ``num_tokens``: free ones, then those of the prefix cache. Returns whether they suffice."""
+        while slot.num_blocks < self._blocks_for(num_tokens):
+            if self._blocks_beside(self._slots.values()) > 0:
+                slot.num_blocks += 1
+            elif cached := [idle for idle in self._slots.values() if idle.seq is None and idle.num_blocks]:
+                self._evict(output, min(cached, key=lambda idle: idle.released_step))
+            else:
+                return False
+        return True
 
     def _running_by_tenant(self) -> Counter[str]:
         return Counter(seq.cache_salt for seq in self.running)
@@ -262,9 +351,9 @@ class Scheduler:
     def _preempt(self, seq: Sequence) -> None:
         """Puts a sequence back at the head of the queue. Its slot joins the prefix cache."""
         slot = self.running[seq]
+        self._release(slot)
         if seq.logits_from is not None:  # Logits are given out once.
             seq.logits_from = max(seq.logits_from, slot.num_computed_tokens + 1)
-        self._release(slot)
         self.waiting.appendleft(seq)
 
     def _admit(self, output: SchedulerOutput) -> None:
@@ -282,7 +371,7 @@ class Scheduler:
             while not self._has_room(num_blocks, self.running):
                 self._preempt(self._victim())
             slot, prefix = self._allocate(output, seq, num_blocks)
-            if not seq.last_prefill_step:  # After a preemption, the prefix is its own work.
+            if not seq.last_step:  # After a preemption, the prefix is its own work.
                 seq.num_cached_tokens = prefix
             if 0 < prefix < slot.num_computed_tokens and self._stateful:
                 output.copies.append(self._copy(slot, slot, prefix))
@@ -313,6 +402,7 @@ class Scheduler:
     def _release(self, slot: _Slot) -> None:
         """Ends the slot's sequence. Its keys and values stay, for prefix caching."""
         assert slot.seq is not None
+        self._roll_back(slot, slot.seq)
         del self.running[slot.seq]
         slot.seq, slot.token_ids = None, slot.token_ids[: slot.num_computed_tokens]
         slot.num_blocks, slot.released_step = self._blocks_for(slot.num_cache_tokens), self._step
@@ -354,20 +444,29 @@ class Scheduler:
     def _evict(output: SchedulerOutput, slot: _Slot) -> None:
         if slot.num_cache_tokens:
             output.frees.append(slot.number)
+            output.copies = [copy for copy in output.copies if copy[:2] != (slot.number, slot.number)]  # A rollback.
         slot.token_ids = []
         slot.num_computed_tokens = slot.num_cache_tokens = slot.num_blocks = slot.released_step = 0
 
     def _copy_prefix(self, output: SchedulerOutput, slot: _Slot, seq: Sequence) -> None:
         """Prefix caching between slots: copies the prompt's prefix from an idle or running slot that has computed more of it."""
+        source, prefix = self._longest_prefix(seq)
+        if source is not slot:
+            seq.num_cached_tokens += prefix - slot.num_computed_tokens
+            slot.num_computed_tokens = prefix
+            output.copies.append(self._copy(source, slot, prefix))
+
+    def _longest_prefix(self, seq: Sequence) -> tuple[_Slot, int]:
+        """The slot from which a running sequence continues best, with the length of its prefix: its own, unless a copy pays."""
+        slot = self.running[seq]
         least = slot.num_computed_tokens + _MIN_COPY_TOKENS
         start = seq.token_ids[:least]
         long_enough = (hit for hit in self._slots.values() if hit.num_computed_tokens >= least)
         hits = [hit for hit in long_enough if hit.token_ids[:least] == start]
         source = max(hits, key=lambda hit: self._cached_prefix(hit, seq), default=None)
         if source is not None and (prefix := self._cached_prefix(source, seq)) >= least:
-            seq.num_cached_tokens += prefix - slot.num_computed_tokens
-            slot.num_computed_tokens = prefix
-            output.copies.append(self._copy(source, slot, prefix))
+            return source, prefix
+        return slot, slot.num_computed_tokens
 
     def _copy(self, source: _Slot, target: _Slot, length: int) -> tuple[int, ...]:
         """The entry of :attr:`SchedulerOutput.copies` that gives ``target`` a prefix that :meth:`_cached_prefix` has found."""

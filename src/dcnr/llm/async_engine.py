@@ -58,8 +58,7 @@ class AsyncEngine:
 
     async def _run(self) -> None:
         try:
-            while self._engine.ready:
-                batch = self._engine.schedule()
+            while self._engine.ready and (batch := self._engine.schedule()) is not None:
                 sampled = await asyncio.wrap_future(self._thread.submit(self._compute, batch))
                 for id, chunk in self._engine.postprocess(sampled):
                     self._deliver(id, chunk)

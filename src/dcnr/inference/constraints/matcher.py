@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
@@ -28,6 +29,8 @@ _TOKEN_BYTES_MOST = 1000
 """Longer tokens are never allowed, because llguidance's trie cannot hold them."""
 _GROWTH_BYTES_PER_S = 2e9
 """Most memory that a thread fills in a second of CPU time. Further growth of the process is that of other threads."""
+_COPIED_BYTES_MOST = 16 << 20
+"""Memory of a grammar above which its completions get no drafts, because each draft copies a parser."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
 
 
@@ -100,6 +103,12 @@ class Grammar:
             self._parsers[completion] = self._start.deep_copy()
         return self._parsers[completion]
 
+    def spare_parser(self, completion: object) -> LLMatcher | None:
+        """A copy of a completion's parser for the masks of a draft; ``None`` = the grammar is too large or too slow for that."""
+        if self.failed or self.resident_bytes > _COPIED_BYTES_MOST or self._left_s < LIMITS.grammar_cpu_s:
+            return None
+        return self.parser(completion).deep_copy()
+
     def release(self) -> None:
         """Frees the grammar's memory, which ends its completions."""
         self._start, self.resident_bytes, self.failed = None, 0, True
@@ -138,6 +147,29 @@ class GrammarMatcher:
         self._grammar, self._stop = grammar, [token for token in ask.stop if 0 <= token < grammar.size]
         self._given = ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]
         self._mask: bytes | None = None
+        self._next_position = len(ask.prompt) - resample
+
+    def mask_at(self, token_ids: Sequence[int], position: int) -> bytes:
+        """Returns the :meth:`next_mask` for a position of the request's tokens, which is not before that of the previous call."""
+        while self._next_position <= position:
+            self.next_mask(token_ids[self._next_position - 1])
+            self._next_position += 1
+        return self._mask or b""
+
+    def draft_masks(self, draft: Sequence[int]) -> list[bytes]:
+        """Returns the mask after each token of a draft for the newest mask's position, as far as the grammar allows the draft.
+
+        A copy of the parser computes them, so that a rejected draft counts towards no limit of the grammar.
+        """
+        masks, parser = [self._mask or b""], self._grammar.spare_parser(self)
+        deadline = time.thread_time() + LIMITS.mask_cpu_s
+        with suppress(UsageError):
+            for token in draft:
+                if parser is None or not self._continues(masks[-1], token) or time.thread_time() > deadline:
+                    break
+                parser.consume_token(token)
+                masks.append(self._mask_of(parser))
+        return masks[1:]
 
     def next_mask(self, previous: int) -> bytes:
         """Returns the tokens that may follow, one bit for each id, lowest bit first. Call it once for each position, in order.
@@ -150,23 +182,32 @@ class GrammarMatcher:
                 before = self._grammar.usage()
                 self._grammar.parser(self).consume_token(token)
                 self._grammar.charge(before, mask=False)
-        elif previous in self._stop or not (
-            previous < 8 * len(self._mask) and self._mask[previous >> 3] >> (previous & 7) & 1
-        ):
+        elif not self._continues(self._mask, previous):
             self._mask = b""
             return b""
         before, parser = self._grammar.usage(), self._grammar.parser(self)
         if self._mask is not None:
             parser.consume_token(previous)
+        try:
+            self._mask = self._mask_of(parser)
+        except UsageError:
+            self._grammar.failed = True
+            raise
+        finally:
+            self._grammar.charge(before, mask=True)
+        return self._mask
+
+    def _continues(self, mask: bytes, token: int) -> bool:
+        """Whether ``mask`` allows a token, and the completion goes on after it."""
+        return token not in self._stop and token < 8 * len(mask) and bool(mask[token >> 3] >> (token & 7) & 1)
+
+    def _mask_of(self, parser: LLMatcher) -> bytes:
         mask, complete = bytearray(parser.compute_bitmask()), parser.is_accepting()
-        self._grammar.charge(before, mask=True)
         for token in (self._grammar.size, *self._stop):
             mask[token >> 3] &= ~(1 << (token & 7))
         for token in self._stop if complete else ():
             mask[token >> 3] |= 1 << (token & 7)
         if parser.is_error() or mask.count(0) == len(mask):
-            self._grammar.failed = True
             reason = _reason(parser.get_error()) or "the model has no token that the grammar allows next"
             raise UsageError(f"the completion cannot be constrained: {reason}")
-        self._mask = bytes(mask)
-        return self._mask
+        return bytes(mask)

@@ -1,7 +1,7 @@
 """The main loop of a serving process: reads requests from the PNode, steps the engine, and writes outputs and keepalives.
 
-If a model is split into pipeline stages, the first stage schedules and the last one samples. There is then one engine per stage, each with
-its own requests and at most one step in flight, so that all stages compute at the same time.
+If a model is split into pipeline stages, the first stage schedules and the last one samples. The engine then keeps several numbered
+steps in flight, so that all stages compute at the same time. A result out of order means that a batch was lost, and ends the replica.
 
 Replicas with the same GGUF base share a process, and so its engine. The PNode adds and removes them by number. In any other process, the
 only replica has the number 0.
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import math
+import statistics
 import threading
 import time
 from collections import Counter
@@ -30,19 +31,18 @@ from dcnr.inference.compiler import MAX_TOKENS
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
-from dcnr.inference.model_runner import Batch, ModelRunner, stored_adapter
+from dcnr.inference.model_runner import ModelRunner, stored_adapter
 from dcnr.inference_types import LENGTH, Answered, Ask
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
 from dcnr.trust.responses import ResponseReceipt
 from dcnr.workers.serving.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
 
-_MIN_PREFILL_TOKENS = 8
-"""Lower bound on the prefill token budget that is derived from the measured speed, however slow the machine is or may be."""
+_CALIBRATION_STEPS, _CALIBRATION_TOKENS = 4, 16
+"""Number of decode steps, and size of the prefill chunk, with which a loaded model's speeds are measured."""
 _LOAD_REPORT_S = 0.25
 """Least interval at which the numbers of running and waiting requests are reported to the PNode."""
-_SMOOTHING = 0.1
-"""Weight of the newest step in the moving average of the decode speed."""
+_STAGE_SILENT = "a PNode with another pipeline stage of the model does not answer"
 _COMPILER_THREADS = 4
 """Threads that compile grammars, which llguidance does without the GIL, and read adapters, while the main loop goes on decoding."""
 
@@ -61,8 +61,8 @@ class _Replica:
     serving: str | None
     """The id by which requests name the replica; ``None`` = it gets all."""
     vocabulary: Future[Vocabulary] = field(default_factory=Future)
-    load: tuple[int, int] = 0, 0
-    """The numbers of running and waiting requests that the PNode knows."""
+    load: tuple[int, int, int] = 0, 0, 0
+    """The numbers of running requests, waiting requests and pending prompt tokens that the PNode knows."""
 
 
 def _ready_state(runner: ModelRunner) -> dict[str, Any]:
@@ -83,13 +83,13 @@ def run_later_stage(runner: ModelRunner, pipes: Pipes) -> None:
         if kind == frames.ALIVE:
             pipes.send(frames.ALIVE, flush=True)
             continue
-        engine, batch, values = unpack_batch(data)
+        step, batch, values = unpack_batch(data)
         outputs = runner.forward(batch, [values[key] for key in runner.decoder.entering])
         if runner.stage + 1 == runner.stages:
-            data = pack_sampled(engine, runner.sample(batch, outputs))
+            data = pack_sampled(step, runner.sample(batch, outputs))
         else:
             values |= zip(runner.decoder.leaving, outputs, strict=True)
-            data = pack_batch(engine, batch, {key: value for key, value in values.items() if key in runner.passed_on})
+            data = pack_batch(step, batch, {key: value for key, value in values.items() if key in runner.passed_on})
         pipes.send(frames.PART, (runner.stage + 1) % runner.stages, data, flush=True)
 
 
@@ -99,7 +99,6 @@ class EngineLoop:
     def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec, parser_bytes: int = 0) -> None:
         """``parser_bytes``: the memory that is reserved for grammars beyond ``parser_least_bytes``."""
         self._runner, self._pipes, self._codec = runner, pipes, codec
-        kv_tokens, slots = runner.kv_tokens // runner.stages, runner.slots // runner.stages
         frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
         token_budget = LIMITS.prefill_token_budget * runner.decoder.max_tokens // MAX_TOKENS
         limits = replace(
@@ -107,20 +106,17 @@ class EngineLoop:
             prefill_token_budget=min(token_budget, frame_tokens),
             mixed_prefill_token_budget=min(LIMITS.mixed_prefill_token_budget, frame_tokens),
         )
-        self._engines = [
-            Engine(
-                slots=range(first, first + slots),
-                kv_tokens=kv_tokens,
-                context=runner.decoder.context,
-                limits=limits,
-                stateful=runner.stateful,
-            )
-            for first in range(0, runner.stages * slots, slots)
-        ]
-        self._in_flight: dict[int, tuple[Batch, float]] = {}
-        """Batches that later stages are computing, with their start times, by the index of their engine."""
-        self._decode_per_s = self._prefill_per_s = 0.0 if runner.stages > 1 else self._measure_decode()
-        """Tokens per second: of one decoding sequence, and of prefill, which is faster."""
+        self._engine = Engine(
+            slots=range(runner.slots),
+            kv_tokens=runner.kv_tokens,
+            context=runner.decoder.context,
+            limits=limits,
+            stateful=runner.stateful,
+            stages=runner.stages,
+            clock=time.perf_counter,
+        )
+        self._steps_sent = self._steps_received = 0
+        self._calibrate()
         self._load_reported_at = 0.0
         self._replicas = {0: _Replica(None)} if runner.shared_base is None else {}
         self._joining: dict[int, tuple[dict[str, Any], Future[ServedAdapter]]] = {}
@@ -149,23 +145,22 @@ class EngineLoop:
         try:
             while True:
                 self._receive()
-                for index, engine in enumerate(self._engines):
-                    if engine.ready:
-                        self._step(index, engine)
-                        self._progress_at = time.monotonic()
+                self._step()
+                self._progress_at = time.monotonic()
                 self._check()
                 self._pipes.out.flush()
         finally:
             stopped.set()
 
     def _receive(self) -> None:
-        """Handles all frames that have arrived, and waits for more while no engine is ready."""
+        """Handles all frames that have arrived, and waits for more until the engine is ready."""
         inbox = self._pipes.inbox
-        while not inbox.empty() or not any(engine.ready for engine in self._engines):
-            if not any(engine.requests for engine in self._engines):
+        while not inbox.empty() or not self._engine.ready:
+            if not self._engine.requests:
                 self._report_load(at_once=True)
+            in_flight = self._steps_sent > self._steps_received
             try:
-                frame = inbox.get(timeout=LIMITS.response_keepalive_s if self._in_flight else None)
+                frame = inbox.get(timeout=LIMITS.response_keepalive_s if in_flight else None)
             except Empty:
                 self._progress_at = time.monotonic()
                 self._check()
@@ -179,9 +174,12 @@ class EngineLoop:
             self._check()
             self._pipes.send(frames.ALIVE, flush=True)
         elif kind == frames.PART:
-            index, sampled = unpack_sampled(data)
-            self._record_speed(*self._in_flight.pop(index))
-            self._send(self._engines[index].postprocess(sampled))
+            step, sampled = unpack_sampled(data)
+            if not step == self._steps_received < self._steps_sent:
+                raise Unavailable(f"{_STAGE_SILENT}: a batch was lost")
+            self._steps_received += 1
+            self._send(self._engine.postprocess(sampled))
+            self._pipes.out.flush()
         elif kind == frames.STATE:
             self._read_replica(id, json.loads(data))
         elif kind == frames.COMPILED and id in self._joining:
@@ -226,39 +224,34 @@ class EngineLoop:
 
     def _compile(self, vocabulary: Future[Vocabulary], text: str) -> Grammar:
         # On a slow machine, or with a large model, a mask may take as long as a decode step.
-        mask_cpu_s = max(LIMITS.mask_cpu_s, 1 / (self._decode_per_s or math.inf))
+        mask_cpu_s = max(LIMITS.mask_cpu_s, 1 / (self._engine.speeds.decode_per_s or math.inf))
         return Grammar(vocabulary.result(), text, mask_cpu_s)
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
-        replica = self._replica_of[id]
-        engine = min(self._engines, key=lambda engine: engine.cost_of(ask, replica))
-        if not engine.add_request(id, ask, resample, matcher, replica):
+        if not self._engine.add_request(id, ask, resample, matcher, self._replica_of[id]):
             self._send([(id, Answered(finish=LENGTH))])
             self._pipes.out.flush()
 
     def _abort(self, id: int) -> None:
-        for engine in self._engines:
-            engine.abort_request(id)
+        self._engine.abort_request(id)
         self._forget(id)
 
     def _refuse(self, id: int, reason: str) -> None:
         self._pipes.send(frames.END, id, reason.encode(), flush=True)
         self._forget(id)
 
-    def _step(self, index: int, engine: Engine) -> None:
-        runner, started_at = self._runner, time.perf_counter()
-        max_prefill_tokens = max(_MIN_PREFILL_TOKENS, int(LIMITS.prefill_step_s * self._prefill_per_s))
+    def _step(self) -> None:
+        runner, engine = self._runner, self._engine
+        max_prefill_tokens = engine.speeds.chunk_tokens(engine.scheduler.backlog())
         if runner.stages == 1:
-            batch, outputs = engine.step(runner, max_prefill_tokens)
-            self._record_speed(batch, started_at)
+            _, outputs = engine.step(runner, max_prefill_tokens)
             while runner.failures:
                 self._remove_replica(*runner.failures.popitem())
             self._send(outputs)
-        else:  # The step is post-processed when the last stage sends the sampled tokens.
-            batch = engine.schedule(max_prefill_tokens)
+        elif batch := engine.schedule(max_prefill_tokens):  # The last stage sends the result.
             values = dict(zip(runner.decoder.leaving, runner.forward(batch), strict=True))
-            self._in_flight[index] = batch, started_at
-            self._pipes.send(frames.PART, 1, pack_batch(index, batch, values))
+            self._pipes.send(frames.PART, 1, pack_batch(self._steps_sent, batch, values), flush=True)
+            self._steps_sent += 1
         while engine.failures:
             self._refuse(*engine.failures.popitem())
         self._grammars.limit_memory()
@@ -329,28 +322,35 @@ class EngineLoop:
             replica.vocabulary = self._vocabularies[key] = known
 
     def _report_ready(self, number: int) -> None:
-        sizes = {"context": self._engines[0].max_model_len, "vocabulary": self._runner.prompt_vocabulary}
-        sizes["slots"] = min(LIMITS.max_num_seqs, sum(engine.max_num_seqs for engine in self._engines))
-        self._pipes.report(_ready_state(self._runner) | sizes | {"tokens_per_s": self._decode_per_s}, number)
+        sizes = {"context": self._engine.max_model_len, "vocabulary": self._runner.prompt_vocabulary}
+        sizes["slots"] = min(LIMITS.max_num_seqs, self._engine.max_num_seqs)
+        self._pipes.report(_ready_state(self._runner) | sizes | self._measurements(), number)
 
     # --- speed, load and liveness ------------------------------------------------------------------------------
 
-    def _measure_decode(self) -> float:
-        """Returns the tokens per second of one decoding sequence."""
-        decoder, count = self._runner.decoder, min(6, self._runner.decoder.context)
-        decoder.step([(0, 0, 0)])  # The first step allocates memory.
-        started_at = time.perf_counter()
-        for position in range(count):
-            decoder.step([(0, position, 0)])
+    def _calibrate(self) -> None:
+        """Times decode steps and a prefill chunk, whose different tokens reach different experts."""
+        decoder, count = self._runner.decoder, min(_CALIBRATION_TOKENS, self._runner.decoder.context)
+        rows = [(0, position, position % self._runner.prompt_vocabulary) for position in range(count)]
+        seconds = []
+        for batch in [rows[:1]] * _CALIBRATION_STEPS + [rows]:
+            started_at = time.perf_counter()
+            decoder.step(batch, logits_rows=[len(batch) - 1])
+            seconds.append(time.perf_counter() - started_at)
         decoder.kv_cache.free(0)
-        return count / (time.perf_counter() - started_at)
+        # The first step allocates memory.
+        self._engine.speeds.calibrate(statistics.median(seconds[1:-1]), seconds[-1], count)
 
-    def _record_speed(self, batch: Batch, started_at: float) -> None:
-        steps_per_s = 1 / (time.perf_counter() - started_at)
-        if len(batch.rows) > sum(query.known < 0 for query in batch.queries):
-            self._prefill_per_s = len(batch.rows) * steps_per_s
-        else:  # A pure decode step.
-            self._decode_per_s += (_SMOOTHING if self._decode_per_s else 1) * (steps_per_s - self._decode_per_s)
+    def _measurements(self) -> dict[str, Any]:
+        """The fields of a status report that describe the engine's speeds and its typical request."""
+        speeds, recent = self._engine.speeds, self._engine.recent or [(0, 0)]
+        prompt, completion = (round(statistics.fmean(lengths)) for lengths in zip(*recent, strict=True))
+        return {
+            "tokens_per_s": speeds.decode_per_s,
+            "prefill_per_s": speeds.prefill_per_s,
+            "mean_prompt_tokens": prompt,
+            "mean_completion_tokens": completion,
+        }
 
     def _keep_alive(self, stopped: threading.Event) -> None:
         """Runs in its own thread, because a step can take long while others use the processor, for example to load newer weights."""
@@ -367,22 +367,19 @@ class EngineLoop:
             self._pipes.out.flush()
 
     def _check(self) -> None:
-        """Reports the load. Raises :class:`Unavailable` if a batch is overdue from a later stage, even while other engines progress."""
-        oldest = min((started_at for _, started_at in self._in_flight.values()), default=math.inf)
-        if time.perf_counter() - oldest > LIMITS.stage_silence_s:
-            raise Unavailable("a PNode with another pipeline stage of the model does not answer")
+        """Reports the load. Raises :class:`Unavailable` if a batch is overdue from a later stage."""
+        if self._pipes.inbox.empty() and time.perf_counter() - self._engine.waiting_since >= LIMITS.stage_silence_s:
+            raise Unavailable(_STAGE_SILENT)
         self._report_load()
 
     def _report_load(self, *, at_once: bool = False) -> None:
         now = time.monotonic()
         if not at_once and now - self._load_reported_at <= _LOAD_REPORT_S:
             return
-        counts = Counter(
-            (request.replica, seq in engine.scheduler.running)
-            for engine in self._engines
-            for seq, request in engine.requests.items()
-        )
+        scheduler = self._engine.scheduler
+        counts = Counter((request.replica, seq in scheduler.running) for seq, request in self._engine.requests.items())
         for number, replica in self._replicas.items():
-            if (load := (counts[number, True], counts[number, False])) != replica.load:
+            if (load := (counts[number, True], counts[number, False], scheduler.backlog())) != replica.load:
                 replica.load, self._load_reported_at = load, now
-                self._pipes.report({"tokens_per_s": self._decode_per_s, "open": load[0], "waiting": load[1]}, number)
+                state = dict(zip(("open", "waiting", "prefill_tokens"), load, strict=True))
+                self._pipes.report(state | self._measurements(), number)
