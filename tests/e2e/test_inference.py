@@ -130,6 +130,27 @@ async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Pat
 
 
 @pytest.mark.trial
+@pytest.mark.trial
+async def test_no_logprob_changes_when_a_stage_is_killed_with_prefill_chunks_in_flight(tmp_path: Path) -> None:
+    model = dcnr.templates.llama(layers=2, dim=64, heads=2, vocab=300, context=2048).definition()
+    whole = memory(rewritten(analyse(model), SERVING), "int8", LIMITS)
+    prompt, responses = PROMPT * 50, ([], [])
+    with LocalNetwork(tmp_path / "network", 3, 1, memory_bytes=whole.fixed + whole.least - 1) as local:
+        async with dcnr.AsyncClient(local.address) as net:
+            await net.add_release(Half(model, b""), name="words")
+            async with net.answers("words") as answers:
+                await written(answers, as_long_as(1))
+                first = answers.replicas.ready[0].peer
+                (last,) = {node.descriptor.peer for node in await net.nodes() if node.servings} - {first}
+                for found in responses:
+                    async for piece in answers.stream(prompt, max_tokens=40, seed=7, logprobs=2, prompt_logprobs=True):
+                        if piece.prompt_logprobs and not responses[0]:
+                            local.kill([child.peer for child in local.pnodes].index(last))
+                        found.extend(piece.prompt_logprobs + piece.logprobs)
+    assert len(responses[0]) == len(prompt) - 1 + 40
+    assert responses[0] == responses[1]
+
+
 def test_training_beside_answers_has_the_same_bits(tmp_path: Path) -> None:
     text = tmp_path / "text.txt"
     text.write_text("".join(f"def function_{i % 7}(x):\n    return x + {i % 11}\n\n" for i in range(2000)))

@@ -146,13 +146,13 @@ def unreliable_lookup(draw, seq, right):
     )
 
 
-def any_request(draw, grammars):
+def any_request(draw, sampling, grammars):
     ask = Ask(
         serving="",
         token="",
         prompt=tuple(draw.choices(range(TOKENS), k=draw.randrange(1, 70))),
         max_tokens=draw.randrange(8, 40),
-        sampling=replace(draw.choice(SAMPLINGS), seed=draw.randrange(1000)),
+        sampling=replace(sampling, seed=draw.randrange(1000)),
         stop=tuple(draw.sample(range(TOKENS), 3)),
         min_tokens=draw.randrange(8),
         logprobs=2,
@@ -171,9 +171,9 @@ def joined(chunks, *names):
 @pytest.mark.parametrize(("family", "stages"), [("gpt", 1), ("gpt", 3), ("qwen3.5", 2)])
 def test_tokens_and_logprobs_are_equal_for_any_drafts_and_chunks(family, stages):
     accepted, rejected = Counter(), Counter()
-    for seed in range(20, 36):
+    for seed, (sampling, count) in enumerate(itertools.product(SAMPLINGS, (1, 1, 1, 1, 1, 4))):
         draw = random.Random(seed)
-        asks = [any_request(draw, grammars=family == "gpt") for _ in range(draw.choice([1, 1, 4]))]
+        asks = [any_request(draw, sampling, grammars=family == "gpt") for _ in range(count)]
         expected = generate(runners_of(family, 1), asks)
         right = [[*ask.prompt, *joined(chunks, "tokens")] for ask, chunks in zip(asks, expected, strict=True)]
         found = generate(runners_of(family, stages), asks, draw, right)
@@ -191,7 +191,7 @@ def test_a_response_continues_unchanged_after_a_stage_is_lost_with_chunks_in_fli
     given = set()
     for seed in range(12):
         draw = random.Random(seed)
-        ask = replace(any_request(draw, grammars=True), prompt_logprobs=False)
+        ask = replace(any_request(draw, draw.choice(SAMPLINGS), grammars=True), prompt_logprobs=False)
         (expected,) = generate(runners_of("gpt", 1), [ask])
         right = [[*ask.prompt, *joined(expected, "tokens")]]
         (chunks,) = generate(runners_of("gpt", 3), [ask], draw, right, lost_after=draw.randrange(2, 12))

@@ -25,10 +25,10 @@ _LENGTH_BYTES = 8
 _MASK_BYTES_MOST = 1 << 20
 
 
-def pack_batch(engine: int, batch: Batch, values: Mapping[Value, NDArray]) -> bytes:
-    """Serializes a batch and its activations. ``engine``: index of the first stage's engine that scheduled it."""
+def pack_batch(step: int, batch: Batch, values: Mapping[Value, NDArray]) -> bytes:
+    """Serializes a batch and its activations. ``step``: the first stage's number for it, which returns with the sampled tokens."""
     head: dict[str, Any] = {
-        "group": engine,
+        "group": step,
         "work": _fields_of(batch),
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
@@ -70,13 +70,13 @@ def _query(values: dict[str, Any]) -> TokenQuery:
     return TokenQuery(**values)
 
 
-def pack_sampled(engine: int, sampled: Sequence[Sampled]) -> bytes:
+def pack_sampled(step: int, sampled: Sequence[Sampled]) -> bytes:
     scored = [(token, None if score is None else asdict(score)) for token, score in sampled]
-    return json.dumps([engine, scored], separators=(",", ":")).encode()
+    return json.dumps([step, scored], separators=(",", ":")).encode()
 
 
 def unpack_sampled(data: bytes) -> tuple[int, list[Sampled]]:
-    engine, scored = json.loads(data)
+    step, scored = json.loads(data)
     for score in filter(None, (score for _, score in scored)):
         score.update({name: tuple(value) for name, value in score.items() if isinstance(value, list)})
-    return engine, [(token, None if score is None else TokenLogprobs(**score)) for token, score in scored]
+    return step, [(token, None if score is None else TokenLogprobs(**score)) for token, score in scored]
