@@ -76,6 +76,9 @@ def find_target(name: str = NATIVE) -> Target:
         if not x86 or not present.issuperset(needed):
             raise UsageError(f"this CPU cannot run kernels for {name}")
         features, present = "", set(needed)
+    if present & {"avx512vnni", "avxvnni"}:
+        # Otherwise LLVM splits VNNI's instruction in two on Intel CPUs, for a latency that the kernels' many sums hide anyway.
+        features += ",+fast-dpwssd"
     intrinsics = x86 and name != "generic"
     if intrinsics and "avx512bw" in present:
         vector_bytes = 64
