@@ -172,11 +172,14 @@ class PackedBlock:
     def offsets(self) -> Value:
         return self._load(_section_ends(self.kind)[1] + 2 * ROWS, F16, convert=widen)
 
+    def lines(self, first_byte: Index, size_bytes: int) -> list[Value]:
+        """Returns an address in each cache line of a range of bytes in each plane, counted from the block's beginning."""
+        planes = [self.weights[plane, self.panel, self.index] for plane in range(self.width // ROWS)]
+        return [plane.address(first_byte + at) for at in range(0, size_bytes, CACHE_LINE_BYTES) for plane in planes]
+
     def prefetch(self, first_byte: Index, size_bytes: int) -> None:
-        """Prefetches a range of bytes in each plane, counted from the block's beginning."""
-        for plane in range(self.width // ROWS):
-            for offset in range(0, size_bytes, CACHE_LINE_BYTES):
-                prefetch(self.weights[plane, self.panel, self.index].address(first_byte + offset))
+        for line in self.lines(first_byte, size_bytes):
+            prefetch(line)
 
     def _load(
         self, at_bytes: Index, kind: str, per_row: int = 1, first: int = 0, count: int = PANEL,

@@ -169,8 +169,13 @@ def _unpacked(block: PackedBlock) -> Steps:
     groups = block.kind.block // block.kind.group
     group_bytes = ROWS * block.kind.packed_block_bytes // groups
     for group in loop(0, groups):
-        block.prefetch(_PREFETCH_BYTES + group * group_bytes, group_bytes)
-        yield from block.integers(group)
+        lines = block.lines(_PREFETCH_BYTES + group * group_bytes, group_bytes)
+        for step in block.integers(group):
+            if lines:  # One at a time, because a burst of prefetches stalls the multiplications.
+                prefetch(lines.pop(0))
+            yield step
+        for line in lines:
+            prefetch(line)
 
 
 def _multiply(steps: Steps, rows: Sequence[Array], products: Array, column: Value) -> None:
