@@ -250,6 +250,12 @@ class Limits:
     """Silence after which a PNode's inference response counts as lost: it sends a keepalive every 2 s."""
     serving_gain: float = 2.0
     """Speedup over the current replicas at which a model is also loaded on another PNode. Estimates of speeds are inexact."""
+    split_gain: float = 1.15
+    """Predicted speedup of a typical response, from request to last token, at which a model is split for speed."""
+    split_saving_s: float = 0.5
+    """Least time that a split for speed must save a typical response. Less is not worth the memory of its stages."""
+    split_after_s: float = 30.0
+    """Time for which every comparison must favor a split for speed before it starts, or speak against it before it ends."""
     http_requests: int = 256
     """Most open requests of a gateway. Each needs some 100 KB, and PNodes decode only a few at once."""
     http_visitor_requests: int = 128

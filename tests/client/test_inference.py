@@ -435,6 +435,14 @@ async def test_max_tokens_is_reduced_to_the_longest_context_and_goes_to_a_replic
     assert [(name, question.max_tokens) for name, question in network.questions] == [("old", 37), ("long", 67)]
 
 
+async def test_a_request_without_a_limit_goes_to_a_faster_replica_with_room_for_a_long_response() -> None:
+    network = Network(replica("split", context=4096), replica("whole", context=32768, tokens_per_s=1.0))
+    async with network.client() as client, client.answers("it") as answers:
+        stream = answers.stream(PROMPT, max_tokens=10**6)
+        assert (await anext(stream)).peer == "split"
+        await stream.aclose()
+
+
 @pytest.mark.parametrize(("lost_after", "count"), [(5, 17), (30, 30)])
 async def test_failover_to_a_shorter_context_ends_with_length(lost_after: int, count: int) -> None:
     short = replica("short", context=20)

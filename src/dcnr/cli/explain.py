@@ -1,4 +1,4 @@
-"""``dcnr explain``: why VNodes are where they are, and how long a step took."""
+"""``dcnr explain``: why VNodes are where they are, how long a step took, and why a model is split."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 def explain(
     subject: Annotated[
-        str, typer.Argument(metavar="VNODE|PNODE|STEP", help="A VNode, a PNode's name or id, or a step's number.")
+        str,
+        typer.Argument(
+            metavar="VNODE|PNODE|STEP|MODEL", help="A VNode, a PNode's name or id, a step's number, or a served model."
+        ),
     ],
     session: Annotated[
         str | None,
@@ -29,12 +32,13 @@ def explain(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Explain where a VNode or step ran, or what a PNode hosts.
+    """Explain a VNode, a PNode, a step or a served model.
 
     For a VNode: why it is on its PNode. For a PNode: what it hosts, and why. For a step: where it was computed, and how long it took.
+    For a model that is being served: whether it is split for speed, and the comparison with a whole replica.
     """
     from dcnr.membership.names import Names, name_of
-    from dcnr.planning.explanations import explain_in_session
+    from dcnr.planning.explanations import explain_in_session, explain_model
 
     with open_client(network) as net:
         every = net.nodes()
@@ -44,10 +48,13 @@ def explain(
             explanation = (
                 _explain_pnode(net, nodes[0]) if len(nodes) == 1 else explain_in_session(net, session, subject)
             )
-        except UnknownName:  # Names of machines come last, because they can be anything.
-            if len(named) != 1:
-                raise
-            explanation = _explain_pnode(net, named[0])
+        except UnknownName as error:  # Names of machines and models come last, because they can be anything.
+            if len(named) == 1:
+                explanation = _explain_pnode(net, named[0])
+            elif model := explain_model(net, subject):
+                explanation = model
+            else:
+                raise UnknownName(f"{error}. No model {subject!r} is being served either") from None
     data_parallel = explanation.pop("data_parallel", False)
     if json:
         print_json(explanation)
@@ -108,6 +115,14 @@ def _text(name: str, value: Any) -> str:
             from dcnr.client.description import plain_reasons
 
             return plain_reasons(str(value))
+        case "split_for_speed":
+            return "yes" if value else "no"
+        case "typical_request":
+            return f"{value['prompt_tokens']:,} uncached prompt tokens, {value['completion_tokens']:,} generated"
+        case "whole" | "split":
+            stages = zip(value["pnodes"], value["shares"], strict=True)
+            hosts = ", ".join(f"{share:.0%} on {peer[:12]}" for peer, share in stages)
+            return f"first token after {value['first_token_s']:.1f} s, last after {value['response_s']:.1f} s; {hosts}"
         case "bubble":
             return f"{value:.0%} of the slowest PNode's time"
         case _:

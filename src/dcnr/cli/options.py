@@ -149,6 +149,13 @@ TablesFromOption = Annotated[
         "datasets may be read.",
     ),
 ]
+SplitForSpeedOption = Annotated[
+    bool,
+    typer.Option(
+        "--split-for-speed/--no-split-for-speed",
+        help="Also split a model that fits one PNode over idle machines nearby, if they answer sooner.",
+    ),
+]
 UpnpOption = Annotated[
     bool,
     typer.Option(

@@ -10,7 +10,15 @@ import typer
 from dcnr.cli.connection import leave_note
 from dcnr.cli.flags import headings
 from dcnr.cli.metrics import MetricsKeyFileOption, MetricsOption, open_metrics
-from dcnr.cli.options import ORCHESTRATOR, InsecureOption, MirrorOption, StoreOption, TablesFromOption, UpnpOption
+from dcnr.cli.options import (
+    ORCHESTRATOR,
+    InsecureOption,
+    MirrorOption,
+    SplitForSpeedOption,
+    StoreOption,
+    TablesFromOption,
+    UpnpOption,
+)
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.roles.state import state_folder
@@ -21,6 +29,7 @@ from dcnr.system.addresses import is_local, parse_hosts, parse_listen
     {
         "Connections and community": "listen upnp charter commands insecure",
         "Storage and data": "home store mirror data_from",
+        "Inference": "split_for_speed",
         "Monitoring": "metrics metrics_key_file",
     }
 )
@@ -50,6 +59,7 @@ def orchestrator(
     ] = None,
     upnp: UpnpOption = False,
     data_from: TablesFromOption = "",
+    split_for_speed: SplitForSpeedOption = True,
     metrics: MetricsOption = None,
     metrics_key_file: MetricsKeyFileOption = None,
 ) -> None:
@@ -81,6 +91,7 @@ def orchestrator(
         charters=read_charters(charter),
         commands="" if commands is None else parse_commands(commands),
         upnp=upnp,
+        split_for_speed=split_for_speed,
         metrics=open_metrics(metrics, home, metrics_key_file),
         ready=ready,
     )

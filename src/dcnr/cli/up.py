@@ -26,7 +26,7 @@ from dcnr.cli.gateway import (
     parse_origins,
 )
 from dcnr.cli.metrics import metrics_of_children
-from dcnr.cli.options import ORCHESTRATOR, MirrorOption, StoreOption, TablesFromOption, UpnpOption
+from dcnr.cli.options import ORCHESTRATOR, MirrorOption, SplitForSpeedOption, StoreOption, TablesFromOption, UpnpOption
 from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.cli.show.standbys import advise_founder
@@ -79,6 +79,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
         "OpenAI-compatible API and dashboard": "http public_url tls_cert tls_key api_key_file allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
+        "Inference": "split_for_speed",
         "Monitoring": "metrics",
     }
 )
@@ -129,6 +130,7 @@ def up(
     ] = False,
     upnp: UpnpOption = False,
     data_from: TablesFromOption = "",
+    split_for_speed: SplitForSpeedOption = True,
     http: Annotated[
         str | None,
         typer.Option(
@@ -215,6 +217,7 @@ def up(
         pnode_listen=None if ports is None else f"{'127.0.0.1' if loopback else '0.0.0.0'}:{ports[0]}-{ports[-1]}",
         cuttable=cuttable,
         upnp=upnp,
+        split_for_speed=split_for_speed,
         data_from=",".join(parse_hosts(data_from)),
         on_start=_report_start,
         gateway=gateway,

@@ -26,6 +26,8 @@ from dcnr.protocol.inference import FINGERPRINT_DIGITS, NOT_SERVING
 from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
+_LONG_TOKENS = 2048
+"""Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
 
@@ -310,9 +312,9 @@ class Answers:
         return 0.0 if failure is None else failure.until
 
     def _best(self, available: list[m.Replica], completion: _Completion, now: float) -> m.Replica:
-        """Routes a request among the replicas that continue it with the same tokens and have room for all of it, if there are such."""
+        """Routes a request among the replicas that continue it with the same tokens and have room for a long response, if there are such."""
         request = completion.remaining()
-        whole = len(completion.request.prompt) + request.max_tokens
+        whole = len(completion.request.prompt) + min(request.max_tokens, request.given + _LONG_TOKENS)
         alike = [one for one in available if one.serving_class == completion.serving_class] or available
         fitting = [one for one in alike if completion.room(one) >= whole] or alike
         if self._batch_job:  # All replicas stay equally busy, so that the faster ones get more requests.

@@ -73,6 +73,10 @@ class Node:
     """The packed int8 weights that are reserved on the PNode, from its newest heartbeat."""
     speeds: dict[str, float] = field(default_factory=dict)
     """Measured decode speed of a single request in tokens/s, by model and precision."""
+    prefill_speeds: dict[str, float] = field(default_factory=dict)
+    """Measured prefill speed in tokens/s, by model and precision."""
+    trains: bool = False
+    """Whether the PNode's newest heartbeat reports work for a session of any orchestrator."""
     latency_s: float = 0.0
     """Round-trip time between the PNode and this orchestrator; 0 = not measured."""
     links: dict[PeerId, m.LineSpeed] = field(default_factory=dict)
@@ -230,6 +234,12 @@ class Roster(dict[PeerId, Node]):
         """Returns the PNodes on the same machine as ``peer``, itself included: they fail together."""
         hostname = self[peer].capabilities.hostname
         return {other for other, node in self.items() if node.capabilities.hostname == hostname}
+
+    def share_cores(self, a: PeerId, b: PeerId) -> bool:
+        """Whether two PNodes compete for a processor: they are on one machine, and not pinned to different cores."""
+        one, other = self[a].capabilities, self[b].capabilities
+        apart = one.pinned_cores and other.pinned_cores and set(one.pinned_cores).isdisjoint(other.pinned_cores)
+        return one.hostname == other.hostname and not apart
 
     # --- connections ----------------------------------------------------------------------------------------
 

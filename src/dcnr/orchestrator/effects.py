@@ -87,6 +87,10 @@ class Effects:
         self.on_phase: OnPhase = lambda session, old, new: None
         self.may_preempt: Callable[[m.ServingState], bool] = lambda replica: replica.preemptible
         """Returns whether a PNode would end a replica to make room for one that this orchestrator places."""
+        self.why_no_splits = ""
+        """Why this orchestrator splits no model for speed; '' = it does."""
+        self.session_states: Callable[[], dict[SessionId, str]] = dict
+        """Returns the state of each session, as clients see it."""
         self._secret = secret
         self._wall_clock = wall_clock
         self.flows = Flows()

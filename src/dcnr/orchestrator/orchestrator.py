@@ -124,6 +124,8 @@ class OrchestratorMachine:
         )
         self._effects.on_phase = on_phase
         self._effects.may_preempt = self._role.may_preempt
+        self._effects.why_no_splits = self._role.why_no_splits
+        self._effects.session_states = lambda: {id: owner.status for id, owner in self._sessions.owners.items()}
         self._changes = 0
         """The community's change counter when the charter was last checked for a takeover."""
         self._succession = Succession(self._effects, lineage or Lineage(), store)
@@ -494,4 +496,5 @@ class OrchestratorMachine:
             idle=self._pnodes.idle(peer),
             group_idle=self._pnodes.idle(peer, group=True),
             features=tuple(FEATURES),
+            splits=self._models.comparisons(),
         )

@@ -330,6 +330,7 @@ class PNodes:
             if not node.leaving:
                 self._usable_again(peer)
         node.tasks_done = sum(p.tasks_done for p in message.progress)
+        node.trains = bool(message.progress)
         if message.lines:
             self.effects.nodes.measured(peer, message.lines)
             if self.own.peer in node.links:

@@ -23,6 +23,9 @@ class PrimaryRole:
 
     distrust_prefix = LEDGER_PREFIX
 
+    def __init__(self, *, split_for_speed: bool = True) -> None:
+        self.why_no_splits = "" if split_for_speed else "the orchestrator runs with --no-split-for-speed"
+
     def charter_log(self, effects: Effects, community: Community, adopt: Callable[[bytes], None]) -> CharterLog:
         return StoredCharters(effects, community, adopt)
 

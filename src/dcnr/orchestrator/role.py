@@ -58,6 +58,8 @@ class Role(HostingReports, Protocol):
 
     distrust_prefix: str
     """Prefix of the store keys under which this role records distrusted PNodes."""
+    why_no_splits: str
+    """Why this role splits no model for speed; '' = it does."""
 
     def charter_log(self, effects: Effects, community: Community, adopt: Callable[[bytes], None]) -> CharterLog:
         """Makes the log of charter versions, which calls ``adopt`` with each new one."""

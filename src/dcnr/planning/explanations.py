@@ -1,12 +1,12 @@
-"""Explains where the VNodes and steps of a session ran, and why. The results have the keys of ``dcnr explain --json``."""
+"""Explains where the VNodes and steps of a session ran and why, and why a model is split. The results have the keys of ``dcnr explain --json``."""
 
 from __future__ import annotations
 
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
-from itertools import pairwise
+from dataclasses import asdict, replace
+from itertools import pairwise, zip_longest
 from typing import Any
 
 from dcnr.client.blocking import Client
@@ -37,6 +37,23 @@ def explain_in_session(net: Client, session: str | None, subject: str) -> dict[s
         raise UnknownName("there is no session yet: create one with `dcnr train`")
     found = _explain_step(net, chosen, int(subject)) if subject.isdecimal() else _explain_vnode(net, chosen, subject)
     return found | {"idle": idle_remark(net, chosen)} if found.get("data_parallel") else found
+
+
+def explain_model(net: Client, name: str) -> dict[str, Any] | None:
+    """Compares a served model's fastest whole replica with its split for speed; ``None`` = no client follows a model of this name."""
+    comparison = next((each for each in net.status().splits if name in each.names), None)
+    if comparison is None:
+        return None
+    return {
+        "model": comparison.names[0],
+        "split_for_speed": not comparison.reason,
+        "why_not": comparison.reason,
+        "typical_request": {
+            "prompt_tokens": comparison.prompt_tokens,
+            "completion_tokens": comparison.completion_tokens,
+        },
+        **dict(zip_longest(("whole", "split"), map(asdict, comparison.forecasts))),
+    }
 
 
 def _expected(

@@ -58,7 +58,7 @@ class ServingState(Message):
     base: str = ""
     """Digest of the GGUF base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
     preemptible: bool = False
-    """Whether only standbys lease the replica, so that the PNode ends it if the store's orchestrator needs its memory."""
+    """Whether the PNode ends the replica if the store's orchestrator needs its memory: only standbys lease it, or it is a split for speed."""
     prefill_per_s: float = 0.0
     """Measured prefill speed of the whole replica, in tokens per second. Older PNodes and pipeline stages after the first report 0 for
     this and the next three fields."""

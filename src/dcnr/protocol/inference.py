@@ -169,6 +169,8 @@ class ServeModel(Message):
     """Most threads for the replica; 0 = as the PNode chooses, which may be all cores of its machine."""
     tokenizer: str = ""
     """The sha256 of the tokenizer's file, which the PNode downloads for the first request with a grammar; '' = there is none."""
+    preemptible: bool = False
+    """Whether the PNode ends the replica if another one needs its memory, as for the stages of a split for speed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -58,6 +58,8 @@ class Capabilities(Message):
     """GPU memory that the PNode may use."""
     often_away: bool = False
     """Whether the PNode expects to pause often. It gets no pipeline stage or updater role that another PNode can take."""
+    pinned_cores: tuple[int, ...] = ()
+    """The logical cores of the PNode's CPU affinity; empty = it may use all of its machine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

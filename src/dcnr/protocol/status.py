@@ -104,6 +104,31 @@ class MirrorState(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaForecast(Message):
+    """The predicted latency of a typical request on a whole replica, or on pipeline stages."""
+
+    pnodes: tuple[PeerId, ...]
+    shares: tuple[float, ...]
+    """Each PNode's share of the model's layers."""
+    first_token_s: float
+    response_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SplitComparison(Message):
+    """An orchestrator's newest decision on splitting a served model for speed."""
+
+    names: tuple[str, ...]
+    """The model's name, and the one by which clients follow it."""
+    reason: str
+    """Why the model is not split for speed; '' = it is."""
+    prompt_tokens: int
+    completion_tokens: int
+    forecasts: tuple[ReplicaForecast, ...]
+    """Forecasts for the fastest whole replica and then for the running or best split, as far as there are any."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Status(Message):
     descriptor: Descriptor
     uptime_s: float
@@ -132,3 +157,4 @@ class Status(Message):
     """Whether a standby has answered. ``others`` then has the addresses of the store's orchestrators."""
     waits_for: str = ""
     """At a standby that does not reach the store: that store with its addresses, as a phrase that follows "waits for" in messages."""
+    splits: tuple[SplitComparison, ...] = ()

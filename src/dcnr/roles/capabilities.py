@@ -12,7 +12,7 @@ from dcnr.compute.speed import numpy_gflops
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
 from dcnr.installation import has_torch, torch_command
-from dcnr.platform.cores import physical_cores
+from dcnr.platform.cores import physical_cores, pinned_cores
 from dcnr.protocol.messages import Capabilities
 
 logger = logging.getLogger("dcnr.roles.pnode")
@@ -75,6 +75,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
         threads=threads,
         catalogue=catalogue_digest(),
         hostname=socket.gethostname(),
+        pinned_cores=pinned_cores(),
         node_types=offered(),
         features=(*(name for name in FEATURES if name not in lacking), constraints_feature()),
         contributing_class=numeric_class if threads == 1 else "",

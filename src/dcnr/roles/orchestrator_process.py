@@ -85,7 +85,7 @@ class OrchestratorProcess:
         listens(hub.commands)
         if not supervised():
             options.ready(hub.commands or hub.descriptor.addresses[0])
-        wiring.make_machine(PrimaryRole(), store.shared, store.lineage)
+        wiring.make_machine(PrimaryRole(split_for_speed=options.split_for_speed), store.shared, store.lineage)
         if isinstance(calls, WithStandbys):
             calls.ready = lambda: wiring.machine.ready
         if options.metrics is not None:

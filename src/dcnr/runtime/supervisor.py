@@ -189,6 +189,7 @@ class LocalNetwork:
         pnode_listen: str | None = "127.0.0.1:0",
         cuttable: bool = False,
         upnp: bool = False,
+        split_for_speed: bool = True,
         data_from: str = "",
         pnode_arguments: Sequence[str] = (),
         name: str = "",
@@ -222,6 +223,7 @@ class LocalNetwork:
         self._mirror = [] if mirror is None else ["--mirror", mirror]
         self._charter = [] if charter is None else ["--charter", str(charter.absolute())]
         self._upnp = ["--upnp"] if upnp else []
+        self._no_splits = [] if split_for_speed else ["--no-split-for-speed"]
         self._data_from = ["--data-from", data_from] if data_from else []
         self._pnode_arguments = list(pnode_arguments)
         self._name = name
@@ -412,7 +414,7 @@ class LocalNetwork:
     def _spawn_orchestrator(self, number: int) -> Child:
         name = f"orchestrator-{number}" if number else "orchestrator"
         # Several orchestrators find each other in the store.
-        arguments = ["orchestrator", "--listen", self._listen[number], "--store", self._store]
+        arguments = ["orchestrator", "--listen", self._listen[number], "--store", self._store, *self._no_splits]
         arguments += self._metrics.get(number, ())
         if self._community:
             arguments += ["--commands", self._commands[number]]

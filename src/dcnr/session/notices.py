@@ -190,5 +190,6 @@ NOTICES: Mapping[str, Notice] = {
     "replica_added": Notice(INFO, "PNode {peer} serves a replica of {model}", "pnodes"),
     "replica_ended": Notice(INFO, "PNode {peer} stops serving {model}[: {reason}]"),
     "replica_lost": Notice(WARNING, "PNode {peer}, which served {model}, is lost"),
+    "split_undone": Notice(INFO, "{model} is no longer split for speed: {reason}"),
 }
 # fmt: on

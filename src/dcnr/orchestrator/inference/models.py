@@ -22,8 +22,9 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.precision import default_precision
+from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.replica_placement import unfit
-from dcnr.orchestrator.inference.replicas import FormerSplit, Replica, ReplicaSet
+from dcnr.orchestrator.inference.replicas import FormerSplit, ReplicaSet
 from dcnr.protocol import messages as m
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
@@ -147,6 +148,10 @@ class ServedModels:
         """The name of each served model, and the least memory of a replica."""
         return [(served.weights.name, served.weights.need.size_bytes) for served in self._served.values()]
 
+    def comparisons(self) -> tuple[m.SplitComparison, ...]:
+        """The decision on a split for speed, for each name that clients follow."""
+        return tuple(each.served.speed_split.comparison(each.name) for each in self._subscriptions.values())
+
     def served(self, id: str) -> ReplicaSet | None:
         """The replica set of the model version with this id."""
         return self._served.get(id)
@@ -217,7 +222,7 @@ class ServedModels:
         """The bytes that idle replica sets have reserved on each PNode, those of spares first."""
         kept, nodes = Counter[PeerId](), self._effects.nodes
         for served in self._idle():
-            for replica in reversed(served.replicas.values()):
+            for replica in reversed(served.offered):
                 for host in replica.hosts:
                     kept[host] += sum(
                         one.reserved_bytes for one in nodes[host].servings if one.serving == replica.serving
@@ -287,7 +292,7 @@ class ServedModels:
     def _notify(self, subscription: _Subscription) -> None:
         served = subscription.served
         weights, release = served.weights, served.weights.release
-        known = (self._replica(peer, replica) for peer, replica in served.replicas.items())
+        known = (self._replica(replica.peer, replica) for replica in served.offered)
         replicas = tuple(replica for replica in known if replica.state != "ending")
         why = served.reason or "another PNode is being looked for"
         reason = "" if replicas else f"{why}. It will answer when that has changed"

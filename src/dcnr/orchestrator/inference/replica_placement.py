@@ -138,6 +138,11 @@ def choose_pnode(
         return min(fit, key=lambda one: one[0])[1]
     if not obstacles:
         return "no other PNode is connected" if without else "no PNode is connected"
+    return counted(obstacles)
+
+
+def counted(obstacles: Mapping[str, int]) -> str:
+    """Lists obstacles, each with the number of PNodes that have it."""
     return "; ".join(
         f"{count} PNode{'s' if count > 1 else ''}: {obstacle}" for obstacle, count in sorted(obstacles.items())
     )

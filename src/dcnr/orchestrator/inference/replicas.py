@@ -10,50 +10,21 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from dcnr.ids import Incarnation, PeerId
+from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
+from dcnr.orchestrator.inference.replica import Replica, new_replica
 from dcnr.orchestrator.inference.replica_placement import choose_pnode, speeds
-from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, states_of
+from dcnr.orchestrator.inference.speed_split import SpeedSplit
+from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS
 
 _YIELDED = "training or another model needs the memory"
 _FIRST_WAVE = 4
 """Number of PNodes that load a model together for a batch job. Later waves are as large as the number of ready replicas."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Replica:
-    """One copy of a model, ready or loading, on one PNode or in pipeline stages on several."""
-
-    serving: str
-    """Id under which the PNodes know this replica, as in :class:`~dcnr.protocol.messages.ServeModel`."""
-    parts: tuple[m.ModelPart, ...] = ()
-    """The pipeline stages, if the model is split. The first one receives the requests."""
-    hosts: dict[PeerId, Incarnation]
-    """The PNodes of all stages, in order."""
-    context: int
-    """Longest sequence that the replica serves, in tokens: an estimate until its PNode has reported it."""
-    positions: int = 0
-    """The KV cache of each pipeline stage, in tokens."""
-    token: str
-    begun_at: Instant
-    asked_at: Instant
-    """Time of the last ``ServeModel`` message, which renews the replica's lease."""
-    state: m.ServingState | None = None
-    """The replica's state from the newest heartbeat: that of the first stage, or of a stage that is not ready."""
-
-    @property
-    def ready(self) -> bool:
-        return self.state is not None and self.state.state == "ready"
-
-    @property
-    def load(self) -> int:
-        return 0 if self.state is None else self.state.open + self.state.waiting
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,6 +58,8 @@ class ReplicaSet:
     former: dict[str, FormerSplit] = field(default_factory=dict)
     """The orchestrator's last split replica of each model and precision."""
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
+    speed_split: SpeedSplit = field(init=False)
+    """The split for speed, which is not among ``replicas``: it counts neither as capacity nor as a spare."""
     reason: str = ""
     """The reason why no further replica could be added."""
     inherited_load: int = 0
@@ -106,6 +79,7 @@ class ReplicaSet:
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
+        self.speed_split = SpeedSplit(self.weights)
         if (session := self.weights.source.session) is not None:
             session.commits.held.append(self.weights.step)
         former = self.former.get(self.weights.need.model)
@@ -137,7 +111,12 @@ class ReplicaSet:
 
     @property
     def load(self) -> int:
-        return sum(replica.load for replica in self.replicas.values())
+        return sum(replica.load for replica in self.offered)
+
+    @property
+    def offered(self) -> list[Replica]:
+        """The replicas that clients are told of."""
+        return [*self.replicas.values(), *self.speed_split.offered()]
 
     @property
     def failing(self) -> bool:
@@ -164,6 +143,7 @@ class ReplicaSet:
 
     def release(self) -> None:
         """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
+        self.speed_split.undo("no client follows these weights any more")
         if (session := self.weights.source.session) is not None:
             session.commits.held.remove(self.weights.step)
         if split := next((replica for replica in self.replicas.values() if replica.parts), None):
@@ -190,6 +170,8 @@ class ReplicaSet:
             if not self._leaves(peer) and peer not in self._avoided
         }
         ready = {peer: replica for peer, replica in staying.items() if replica.ready}
+        excluded = dict.fromkeys(self._avoided, "a client does not reach it") | self.recent_failures()
+        self.speed_split.reconcile(list(staying.values()), excluded, batch_job=self.batch_replicas > 0)
         if ready:
             for peer in [peer for peer in self.replicas if self._leaves(peer)]:
                 self._dismiss(peer, "it is paused or leaves")
@@ -254,7 +236,7 @@ class ReplicaSet:
             if node.quarantine or host in effects.nodes.distrusted:
                 self._dismiss(peer, "its results differ from those of others")
                 return
-            state = next((state for state in node.servings if state.serving == replica.serving), None)
+            state = replica.state_on(node)
             if state is None and node.leaving:  # Clients and standbys would wait for it as for one that loads.
                 self._dismiss(peer, "it is paused or leaves")
                 return
@@ -268,18 +250,15 @@ class ReplicaSet:
                 self._dismiss(peer, state.reason)
                 return
             states.append(state)
-        first = states[0]
-        replica.state = next((state for state in states if state is None or state.state != "ready"), first)
-        if first is not None and not replica.parts:
-            replica.context = self.weights.need.context_on(effects.nodes[peer], effects)
-        if first is not None and first.tokens_per_s > 0:
-            effects.nodes[peer].speeds[self.weights.need.model] = first.tokens_per_s
-        if replica.ready and first is not None:
-            classes = dict.fromkeys(state.serving_class for state in states if state is not None)
-            replica.state = replace(first, serving_class="+".join(classes))
-        pause_s = effects.limits.resend_after_s if None in states else effects.limits.serving_ttl_s / 3
-        if effects.now - replica.asked_at >= pause_s and not self._leaves(peer):
-            self._send_serve(replica)
+        if (first := states[0]) is not None and not replica.parts:
+            node, need = effects.nodes[peer], self.weights.need
+            replica.context = need.context_on(node, effects)
+            if first.tokens_per_s > 0:
+                node.speeds[need.model] = first.tokens_per_s
+            if first.prefill_per_s > 0 and trusts(effects, node):
+                node.prefill_speeds[need.model] = first.prefill_per_s
+        if replica.update(states, effects) and not self._leaves(peer):
+            replica.lease(self.weights, batch_job=self.batch_replicas > 0)
 
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
         """Adds a replica on a much faster PNode, on one with a much longer context, or a spare on a second machine; or ends the slowest
@@ -375,67 +354,11 @@ class ReplicaSet:
         return "the pipeline stages of the last replica are still ending" if ending else None
 
     def _add(self, candidate: Node | Split) -> None:
-        effects = self.effects
-        parts: tuple[m.ModelPart, ...] = ()
-        if isinstance(candidate, Node):
-            serving, hosts = self.weights.id, {candidate.descriptor.peer: candidate.descriptor.incarnation}
-            context = self.weights.need.context_on(candidate, effects)
-        else:
-            # The KV caches of stages only match if they were started together, so each start gets its own id. Its beginning, which
-            # is in the fingerprints of responses, is that of the unsplit model.
-            parts, context = candidate.parts, candidate.context
-            serving = self.weights.id[:FINGERPRINT_DIGITS] + effects.draw_key()[FINGERPRINT_DIGITS:]
-            hosts = {part.host.peer: part.host.incarnation for part in parts}
-        peer = next(iter(hosts))
-        replica = Replica(
-            serving=serving,
-            parts=parts,
-            hosts=hosts,
-            context=context,
-            positions=candidate.positions if isinstance(candidate, Split) else 0,
-            token=effects.draw_key(),
-            begun_at=effects.now,
-            asked_at=effects.now,
-        )
-        self.replicas[peer] = replica
-        # A PNode keeps the model for a while after its last client has gone, so for the next client nothing is added.
-        held = {one.serving for one in effects.nodes[peer].servings if one.state in ("loading", "ready")}
-        if serving not in held:
-            effects.emit("replica_added", None, {"peer": peer, "model": self.weights.name, "pnodes": len(hosts)})
-        self._send_serve(replica)
+        replica = new_replica(self.weights, candidate)
+        self.replicas[replica.peer] = replica
+        replica.lease(self.weights, batch_job=self.batch_replicas > 0)
 
     # --- messages -------------------------------------------------------------------------------------------
-
-    def _send_serve(self, replica: Replica) -> None:
-        weights, effects = self.weights, self.effects
-        replica.asked_at = effects.now
-        token = effects.token(f"objects/{weights.source.id}/read")
-        for number, host in enumerate(replica.hosts):
-            stored = weights.manifest.states
-            read = states_of(weights.network, replica.parts[number], stored) if replica.parts else stored
-            message = m.ServeModel(
-                serving=replica.serving,
-                token=replica.token,
-                definition=weights.definition,
-                rewrites=weights.source.record.rewrites,
-                session=weights.source.id,
-                states=tuple(
-                    m.StateRef(vnode=vnode, sha256=state.sha256, size_bytes=state.size_bytes, token=token)
-                    for vnode, state in stored.items()
-                    if vnode in read
-                ),
-                precision=weights.precision,
-                time_to_live_s=effects.limits.serving_ttl_s,
-                vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
-                tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
-                name=weights.name,
-                parts=replica.parts,
-                positions=replica.positions,
-                context=replica.context if replica.parts else weights.need.memory.longest,
-                # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
-                threads=effects.nodes[host].capabilities.threads if self.batch_replicas else 0,
-            )
-            effects.send(host, message)
 
     def _dismiss(self, peer: PeerId, reason: str) -> None:
         self.effects.emit("replica_ended", None, {"peer": peer, "model": self.weights.name, "reason": reason})

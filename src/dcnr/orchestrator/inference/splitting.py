@@ -1,10 +1,12 @@
-"""Splits a model into pipeline stages on a few nearby PNodes, if none can serve it alone."""
+"""Cuts a model into pipeline stages by memory and speed, and finds a few nearby PNodes for one that none can serve alone."""
 
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import accumulate, chain, pairwise
 from typing import Final
 
@@ -18,11 +20,17 @@ from dcnr.model.positions import declared_length
 from dcnr.model.shared_base import adapter_sizes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.forecasts import Forecaster
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds, room_on, speeds, unfit
 from dcnr.protocol import messages as m
+from dcnr.training.recipe import PIPELINED_PREFILL
 
 _TRIED: Final = 16
 """Number of PNodes, those with most memory, that are tried as the first stage."""
+LEAST_GAIN: Final = 1.03
+"""Predicted speedup that is worth another stage, or cuts that use memory less evenly."""
+_BISECTIONS: Final = 14
+"""Steps of the search for the time of the slowest stage, which find it to a small part of a layer."""
 _ENGINE_SLOTS: Final = 3
 """Least slots for each engine of a model with state per sequence: for one sequence and two snapshots."""
 
@@ -38,6 +46,10 @@ class ModelLayout:
     """Prefix sums of the VNodes' weights, in bytes."""
     active: tuple[float, ...]
     """Prefix sums of the part of ``weights`` that counts for the time of a token."""
+    layers: tuple[float, ...]
+    """Prefix sums of the VNodes' shares of the time of prefill, in which embeddings and the LM head take none."""
+    head_share: float
+    """The LM head's share of the time of a decode step."""
     adapters: tuple[int, ...]
     """Prefix sums of the part of ``weights`` that unmerged adapters take."""
     position: tuple[int, ...]
@@ -75,6 +87,10 @@ class ModelLayout:
         )
         return CacheCost(position, self.sequence[last] - self.sequence[first])
 
+    def shares(self, ends: Sequence[int]) -> tuple[float, ...]:
+        """The share of the layers in each of the stages that end at ``ends``."""
+        return tuple(self.layers[last] - self.layers[first] for first, last in pairwise((0, *ends)))
+
     def size(self, first: int, last: int, cached: int) -> int:
         """Bytes that a stage needs at most, without the overhead of a process."""
         return self.weights[last] - self.weights[first] + self.cache(first, last).bytes(cached)
@@ -105,12 +121,19 @@ def layout_of(network: Network, precision: str, trained: Network | None = None) 
             users.setdefault(state_key(network, network.vnodes[vnode]), []).append(index)
     owners = {first for first, *_ in users.values()}
     cuts, row_bytes = _narrowest_cuts(network, vnodes, sorted(chain(*users.values())))
+    active = [shares[vnode] * size for vnode, size in zip(vnodes, weights, strict=True)]
+    work = [0.0 if network.vnodes[v].node.type == "embedder" else size for v, size in zip(vnodes, active, strict=True)]
+    head = max((at for at, size in enumerate(work) if size), default=0)
+    head_share, work[head] = work[head] / max(sum(work), 1), 0.0
+    total = max(sum(work), 1)
     return ModelLayout(
         vnodes=vnodes,
         cuts=cuts,
         row_bytes=row_bytes,
         weights=tuple(accumulate(weights, initial=0)),
-        active=tuple(accumulate((shares[v] * size for v, size in zip(vnodes, weights, strict=True)), initial=0.0)),
+        active=tuple(accumulate(active, initial=0.0)),
+        layers=tuple(done / total for done in accumulate(work, initial=0.0)),
+        head_share=head_share,
         adapters=tuple(accumulate(adapters, initial=0)),
         position=tuple(accumulate((size[1] if at in owners else 0 for at, size in enumerate(sizes)), initial=0)),
         shared=tuple(tuple(indexes) for indexes in users.values() if len(indexes) > 1),
@@ -153,9 +176,10 @@ def _narrowest_cuts(
 
 
 def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> Split | None:
-    """Splits a replica into stages: fewest PNodes first, then least time per token; ``None`` = too little memory. ``failed``: PNodes to omit."""
+    """Splits a replica into stages: fewest PNodes first, then the earliest response; ``None`` = too little memory. ``failed``: PNodes to omit."""
     speed, limits, nodes = speeds(need, effects), effects.limits, effects.nodes
     free = _rooms(need, effects, failed)
+    forecaster = Forecaster(need, effects, layout.row_bytes, layout.head_share)
     largest = sorted((peer for peer in free if free[peer] > 0), key=lambda p: (-free[p], -speed(nodes[p]), p))
 
     def near(first: PeerId, count: int) -> tuple[PeerId, ...]:
@@ -163,28 +187,59 @@ def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Ma
         useful = [peer for peer in largest if peer != first and 2 * free[peer] >= free[largest[count - 1]]]
         return first, *sorted(useful, key=lambda peer: nodes.round_trip_s(first, peer))[: count - 1]
 
-    def token_s(hosts: Sequence[PeerId], ends: Sequence[int]) -> float:
-        """Time per token: the stages compute one after another, and activations and tokens travel around the ring."""
-        parts = pairwise(layout.active[end] / layout.active[-1] for end in (0, *ends))
-        computing_s = sum((last - first) / speed(nodes[p]) for p, (first, last) in zip(hosts, parts, strict=True))
-        travelling_s = sum(nodes.round_trip_s(a, b) / 2 for a, b in pairwise((*hosts, hosts[0])))
-        return computing_s + travelling_s + sum(nodes.upload_s(peer, layout.row_bytes) for peer in hosts[:-1])
+    def response_s(hosts: Sequence[PeerId], ends: Sequence[int]) -> float:
+        return forecaster.forecast(hosts, layout.shares(ends)).response_s
 
     for count in range(2, min(len(largest), limits.parts_most) + 1):
         cached = layout.cached(count, limits)
         options = []
         for hosts in dict.fromkeys((tuple(largest[:count]), *(near(first, count) for first in largest[:_TRIED]))):
-            if ends := stage_ends(layout, [free[peer] for peer in hosts], cached):
-                options.append((token_s(hosts, ends), hosts, ends))
+            rooms = {peer: free[peer] for peer in hosts}
+            if not (ends := stage_ends(layout, list(rooms.values()), cached)):
+                continue
+            options.append((response_s(hosts, ends), hosts, ends))
+            if all(PIPELINED_PREFILL in nodes[peer].capabilities.features for peer in hosts):
+                # With room for this KV cache, the context is at least half of that with cuts by memory.
+                kept = max(cached, split_at(layout, need, effects, rooms, ends).positions)
+                if ends := ends_by_speed(layout, rooms, forecaster.prefill_per_s, kept):
+                    options.append((LEAST_GAIN * response_s(hosts, ends), hosts, ends))
         if options:
             _, hosts, ends = min(options)
-            return _split(layout, need, effects, {peer: free[peer] for peer in hosts}, ends)
+            return split_at(layout, need, effects, {peer: free[peer] for peer in hosts}, ends)
     return None
 
 
 def stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int) -> list[int]:
     """The end index of each stage on PNodes with ``rooms`` bytes, each with a KV cache of ``cached`` tokens; [] = no fit."""
     return _stage_ends(layout, rooms, cached, filled=False) or _stage_ends(layout, rooms, cached, filled=True)
+
+
+def ends_by_speed(
+    layout: ModelLayout, rooms: Mapping[PeerId, int], speed: Callable[[PeerId], float], cached: int
+) -> list[int]:
+    """Like :func:`stage_ends`, but the slowest stage, which sets the pace of pipelined prefill, is as fast as memory allows."""
+
+    def within(token_s: float) -> list[int]:
+        """Gives each stage as much as it computes in ``token_s``, but leaves a cut for each later one."""
+        first, ends = 0, []
+        for number, (peer, room) in enumerate(rooms.items(), 1):
+            most = layout.layers[first] + token_s * speed(peer)
+            count = bisect_right(layout.cuts, most, key=lambda cut: layout.layers[cut])
+            count = min(count, len(layout.cuts) - len(rooms) + number)
+            cuts = layout.cuts[bisect_right(layout.cuts, first) : max(count, 0)]
+            if cuts and layout.size(first, cuts[-1], cached) > room:
+                cuts = cuts[: bisect_right(cuts, room, key=partial(layout.size, first, cached=cached))]
+            if not cuts:
+                return []
+            first = cuts[-1]
+            ends.append(first)
+        return ends if first == len(layout.vnodes) else []
+
+    low_s, high_s = 0.0, 2 / min(map(speed, rooms))
+    for _ in range(_BISECTIONS):
+        middle_s = (low_s + high_s) / 2
+        low_s, high_s = (low_s, middle_s) if within(middle_s) else (middle_s, high_s)
+    return within(high_s)
 
 
 def beside_stages(
@@ -204,7 +259,7 @@ def beside_stages(
         rooms[peer] = free[peer] + layout.weights[last] - layout.weights[first] - own_bytes
         if rooms[peer] < layout.size(first, last, layout.cached(len(parts), effects.limits)):
             return None
-    return _split(layout, need, effects, rooms, ends)
+    return split_at(layout, need, effects, rooms, ends)
 
 
 def same_stages(
@@ -228,7 +283,7 @@ def same_stages(
             return None
         _, peer = min((share / speed(nodes[one]) + nodes.round_trip_s(staying[0], one), one) for one in fitting)
         rooms[peer] = free[peer]
-    return _split(layout, need, effects, rooms, ends)
+    return split_at(layout, need, effects, rooms, ends)
 
 
 def _rooms(need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> dict[PeerId, int]:
@@ -240,7 +295,7 @@ def _rooms(need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -
     }
 
 
-def _split(
+def split_at(
     layout: ModelLayout, need: ReplicaNeeds, effects: Effects, rooms: Mapping[PeerId, int], ends: Sequence[int]
 ) -> Split:
     """The stages that end at ``ends``, on PNodes with this much memory for them."""

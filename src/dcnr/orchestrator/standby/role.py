@@ -52,6 +52,7 @@ class StandbyRole:
     :data:`~.copy_age.AGE`. ``copy_of``: the id of the store that its mirror copies; '' = none yet."""
 
     distrust_prefix = DISTRUSTED
+    why_no_splits = "a standby serves it while the store is away"
 
     def __init__(self, *, saved_age: bytes | None, copy_of: str) -> None:
         self._saved_age, self._copy_of = saved_age, copy_of

@@ -119,7 +119,7 @@ class LocalReplicas:
         self._trained_at = Instant(0.0)
         """The last time at which this PNode had training work."""
         self._reserved_until = Instant(0.0)
-        """The time until which standbys start no replica, because memory is being freed for the store's orchestrator."""
+        """The time until which no preemptible replica starts, because memory is being freed for the store's orchestrator."""
 
     @property
     def compute(self) -> bool:
@@ -246,10 +246,11 @@ class LocalReplicas:
         model = self._models.get(message.serving)
         standby = self._links.is_standby(peer)
         if model is None:
-            if away or (standby and now < self._reserved_until):
+            yields = standby or message.preemptible
+            if away or (yields and now < self._reserved_until):
                 return  # The orchestrators know it, or ask again.
             model = self._admit(peer, message)
-            if not standby and model.status.reason.startswith(_NO_MEMORY) and self._preempt():
+            if not yields and model.status.reason.startswith(_NO_MEMORY) and self._preempt():
                 self._reserved_until = Instant(now + 3 * self._limits.resend_after_s)
                 return  # The orchestrator repeats its order.
             self._models[message.serving] = model
@@ -270,10 +271,11 @@ class LocalReplicas:
         model.tokens[peer] = (*before[-1:], message.token)
 
     def _is_preemptible(self, model: _LocalReplica) -> bool:
-        return model.preempted or (bool(model.leases) and all(map(self._links.is_standby, model.leases)))
+        for_standbys = bool(model.leases) and all(map(self._links.is_standby, model.leases))
+        return model.preempted or model.message.preemptible or for_standbys
 
     def _preempt(self) -> bool:
-        """Ends the replicas that only standbys need, after their open requests. Returns whether that will free memory."""
+        """Ends splits for speed, and after their open requests the replicas that only standbys need. Returns whether that will free memory."""
         models = [model for model in self._models.values() if not model.failed and self._is_preemptible(model)]
         for model in models:
             model.leases, model.preempted = {}, True

@@ -70,7 +70,7 @@ class StepMicrobatch(_message.Message):
     def __init__(self, step: _Optional[int] = ..., microbatch: _Optional[int] = ...) -> None: ...
 
 class Capabilities(_message.Message):
-    __slots__ = ("cores", "memory_bytes", "architecture", "numeric_class", "class_facts", "gflops", "threads", "workers", "accelerator", "catalogue", "hostname", "node_types", "features", "data_from", "name", "contributing_class", "upload_limit_bytes_per_s", "member_bytes", "member_threads", "portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes", "often_away")
+    __slots__ = ("cores", "memory_bytes", "architecture", "numeric_class", "class_facts", "gflops", "threads", "workers", "accelerator", "catalogue", "hostname", "node_types", "features", "data_from", "name", "contributing_class", "upload_limit_bytes_per_s", "member_bytes", "member_threads", "portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes", "often_away", "pinned_cores")
     CORES_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     ARCHITECTURE_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +96,7 @@ class Capabilities(_message.Message):
     ACCELERATOR_GFLOPS_FIELD_NUMBER: _ClassVar[int]
     ACCELERATOR_BYTES_FIELD_NUMBER: _ClassVar[int]
     OFTEN_AWAY_FIELD_NUMBER: _ClassVar[int]
+    PINNED_CORES_FIELD_NUMBER: _ClassVar[int]
     cores: int
     memory_bytes: int
     architecture: str
@@ -121,7 +122,8 @@ class Capabilities(_message.Message):
     accelerator_gflops: float
     accelerator_bytes: int
     often_away: bool
-    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ..., often_away: bool = ...) -> None: ...
+    pinned_cores: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ..., often_away: bool = ..., pinned_cores: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Descriptor(_message.Message):
     __slots__ = ("peer", "incarnation", "role", "addresses", "version_min", "version_max", "relay")
@@ -686,7 +688,7 @@ class ModelPart(_message.Message):
     def __init__(self, host: _Optional[_Union[Neighbour, _Mapping]] = ..., vnodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServeModel(_message.Message):
-    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads", "tokenizer")
+    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads", "tokenizer", "preemptible")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     DEFINITION_FIELD_NUMBER: _ClassVar[int]
@@ -702,6 +704,7 @@ class ServeModel(_message.Message):
     CONTEXT_FIELD_NUMBER: _ClassVar[int]
     THREADS_FIELD_NUMBER: _ClassVar[int]
     TOKENIZER_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     definition: bytes
@@ -717,7 +720,8 @@ class ServeModel(_message.Message):
     context: int
     threads: int
     tokenizer: str
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ...) -> None: ...
+    preemptible: bool
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: bool = ...) -> None: ...
 
 class EndServing(_message.Message):
     __slots__ = ("serving",)
@@ -1566,7 +1570,7 @@ class MirrorState(_message.Message):
     def __init__(self, url: _Optional[str] = ..., behind_s: _Optional[float] = ..., problem: _Optional[str] = ..., copied_bytes: _Optional[int] = ...) -> None: ...
 
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1584,6 +1588,7 @@ class Status(_message.Message):
     STANDBYS_FIELD_NUMBER: _ClassVar[int]
     IS_STANDBY_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
+    SPLITS_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1601,7 +1606,34 @@ class Status(_message.Message):
     standbys: _containers.RepeatedCompositeFieldContainer[StandbyState]
     is_standby: bool
     waits_for: str
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ...) -> None: ...
+    splits: _containers.RepeatedCompositeFieldContainer[SplitComparison]
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ...) -> None: ...
+
+class SplitComparison(_message.Message):
+    __slots__ = ("names", "reason", "prompt_tokens", "completion_tokens", "forecasts")
+    NAMES_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    PROMPT_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETION_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    FORECASTS_FIELD_NUMBER: _ClassVar[int]
+    names: _containers.RepeatedScalarFieldContainer[str]
+    reason: str
+    prompt_tokens: int
+    completion_tokens: int
+    forecasts: _containers.RepeatedCompositeFieldContainer[ReplicaForecast]
+    def __init__(self, names: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., prompt_tokens: _Optional[int] = ..., completion_tokens: _Optional[int] = ..., forecasts: _Optional[_Iterable[_Union[ReplicaForecast, _Mapping]]] = ...) -> None: ...
+
+class ReplicaForecast(_message.Message):
+    __slots__ = ("pnodes", "shares", "first_token_s", "response_s")
+    PNODES_FIELD_NUMBER: _ClassVar[int]
+    SHARES_FIELD_NUMBER: _ClassVar[int]
+    FIRST_TOKEN_S_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_S_FIELD_NUMBER: _ClassVar[int]
+    pnodes: _containers.RepeatedScalarFieldContainer[str]
+    shares: _containers.RepeatedScalarFieldContainer[float]
+    first_token_s: float
+    response_s: float
+    def __init__(self, pnodes: _Optional[_Iterable[str]] = ..., shares: _Optional[_Iterable[float]] = ..., first_token_s: _Optional[float] = ..., response_s: _Optional[float] = ...) -> None: ...
 
 class Locate(_message.Message):
     __slots__ = ("session", "vnode")

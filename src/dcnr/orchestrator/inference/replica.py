@@ -1,0 +1,127 @@
+"""One replica of a model version as an orchestrator knows it: its PNodes, its state and its lease."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from dcnr.ids import Incarnation, PeerId
+from dcnr.machine import Instant
+from dcnr.membership.roster import Node
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.model_version import ModelVersion
+from dcnr.orchestrator.inference.splitting import Split, states_of
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import FINGERPRINT_DIGITS
+
+
+@dataclass(slots=True, kw_only=True)
+class Replica:
+    """One copy of a model, ready or loading, on one PNode or in pipeline stages on several."""
+
+    serving: str
+    """Id under which the PNodes know this replica, as in :class:`~dcnr.protocol.messages.ServeModel`."""
+    parts: tuple[m.ModelPart, ...] = ()
+    """The pipeline stages, if the model is split. The first one receives the requests."""
+    hosts: dict[PeerId, Incarnation]
+    """The PNodes of all stages, in order."""
+    context: int
+    """Longest sequence that the replica serves, in tokens: an estimate until its PNode has reported it."""
+    positions: int = 0
+    """The KV cache of each pipeline stage, in tokens."""
+    token: str
+    begun_at: Instant
+    asked_at: Instant
+    """Time of the last ``ServeModel`` message, which renews the replica's lease."""
+    state: m.ServingState | None = None
+    """The replica's state from the newest heartbeat: that of the first stage, or of a stage that is not ready."""
+
+    @property
+    def ready(self) -> bool:
+        return self.state is not None and self.state.state == "ready"
+
+    @property
+    def load(self) -> int:
+        return 0 if self.state is None else self.state.open + self.state.waiting
+
+    @property
+    def peer(self) -> PeerId:
+        """The PNode that receives the requests."""
+        return next(iter(self.hosts))
+
+    def state_on(self, node: Node) -> m.ServingState | None:
+        return next((state for state in node.servings if state.serving == self.serving), None)
+
+    def update(self, states: Sequence[m.ServingState | None], effects: Effects) -> bool:
+        """Takes the states of all stages from their heartbeats. Returns whether :meth:`lease` is due."""
+        first = states[0]
+        self.state = next((state for state in states if state is None or state.state != "ready"), first)
+        if self.ready and first is not None:
+            classes = dict.fromkeys(state.serving_class for state in states if state is not None)
+            self.state = replace(first, serving_class="+".join(classes))
+        pause_s = effects.limits.resend_after_s if None in states else effects.limits.serving_ttl_s / 3
+        return effects.now - self.asked_at >= pause_s
+
+    def lease(self, weights: ModelVersion, *, batch_job: bool = False, preemptible: bool = False) -> None:
+        """Orders the PNodes to start the replica, or renews its lease."""
+        effects = weights.effects
+        self.asked_at = effects.now
+        token = effects.token(f"objects/{weights.source.id}/read")
+        for number, host in enumerate(self.hosts):
+            stored = weights.manifest.states
+            read = states_of(weights.network, self.parts[number], stored) if self.parts else stored
+            message = m.ServeModel(
+                serving=self.serving,
+                token=self.token,
+                definition=weights.definition,
+                rewrites=weights.source.record.rewrites,
+                session=weights.source.id,
+                states=tuple(
+                    m.StateRef(vnode=vnode, sha256=state.sha256, size_bytes=state.size_bytes, token=token)
+                    for vnode, state in stored.items()
+                    if vnode in read
+                ),
+                precision=weights.precision,
+                time_to_live_s=effects.limits.serving_ttl_s,
+                vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
+                tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
+                name=weights.name,
+                parts=self.parts,
+                positions=self.positions,
+                context=self.context if self.parts else weights.need.memory.longest,
+                # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
+                threads=effects.nodes[host].capabilities.threads if batch_job else 0,
+                preemptible=preemptible,
+            )
+            effects.send(host, message)
+
+
+def new_replica(weights: ModelVersion, candidate: Node | Split) -> Replica:
+    """Returns a replica on a PNode or in pipeline stages, which starts with its first lease."""
+    effects = weights.effects
+    parts: tuple[m.ModelPart, ...] = ()
+    if isinstance(candidate, Node):
+        serving, hosts = weights.id, {candidate.descriptor.peer: candidate.descriptor.incarnation}
+        context = weights.need.context_on(candidate, effects)
+    else:
+        # The KV caches of stages only match if they were started together, so each start gets its own id. Its beginning, which
+        # is in the fingerprints of responses, is that of the unsplit model.
+        parts, context = candidate.parts, candidate.context
+        serving = weights.id[:FINGERPRINT_DIGITS] + effects.draw_key()[FINGERPRINT_DIGITS:]
+        hosts = {part.host.peer: part.host.incarnation for part in parts}
+    peer = next(iter(hosts))
+    replica = Replica(
+        serving=serving,
+        parts=parts,
+        hosts=hosts,
+        context=context,
+        positions=candidate.positions if isinstance(candidate, Split) else 0,
+        token=effects.draw_key(),
+        begun_at=effects.now,
+        asked_at=effects.now,
+    )
+    # A PNode keeps the model for a while after its last client has gone, so for the next client nothing is added.
+    held = {one.serving for one in effects.nodes[peer].servings if one.state in ("loading", "ready")}
+    if serving not in held:
+        effects.emit("replica_added", None, {"peer": peer, "model": weights.name, "pnodes": len(hosts)})
+    return replica
