@@ -244,3 +244,16 @@ def test_a_grammar_is_not_charged_for_what_other_threads_allocate_while_it_compi
     monkeypatch.setattr(matcher, "LLMatcher", beside_another_thread)
     monkeypatch.setattr(matcher, "_GROWTH_BYTES_PER_S", 1e15)
     assert Grammar(VOCABULARY, asking(LIST).constraint.grammar).resident_bytes < 8 << 20
+
+
+def test_the_masks_of_drafts_are_charged_and_stop_long_before_the_grammar_s_limits(monkeypatch):
+    for cpu_s, grown_bytes in ((0.001, 1 << 20), (0.05, 0)):
+        ask = asking("start: /a+/")
+        grammar = Grammar(VOCABULARY, ask.constraint.grammar)
+        completion = GrammarMatcher(grammar, ask)
+        monkeypatch.setattr(grammar, "usage", zip(count(step=cpu_s), count(step=grown_bytes), strict=True).__next__)
+        mask = completion.next_mask(0)
+        drafted = [len(completion.draft_masks(b"a")) for _ in range(30)]
+        assert 0 < sum(drafted) < 6
+        assert grammar.resident_bytes - grammar.compiled_bytes == (1 + sum(drafted)) * grown_bytes
+        assert completion.next_mask(ord("a")) not in (b"", mask)

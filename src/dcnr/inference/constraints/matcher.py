@@ -29,8 +29,10 @@ _TOKEN_BYTES_MOST = 1000
 """Longer tokens are never allowed, because llguidance's trie cannot hold them."""
 _GROWTH_BYTES_PER_S = 2e9
 """Most memory that a thread fills in a second of CPU time. Further growth of the process is that of other threads."""
-_COPIED_BYTES_MOST = 16 << 20
-"""Memory of a grammar above which its completions get no drafts, because each draft copies a parser."""
+_DRAFT_GROWTH_BYTES = 4 << 20
+"""Growth of a grammar after which its completions get no drafts, so that rejected ones stay far from its limits."""
+_DRAFT_CPU_S = 0.1
+"""Used part of a grammar's CPU budget from which its completions get no drafts, for the same reason."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
 
 
@@ -103,11 +105,11 @@ class Grammar:
             self._parsers[completion] = self._start.deep_copy()
         return self._parsers[completion]
 
-    def spare_parser(self, completion: object) -> LLMatcher | None:
-        """A copy of a completion's parser for the masks of a draft; ``None`` = the grammar is too large or too slow for that."""
-        if self.failed or self.resident_bytes > _COPIED_BYTES_MOST or self._left_s < LIMITS.grammar_cpu_s:
-            return None
-        return self.parser(completion).deep_copy()
+    @property
+    def allows_drafts(self) -> bool:
+        """Whether the grammar can spare memory and CPU time for masks that may not be needed."""
+        grown_bytes, used_s = self.resident_bytes - self.compiled_bytes, LIMITS.grammar_cpu_s - self._left_s
+        return not self.failed and grown_bytes < _DRAFT_GROWTH_BYTES and used_s < _DRAFT_CPU_S
 
     def release(self) -> None:
         """Frees the grammar's memory, which ends its completions."""
@@ -159,16 +161,22 @@ class GrammarMatcher:
     def draft_masks(self, draft: Sequence[int]) -> list[bytes]:
         """Returns the mask after each token of a draft for the newest mask's position, as far as the grammar allows the draft.
 
-        A copy of the parser computes them, so that a rejected draft counts towards no limit of the grammar.
+        A copy of the parser computes them. It shares the grammar's lexer, which keeps the new states, so the work is charged here.
         """
-        masks, parser = [self._mask or b""], self._grammar.spare_parser(self)
+        if not self._grammar.allows_drafts:
+            return []
+        masks, before = [self._mask or b""], self._grammar.usage()
+        parser = self._grammar.parser(self).deep_copy()
         deadline = time.thread_time() + LIMITS.mask_cpu_s
         with suppress(UsageError):
             for token in draft:
-                if parser is None or not self._continues(masks[-1], token) or time.thread_time() > deadline:
+                if not self._continues(masks[-1], token) or time.thread_time() > deadline:
                     break
                 parser.consume_token(token)
                 masks.append(self._mask_of(parser))
+        del parser  # Only the memory that stays is charged.
+        with suppress(UsageError):  # Only a mask that is needed ends the completion.
+            self._grammar.charge(before, mask=False)
         return masks[1:]
 
     def next_mask(self, previous: int) -> bytes:
