@@ -109,6 +109,21 @@ def test_draft_lengths_follow_the_measured_cost():
     assert compute_bound.drafted() == 0
 
 
+def test_a_draft_is_no_longer_than_a_prefill_chunk_which_slow_stages_finish_in_time():
+    pipeline = Pipeline(2, cost=lambda rows: 6 + 0.4 * rows)
+    pipeline.run(PROMPT, PROMPT)
+    assert pipeline.drafted()
+    assert pipeline.cost(max(pipeline.rows)) < LIMITS.stage_silence_s
+
+
+def test_a_suspension_in_a_step_does_not_make_the_replica_seem_slow():
+    pipeline = Pipeline()
+    before = pipeline.engine.speeds.prefill_per_s
+    pipeline.cost = lambda rows: 3600
+    pipeline.run(PROMPT[:20], [1])
+    assert pipeline.engine.speeds.prefill_per_s == before
+
+
 def test_drafts_stop_when_they_are_rejected():
     assert Pipeline().speedup(random.Random(0).choices(PROMPT, k=400)) > 0.98
 

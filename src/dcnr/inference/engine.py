@@ -168,7 +168,9 @@ class Engine:
     def schedule(self, max_prefill_tokens: int | None = None) -> Batch | None:
         """Returns the batch of the next step, or ``None`` if that needs the result of one in flight. The engine must be :attr:`ready`."""
         started_at = self._clock()
-        drafts = {seq: self._within_grammar(seq, draft) for seq, draft in self._drafts().items() if draft}
+        # With more rows than a prefill chunk, slow stages could miss their deadline.
+        max_rows = min(self._limits.max_num_seqs, max_prefill_tokens or self._limits.max_num_seqs)
+        drafts = {seq: self._within_grammar(seq, draft) for seq, draft in self._drafts(max_rows).items() if draft}
         scheduled = self.scheduler.schedule(max_prefill_tokens, drafts)
         self._stalled = scheduled is None
         batch = None
@@ -179,9 +181,9 @@ class Engine:
             self.abort_request(id)
         return batch
 
-    def _drafts(self) -> dict[Sequence, list[int]]:
+    def _drafts(self, max_rows: int) -> dict[Sequence, list[int]]:
         """Chooses the next step's drafts. There are none beside a prefill or in a full batch, which leave no arithmetic unused."""
-        room, costs = self._limits.max_num_seqs - len(self.requests), self.speeds.row_costs.by_rows
+        room, costs = max_rows - len(self.requests), self.speeds.row_costs.by_rows[: max_rows + 1]
         if room <= 0 or self.scheduler.backlog():
             return {}
         if self._stateful:  # There is one slot for a rollback.

@@ -24,7 +24,7 @@ class Speeds:
         """Decode steps per second, without drafts; 0 = unknown."""
         self.row_costs = RowCosts(limits.max_num_seqs)
         self._prefill_tokens = self._prefill_s = self._first_stage_s = 0.0
-        self._peak_backlog = 0
+        self._peak_backlog, self._overdue = 0, False
         self.finished_at = float("-inf")
         """The time of the newest step's result."""
 
@@ -41,15 +41,18 @@ class Speeds:
 
     def record(self, step: SchedulerOutput, started_at: float, now: float) -> None:
         """Takes a step whose result has arrived."""
+        busy_s, self.finished_at = now - max(started_at, self.finished_at), now
+        was_overdue, self._overdue = self._overdue, busy_s > self._limits.engine_step_s
+        if self._overdue and not was_overdue:
+            return  # Probably a suspension. Clients would avoid a replica that seems so slow, so it would never measure again.
         if step.prefill_tokens >= _MIN_CHUNK_TOKENS:
             self._prefill_tokens = _PREFILL_DECAY * self._prefill_tokens + len(step.rows)
-            self._prefill_s = _PREFILL_DECAY * self._prefill_s + now - max(started_at, self.finished_at)
+            self._prefill_s = _PREFILL_DECAY * self._prefill_s + busy_s
         elif not step.prefill_tokens and step.draft_tokens < len(step.rows) and started_at < now:
             self.row_costs.record(len(step.rows), now - started_at)
             if not step.draft_tokens:
                 weight = _DECODE_SMOOTHING if self.decode_per_s else 1.0
                 self.decode_per_s += weight * (1 / (now - started_at) - self.decode_per_s)
-        self.finished_at = now
 
     def chunk_tokens(self, backlog: int) -> int:
         """The size of the chunks for ``backlog`` prompt tokens. A chunk passes all stages within about ``prefill_step_s``."""
