@@ -37,6 +37,7 @@ PURE = (
     "inference.drafts",
     "inference.prompt_lookup",
     "inference.scheduler",
+    "inference.sequences",
     "inference.speeds",
     "inference.snapshots",
     "inference.validation",

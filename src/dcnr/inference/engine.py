@@ -15,7 +15,8 @@ from dcnr.inference.drafts import choose_drafts, extend_draft, with_recomputatio
 from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.inference.prompt_lookup import Guess, PromptLookup
 from dcnr.inference.sampler import Sampled, TokenQuery
-from dcnr.inference.scheduler import LogitsRow, Scheduler, SchedulerOutput, Sequence
+from dcnr.inference.scheduler import Scheduler
+from dcnr.inference.sequences import LogitsRow, SchedulerOutput, Sequence
 from dcnr.inference.speeds import Speeds
 from dcnr.inference_types import Answered, Ask, TokenLogprobs
 from dcnr.kernels.attention import PAGE

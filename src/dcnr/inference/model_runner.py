@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Batch:
-    """One step's input to every pipeline stage: a :class:`~dcnr.inference.scheduler.SchedulerOutput` in a form that is sent as JSON."""
+    """One step's input to every pipeline stage: a :class:`~dcnr.inference.sequences.SchedulerOutput` in a form that is sent as JSON."""
 
     frees: Sequence[int]
     copies: Sequence[tuple[int, ...]]

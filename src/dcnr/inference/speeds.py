@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dcnr.config import Limits
 from dcnr.inference.drafts import RowCosts
-from dcnr.inference.scheduler import SchedulerOutput
+from dcnr.inference.sequences import SchedulerOutput
 from dcnr.model.pipelined_prefill import CHUNK_MULTIPLE, chunk_tokens
 
 _MIN_CHUNK_TOKENS = 8
