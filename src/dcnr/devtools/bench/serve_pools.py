@@ -66,14 +66,14 @@ class Pools:
         """Starts a PNode for each stage or replica, and waits until all are ready. ``delay_s``: between PNodes, each way."""
         home, count = self.home(f"stages-{stages}"), stages * replicas
         warn(f"loading the model, PNodes: {count}")
-        options: dict[str, Any] = {"memory_bytes": stage_memory(self.model.definition, stages)}
+        memory_bytes, arguments = stage_memory(self.model.definition, stages), ["--serving-threads", str(threads)]
         async with AsyncExitStack() as stack:
             if delay_s:
                 switch = Switch(delay_s=delay_s)
                 await to_thread(switch.start)
                 stack.callback(switch.stop)
-                options["pnode_arguments"] = "--http-proxy", f"http://bench@{switch.address}"
-            local, _ = stack.enter_context(reopened(home, count, threads, **options))
+                arguments += "--http-proxy", f"http://bench@{switch.address}"
+            local, _ = stack.enter_context(reopened(home, count, memory_bytes=memory_bytes, pnode_arguments=arguments))
             if pinned:
                 _pin(local.pids, threads)
             net = await stack.enter_async_context(connect_async(local.address))
