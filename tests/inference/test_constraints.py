@@ -5,7 +5,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from itertools import count
+from itertools import count, product
 from types import SimpleNamespace
 
 import pytest
@@ -255,5 +255,19 @@ def test_the_masks_of_drafts_are_charged_and_stop_long_before_the_grammar_s_limi
         mask = completion.next_mask(0)
         drafted = [len(completion.draft_masks(b"a")) for _ in range(30)]
         assert 0 < sum(drafted) < 6
-        assert grammar.resident_bytes - grammar.compiled_bytes == (1 + sum(drafted)) * grown_bytes
+        assert grammar.resident_bytes - grammar.compiled_bytes == (2 + sum(drafted)) * grown_bytes
         assert completion.next_mask(ord("a")) not in (b"", mask)
+
+
+def test_a_rejected_draft_that_breaks_the_lexer_ends_no_completion(monkeypatch):
+    monkeypatch.setattr(matcher, "time", SimpleNamespace(thread_time=lambda: 0.0))
+    vocabulary = Vocabulary([*TOKENS, *map(bytes, product(b"ab", repeat=9))], [END])
+    ask = asking('start: "-" ("x" "x" "z" | "y" "y" /([ab]*a[ab]{1,300}){1,300}b[ab]{200}c/)')
+    grammar, tokens = Grammar(vocabulary, ask.constraint.grammar), [*ask.prompt, *b"-xx"]
+    completions = [GrammarMatcher(grammar, ask) for _ in range(2)]
+    for completion in completions:
+        completion.mask_at(tokens, 3)
+    assert 0 < len(completions[0].draft_masks([*b"yy", 300, 400, 500])) < 5
+    for completion in completions:
+        assert int.from_bytes(completion.mask_at(tokens, 5), "little") == 1 << ord("z")
+    assert not grammar.allows_drafts

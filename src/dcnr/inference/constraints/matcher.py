@@ -10,6 +10,7 @@ import re
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
@@ -20,6 +21,7 @@ from dcnr.errors import UsageError
 from dcnr.inference.constraints import constraints_feature
 from dcnr.inference_types import Ask
 from dcnr.platform import machine
+from dcnr.platform.allocator import return_freed_memory
 
 _NO_FORCING = '\n%llguidance {"no_forcing": true}\n'
 """The model chooses the tokens also of text that the grammar dictates, so that masks only need the bytes of each token."""
@@ -32,7 +34,7 @@ _GROWTH_BYTES_PER_S = 2e9
 _DRAFT_GROWTH_BYTES = 4 << 20
 """Growth of a grammar after which its completions get no drafts, so that rejected ones stay far from its limits."""
 _DRAFT_CPU_S = 0.1
-"""Used part of a grammar's CPU budget from which its completions get no drafts, for the same reason."""
+"""Used part of a grammar's CPU budget, or time to compile it, from which its completions get no drafts."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
 
 
@@ -84,32 +86,44 @@ class Grammar:
         self.failed = False
         """Whether a completion has failed. If the lexer has reached a limit, all later ones would, too."""
         before, touched_bytes = self.usage(), machine.touched_bytes()
-        self._start: LLMatcher | None = LLMatcher(
-            vocabulary.inner, text + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS
-        )
+        self._compile = partial(LLMatcher, vocabulary.inner, text + _NO_FORCING, log_level=0, limits=_PARSER_LIMITS)
+        self._start: LLMatcher | None = self._compile()
         self._parsers = WeakKeyDictionary[object, LLMatcher]()
-        self._charge_memory(before)
+        compile_s = self._charge_memory(before)
+        self._can_recompile = compile_s < _DRAFT_CPU_S
         if touched_bytes is not None:  # Meanwhile, the KV cache may have grown, or other grammars were compiled.
             self.resident_bytes = min(self.resident_bytes, (machine.touched_bytes() or 0) - touched_bytes)
         self.compiled_bytes = self.resident_bytes
 
-    def parser(self, completion: object) -> LLMatcher:
-        """A completion's parser. It is made for the first mask, so that a waiting request takes no memory. Raises :class:`UsageError`
-        after :meth:`release`."""
+    def parser(self, completion: object, consumed: Sequence[int] = ()) -> LLMatcher:
+        """A completion's parser after its ``consumed`` tokens. It is made for the first mask, so that a waiting request takes no memory.
+        Raises :class:`UsageError` after :meth:`release`, and as :meth:`charge` does."""
         if self._start is None:
             raise UsageError(
                 "the grammar needs more memory than the replica has left for it: remove large bounds such as maxLength from the "
                 "schema, or send fewer such requests at once"
             )
         if completion not in self._parsers:
-            self._parsers[completion] = self._start.deep_copy()
+            before = self.usage()
+            parser = self._parsers[completion] = self._start.deep_copy()
+            self._charge_memory(before)
+            for token in consumed:
+                before = self.usage()
+                parser.consume_token(token)
+                self.charge(before, mask=False)
         return self._parsers[completion]
 
     @property
     def allows_drafts(self) -> bool:
         """Whether the grammar can spare memory and CPU time for masks that may not be needed."""
         grown_bytes, used_s = self.resident_bytes - self.compiled_bytes, LIMITS.grammar_cpu_s - self._left_s
-        return not self.failed and grown_bytes < _DRAFT_GROWTH_BYTES and used_s < _DRAFT_CPU_S
+        return self._can_recompile and not self.failed and grown_bytes < _DRAFT_GROWTH_BYTES and used_s < _DRAFT_CPU_S
+
+    def recompile(self) -> None:
+        """Replaces a lexer that a draft has taken to a limit, which would fail all completions. They get no more drafts."""
+        self._start, self.resident_bytes, self._can_recompile = self._compile(), self.compiled_bytes, False
+        self._parsers.clear()
+        return_freed_memory()
 
     def release(self) -> None:
         """Frees the grammar's memory, which ends its completions."""
@@ -147,7 +161,7 @@ class GrammarMatcher:
         if ask.constraint.feature != constraints_feature():
             raise UsageError(f"the grammar needs {ask.constraint.feature[:40]!r}, found {constraints_feature()}")
         self._grammar, self._stop = grammar, [token for token in ask.stop if 0 <= token < grammar.size]
-        self._given = ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample]
+        self._consumed = list(ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample])
         self._mask: bytes | None = None
         self._next_position = len(ask.prompt) - resample
 
@@ -166,7 +180,7 @@ class GrammarMatcher:
         if not self._grammar.allows_drafts:
             return []
         masks, before = [self._mask or b""], self._grammar.usage()
-        parser = self._grammar.parser(self).deep_copy()
+        parser = self._grammar.parser(self, self._consumed).deep_copy()
         deadline = time.thread_time() + LIMITS.mask_cpu_s
         with suppress(UsageError):
             for token in draft:
@@ -174,9 +188,13 @@ class GrammarMatcher:
                     break
                 parser.consume_token(token)
                 masks.append(self._mask_of(parser))
+        broken = parser.is_error()
         del parser  # Only the memory that stays is charged.
-        with suppress(UsageError):  # Only a mask that is needed ends the completion.
-            self._grammar.charge(before, mask=False)
+        if broken:
+            self._grammar.recompile()
+        else:
+            with suppress(UsageError):  # Only a mask that is needed ends the completion.
+                self._grammar.charge(before, mask=False)
         return masks[1:]
 
     def next_mask(self, previous: int) -> bytes:
@@ -185,17 +203,14 @@ class GrammarMatcher:
         ``previous``: the token before this position. If it was not allowed, as in an audit of a wrong response, the mask is empty from
         then on, which allows everything. Raises :class:`UsageError` if the grammar exceeds a limit or cannot be continued.
         """
-        if self._mask is None:
-            for token in self._given:
-                before = self._grammar.usage()
-                self._grammar.parser(self).consume_token(token)
-                self._grammar.charge(before, mask=False)
-        elif not self._continues(self._mask, previous):
+        if self._mask is not None and not self._continues(self._mask, previous):
             self._mask = b""
             return b""
-        before, parser = self._grammar.usage(), self._grammar.parser(self)
+        parser = self._grammar.parser(self, self._consumed)
+        before = self._grammar.usage()
         if self._mask is not None:
             parser.consume_token(previous)
+            self._consumed.append(previous)
         try:
             self._mask = self._mask_of(parser)
         except UsageError:
