@@ -85,6 +85,7 @@ def test_flags_variables_and_the_config_file_become_absolute_arguments(tmp_path:
     assert (volunteer.name, set(volunteer.arguments)) == ("join", {"--no-relay", "--http=127.0.0.1:8001"})
     assert volunteer.writable == ()
     assert "--no-split-for-speed" in defined("orchestrator", "--no-split-for-speed").arguments
+    assert "--no-split-for-speed" in defined("standby", "--no-split-for-speed").arguments
 
 
 @pytest.mark.parametrize(

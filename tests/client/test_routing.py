@@ -1,6 +1,7 @@
 """The routing rule: cached prefixes, prefill backlogs and speeds."""
 
 import math
+from dataclasses import replace
 
 import pytest
 
@@ -75,3 +76,16 @@ def test_a_prefix_counts_only_with_its_salt_and_while_the_replica_can_have_it():
 def test_absurd_speeds_do_not_fail_a_request(speed):
     router, odd = Router(), replica("odd", tokens_per_s=speed, prefill_per_s=speed)
     assert [route(router, request(1, 9), [odd], now) for now in (1.0, 1.0, 2.0)] == ["odd"] * 3
+
+
+def test_a_split_and_its_spares_count_each_others_load():
+    split = replace(A, serving="stages", later_stages=("b",), prefill_per_s=90.0)
+    ask, router = request(1, 1000), Router()
+    router.send(split, request(2, 1000), 10.0)
+    assert router.choose([A, B, split], ask, 10.0, 0.0) == split
+    assert router.choose([A, replace(B, prefill_tokens=2000), split], ask, 10.0, 0.0) == A
+
+
+@pytest.mark.parametrize("speed", [-1.0, math.nan])
+def test_an_invalid_prefill_speed_counts_as_unknown(speed):
+    assert route(Router(), request(1, 500), [replica("odd", prefill_per_s=speed), A]) == "a"

@@ -11,10 +11,11 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.search import solve
+from dcnr.planning.candidates import usable
 from dcnr.protocol import messages as m
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import Recipe
-from tests.orchestrator.test_replicas import Bench
+from tests.orchestrator.test_replicas import ROOM, Bench
 from tests.scenarios.stage import Stage
 from tests.sim.test_inference import NETWORK, STATES
 
@@ -100,13 +101,11 @@ def test_a_kept_model_yields_to_a_requested_one():
     assert (is_ready(other), club.changes()) == (True, ["added", "ended", "added"])
 
 
-def test_a_kept_model_yields_to_a_validation_that_is_repeated(monkeypatch):
+def test_a_kept_model_yields_to_a_validation(monkeypatch):
     monkeypatch.setattr("tests.scenarios.stage.dataset", lambda _: replace(dataset(0), validation=dataset(0, 2).train))
     club = Club(TIGHT)
     club.run_to_end()
     club.run_till(lambda: is_ready(club.told))
-    (refusal,) = club.ask(m.ValidateSession(session=club.session), for_s=3.0)
-    assert isinstance(refusal, m.Refusal)
     assert isinstance(club.ask(m.ValidateSession(session=club.session), for_s=5.0)[-1], m.Validated)
 
 
@@ -129,3 +128,28 @@ def test_only_subscribers_that_route_hear_of_every_change_of_the_load():
     bench.report(second)
     bench.report(second, prefill_tokens=500)
     assert [bench.told[request].replicas[1].prefill_tokens for request in (1, 2)] == [500, 0]
+
+
+@pytest.mark.parametrize("preemptible", [False, True])
+def test_plans_count_the_memory_of_a_kept_model_as_free(preemptible):
+    (listed,) = Club(TIGHT, preemptible=preemptible).ask(m.ListNodes())
+    assert (usable(listed.nodes)[0].memory_bytes == TIGHT) == preemptible
+
+
+def test_a_session_says_that_it_waits_for_a_model_with_requests():
+    club = Club(TIGHT, preemptible=False)
+    club.run_until("orchestrator tells: waiting")
+    (session,) = club.ask(m.GetStatus())[0].sessions
+    assert "held by served models" in session.reason
+    assert "other orchestrators" not in session.reason
+
+
+def test_a_kept_model_yields_to_a_batch_job_at_once():
+    bench = Bench(released=True)
+    peer = bench.join("a")
+    bench.follow(preemptible=True)
+    bench.effects.nodes[peer].foreign_bytes = ROOM
+    bench.report(peer, reserved_bytes=ROOM)
+    bench.follow(2, precision="fp16", replicas=1)
+    bench.look()
+    assert not bench.ready()

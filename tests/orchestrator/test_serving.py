@@ -22,6 +22,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.forward import Read
+from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.request_queue import ATTEMPTS
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.inference.source import ModelSource
@@ -112,7 +113,7 @@ class Bench:
                 pulse=Pulse(heard_at=Instant(0.0)),
                 linked=True,
             )
-        self.serving = Serving(self.effects, Planner(self.effects, None))
+        self.serving = Serving(self.effects, Planner(self.effects, None), ServedModels(self.effects).make_room)
         found = self.network
         record = replace(RECORD, network=found.id, rows_validation=8, recipe=Recipe(steps=1))
         self.owner = Owner(

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from dcnr.client.routing import Router
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
@@ -23,6 +24,7 @@ from dcnr.orchestrator.standby.role import StandbyRole
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import FEATURES, PIPELINED_PREFILL
 from tests.orchestrator.test_replicas import LIMITS, Bench
+from tests.transport.community import community
 
 NETWORK = analyse(gpt(layers=4, dim=512, heads=2, vocab=8000, context=40).definition())
 LAYOUT = layout_of(rewritten(NETWORK, SERVING), "int8")
@@ -223,3 +225,32 @@ def test_alternating_load_makes_splits_ever_rarer() -> None:
         lan.whole["a"] = {"waiting": 1}
         lan.run(20)
     assert rounds == [0, 1, 3, 7, 14]
+
+
+def test_a_rare_question_to_a_kept_model_gets_the_split() -> None:
+    lan = Lan(10, 10)
+    lan.follow(2, preemptible=True)
+    lan.models.gone(1)
+    lan.run(300).follow(3)
+    ask = m.Ask(serving="", token="", prompt=(1,) * 500, max_tokens=100, sampling=m.Sampling())
+    chosen = Router().choose(list(lan.told[3].replicas), ask, 0.0, 0.0)
+    assert (chosen.peer, chosen.later_stages, lan.undone()) == ("a", ("b",), [])
+
+
+def test_of_a_model_with_requests_only_the_split_yields_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def claim_all(_claims: Any, _session: Any, _problem: Any, kept: dict[PeerId, int]) -> set[PeerId]:
+        return set(kept)
+
+    monkeypatch.setattr("dcnr.orchestrator.inference.claims.TrainingClaims.claim", claim_all)
+    lan = Lan(10, 10)
+    lan.whole["a"] = lan.stage = {"reserved_bytes": 100}
+    assert lan.run().models.kept() == {"a": 100, "b": 100}
+    lan.effects.flows.start(lan.models.make_room(lan.owner.id, lan.owner.placing.problem()))
+    assert (lan.run(10).hosts(), lan.hosts(split=False)) == ("", "ab")
+
+
+def test_the_speed_that_an_untrusted_pnode_reports_changes_no_forecast() -> None:
+    lan = Lan(10, 10, 10, operator="founder").run()
+    lan.effects.community, before = community(), lan.run().comparison.forecasts
+    lan.change(lan.join("liar"), speeds=dict.fromkeys(lan.effects.nodes[PeerId("a")].speeds, 1e30))
+    assert (lan.run().comparison.forecasts, lan.hosts()) == (before, "abc")

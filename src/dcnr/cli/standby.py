@@ -27,6 +27,7 @@ from dcnr.cli.gateway import (
 )
 from dcnr.cli.identity import open_identity
 from dcnr.cli.metrics import MetricsOption, open_metrics
+from dcnr.cli.options import SplitForSpeedOption
 from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
@@ -53,6 +54,7 @@ _CATCH_UP_S = 86400.0
         "Resources": "disk up down pnode_home home",
         "Connections": "listen metrics",
         "OpenAI-compatible API and pages": "http public_url tls_cert tls_key api_key_file allow_origin",
+        "After a takeover": "split_for_speed",
     }
 )
 def standby(
@@ -77,6 +79,7 @@ def standby(
     pnode_home: Annotated[
         Path | None, typer.Option(help="Home of a PNode whose cached weights are used. Default: that of `dcnr join`.")
     ] = None,
+    split_for_speed: SplitForSpeedOption = True,
     metrics: MetricsOption = None,
     home: HomeOption = None,
 ) -> None:
@@ -118,6 +121,7 @@ def standby(
         disk_bytes=limits.disk or math.inf,
         up_bytes_per_s=limits.up or math.inf,
         down_bytes_per_s=limits.down or math.inf,
+        split_for_speed=split_for_speed,
         metrics=open_metrics(metrics, folder),
         tell=tell,
         became_store=lambda address: leave_note(address, folder),

@@ -77,7 +77,7 @@ def expected_context(network: Network | Definition, precision: str, nodes: Seque
         min(needs.context(free), needs.longest if LONG_CONTEXT in node.capabilities.features else needs.declared)
         for node in nodes
         if node.colour == "green" and not (node.leaving or node.untrusted or node.quarantine)
-        if (free := node.memory_free_bytes) >= needs.fixed + needs.least
+        if (free := node.memory_free_bytes + node.kept_bytes) >= needs.fixed + needs.least
     ]
     return max(lengths, default=min(needs.declared, limits.serving_positions_least))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
+from collections import defaultdict
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId
@@ -26,6 +27,30 @@ _ENDED_MOST = 64
 def identity(replica: m.Replica) -> tuple[PeerId, str]:
     """Identifies a replica by PNode and weights. Its token changes whenever the only client of a model follows it anew."""
     return replica.peer, replica.serving
+
+
+def _hosts(replica: m.Replica) -> tuple[PeerId, ...]:
+    return replica.peer, *replica.later_stages
+
+
+def _speeds(replica: m.Replica) -> tuple[float, float]:
+    """A replica's prefill and decode speeds in tokens/s. Both are positive, whatever its PNode has reported."""
+    decode_per_s = max(1e-9, replica.tokens_per_s)
+    return replica.prefill_per_s if replica.prefill_per_s > 0 else _PREFILL_SPEEDUP * decode_per_s, decode_per_s
+
+
+@dataclass(slots=True)
+class _Load:
+    """The work of all replicas on one PNode, such as a stage of a split for speed and its spare."""
+
+    sequences: int = 0
+    backlog_s: float = 0.0
+
+    def finish_s(self, replica: m.Replica, ask: m.Ask, cached: int) -> float:
+        """The time that a further request takes on a replica of this PNode."""
+        prefill_per_s, decode_per_s = _speeds(replica)
+        steps = min(ask.max_tokens - ask.given, _TYPICAL_TOKENS) * (1 + _BATCH_SLOWDOWN * self.sequences)
+        return replica.latency_s + self.backlog_s + (len(ask.prompt) - cached) / prefill_per_s + steps / decode_per_s
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -88,10 +113,11 @@ class Router:
         ``reported_at`` is the time at which the client has learned their loads."""
         prefixes = {identity(replica): self._prefix(replica, ask) for replica in replicas}
         longest, _ = max(prefixes.values())
+        loads = self._loads(replicas, now, reported_at)
 
         def rank(replica: m.Replica) -> tuple[bool, bool, float]:
             cached, continues = prefixes[identity(replica)]
-            seconds = self._finish_s(replica, ask, cached, now, reported_at)
+            seconds = max(loads[host].finish_s(replica, ask, cached) for host in _hosts(replica))
             if continues and cached == longest:
                 seconds /= _MUCH_BUSIER
             return replica.waiting > 0, replica.audited, seconds
@@ -106,14 +132,16 @@ class Router:
         shared = ((one.shared_tokens(ask), len(one.ask.prompt)) for one in self._to(replica))
         return max(((tokens, 2 * tokens > length) for tokens, length in shared), default=(0, False))
 
-    def _finish_s(self, replica: m.Replica, ask: m.Ask, cached: int, now: float, reported_at: float) -> float:
-        decode_per_s = max(1e-9, replica.tokens_per_s)
-        prefill_per_s = replica.prefill_per_s or _PREFILL_SPEEDUP * decode_per_s
-        sequences, backlog = self._foreign_load(replica, reported_at)
-        sequences += self.open_requests(replica)
-        backlog += self._own_backlog(replica, prefill_per_s, now)
-        steps = min(ask.max_tokens - ask.given, _TYPICAL_TOKENS) * (1 + _BATCH_SLOWDOWN * sequences)
-        return replica.latency_s + (backlog + len(ask.prompt) - cached) / prefill_per_s + steps / decode_per_s
+    def _loads(self, replicas: list[m.Replica], now: float, reported_at: float) -> dict[PeerId, _Load]:
+        loads = defaultdict[PeerId, _Load](_Load)
+        for replica in replicas:
+            prefill_per_s, _ = _speeds(replica)
+            sequences, backlog = self._foreign_load(replica, reported_at)
+            backlog += self._own_backlog(replica, prefill_per_s, now)
+            for host in _hosts(replica):
+                loads[host].sequences += sequences + self.open_requests(replica)
+                loads[host].backlog_s += backlog / prefill_per_s
+        return loads
 
     def _foreign_load(self, replica: m.Replica, reported_at: float) -> tuple[int, int]:
         """The requests and prefill tokens of other clients: the reported ones, without those of this client that they may include."""

@@ -56,7 +56,6 @@ from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.inference.audits import ResponseAudits
-from dcnr.orchestrator.inference.claims import TrainingClaims
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.overview import Overview, overview
@@ -149,14 +148,16 @@ class OrchestratorMachine:
             )
             self._operators = Operators(self._effects, community, self._admissions)
         planner = Planner(self._effects, self._ledger)
-        self._serving = Serving(self._effects, planner)
         self._distrust = Distrust(
             self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins), self._role.distrust_prefix
         )
         if self._ledger is not None:
             self._ledger.on_read = self._distrust.ledger_read
             self._distrust.on_expired = lambda peer: self._pnodes.contradiction_expired(peer)
-        self._models = ServedModels(self._effects, None if self._ledger is None else self._distrust)
+        self._models = ServedModels(
+            self._effects, None if self._ledger is None else self._distrust, lambda: self._sessions.ongoing()
+        )
+        self._serving = Serving(self._effects, planner, self._models.make_room)
         self._leases = Leases(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
         self._gossip: Gossip | None = None
         if community is not None and presence is not None:
@@ -191,7 +192,6 @@ class OrchestratorMachine:
             auditors=self._auditors,
             succession=self._succession,
         )
-        self._models.claimed = TrainingClaims(self._serving.registry, self._sessions.ongoing).claimed
         self._followers = Followers(self._effects, self._sessions, self._leases.store_health)
         self._effects.on_event = self._followers.tell
         self._clients = Clients(

@@ -463,6 +463,7 @@ class PNodes:
             excluded=excluded,
             servings=node.servings,
             packed=node.packed,
+            kept_bytes=self.models.kept()[peer],
             contributions=tuple(
                 state
                 for owner in self.sessions.owners.values()

@@ -107,10 +107,10 @@ def unfit_reason(info: NodeInfo) -> str:
 
 
 def usable(nodes: Iterable[NodeInfo], int8_base: NetworkId | None = None) -> list[Candidate]:
-    """The PNodes on which a session can be placed, with their free memory. ``int8_base``: the model on whose int8 weights it trains."""
-    if int8_base is not None:
-        nodes = [
-            replace(info, memory_free_bytes=info.memory_free_bytes + reclaimable_bytes(info, int8_base, None))
-            for info in nodes
-        ]
-    return [as_candidate(info) for info in nodes if not unfit_reason(info)]
+    """The PNodes on which a session can be placed, with its room on them. ``int8_base``: the model on whose int8 weights it trains."""
+
+    def room(info: NodeInfo) -> int:
+        reclaimable = 0 if int8_base is None else reclaimable_bytes(info, int8_base, None)
+        return info.memory_free_bytes + max(reclaimable, info.kept_bytes)  # Both may be the same replica's.
+
+    return [as_candidate(replace(info, memory_free_bytes=room(info))) for info in nodes if not unfit_reason(info)]

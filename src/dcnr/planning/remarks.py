@@ -28,7 +28,7 @@ def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
 
 def _candidates(nodes: Sequence[NodeInfo]) -> list[Candidate]:
     """The usable PNodes with all their memory, which the session itself may have reserved already."""
-    return usable(replace(node, memory_free_bytes=node.capabilities.memory_bytes) for node in nodes)
+    return usable(replace(node, memory_free_bytes=node.capabilities.memory_bytes, kept_bytes=0) for node in nodes)
 
 
 def idle_remark(net: Client, info: SessionInfo) -> str:

@@ -100,6 +100,8 @@ class Replica(Message):
     """Prefill speed in tokens per second; 0 = unknown."""
     prefill_tokens: int = 0
     """Number of prompt tokens that the replica's requests still have to compute."""
+    later_stages: tuple[PeerId, ...] = ()
+    """The PNodes of the pipeline stages after the first. Replicas on the same PNode compete for its cores."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

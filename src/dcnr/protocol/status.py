@@ -62,6 +62,8 @@ class NodeInfo(Message):
     """Why the PNode gets no inference requests, without being accused; '' = it may get some."""
     distrust_s: float = 0.0
     """Remaining duration of a distrusted PNode's exclusion from inference."""
+    kept_bytes: int = 0
+    """Memory that is not free, but yields to training: that of splits for speed, and of models that are only kept loaded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -161,6 +161,7 @@ class _Lifetime:
             commands=self._commands,
             upnp=self._folder.load(MAPPED) is not None and not is_local(options.listen),
             metrics=options.metrics,
+            split_for_speed=options.split_for_speed,
             ready=options.became_store,
         )
         delivery = asyncio.create_task(self._deliver(mirror))

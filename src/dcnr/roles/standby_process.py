@@ -72,6 +72,7 @@ class StandbyOptions:
     disk_bytes: float = math.inf
     up_bytes_per_s: float = math.inf
     down_bytes_per_s: float = math.inf
+    split_for_speed: bool = True
     metrics: MetricsEndpoint | None = None
     tell: Callable[[str], None] = logger.info
     became_store: Callable[[str], None] = lambda address: None

@@ -20,15 +20,19 @@ from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.precision import default_precision
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.replica_placement import unfit
 from dcnr.orchestrator.inference.replicas import FormerSplit, ReplicaSet
+from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
+_UNLOAD_S = 15.0
+"""Longest wait for a PNode to unload a replica. It does not if another orchestrator leases that too."""
 _View = tuple[Any, ...]
 """Summary of a model's replicas, by which changes are found that subscribers must hear of. It starts with the model version's id."""
 
@@ -59,7 +63,7 @@ class _Subscription:
 class ServedModels:
     """The models that an orchestrator has replicas of, and the clients that subscribe to them."""
 
-    def __init__(self, effects: Effects, distrust: Distrust | None = None) -> None:
+    def __init__(self, effects: Effects, distrust: Distrust | None = None, ongoing: OngoingSessions = dict) -> None:
         """``distrust``: in a community, no replica is named before this has read the store."""
         self._effects, self._distrust = effects, distrust
         self._subscriptions: dict[tuple[str, str], _Subscription] = {}
@@ -70,10 +74,9 @@ class ServedModels:
         """Whether the next regular :meth:`reconcile` is scheduled."""
         self._resolving: set[int] = set()
         """Ids of the requests whose model name is being resolved."""
-        self.claimed: Callable[[Mapping[PeerId, int]], Flow[set[PeerId]]] | None = None
-        """Returns the PNodes whose memory training needs: :meth:`.TrainingClaims.claimed`."""
+        self._claims = TrainingClaims(effects, ongoing)
         self._yielded: dict[PeerId, Instant] = {}
-        """The PNodes that models without requests must leave to other work, each with the time until which they do."""
+        """The PNodes that splits for speed and models without requests must leave to other work, each with the time until which they do."""
         self._watching = False
         """Whether :meth:`_watch_claims` runs."""
 
@@ -114,6 +117,8 @@ class ServedModels:
             self.reconcile()
         else:
             self._reconcile_regularly()
+        if self._watching:  # The next regular check may be too late: a batch job waits only seconds for memory.
+            self._yield(self._claimed_by_models(self.kept()))
 
     async def _resolve(self, name: str, precision: str, find: FindVersion) -> ModelVersion:
         if self._distrust is not None:
@@ -218,16 +223,33 @@ class ServedModels:
         used = {served for each in asked for served in each.sets}
         return [served for served in self._served.values() if served not in used]
 
-    def _kept(self) -> dict[PeerId, int]:
-        """The bytes that idle replica sets have reserved on each PNode, those of spares first."""
-        kept, nodes = Counter[PeerId](), self._effects.nodes
-        for served in self._idle():
-            for replica in reversed(served.offered):
+    def kept(self) -> Counter[PeerId]:
+        """The bytes that yield to other work on each PNode: those of splits for speed and of idle replica sets, spares first."""
+        kept, nodes, idle = Counter[PeerId](), self._effects.nodes, self._idle()
+        for served in self._served.values():
+            for replica in reversed(served.offered if served in idle else served.speed_split.offered()):
                 for host in replica.hosts:
-                    kept[host] += sum(
-                        one.reserved_bytes for one in nodes[host].servings if one.serving == replica.serving
-                    )
+                    if state := replica.state_on(nodes[host]):
+                        kept[host] += state.reserved_bytes
         return kept
+
+    async def make_room(self, session: SessionId, problem: Problem) -> bool:
+        """Frees the :meth:`kept` memory with which a placement would fit. Returns whether the PNodes have reported it as free."""
+        effects, kept = self._effects, self.kept()
+        staying = {peer: effects.nodes[peer].foreign_bytes - size for peer, size in kept.items()}
+        if not (claimed := await self._claims.claim(session, problem, kept)):
+            return False
+        self._yield(claimed)
+        deadline = effects.now + _UNLOAD_S
+        while effects.now < deadline:
+            await effects.pause(effects.limits.heartbeat_interval_s)
+            if all(effects.nodes[peer].foreign_bytes <= staying[peer] for peer in claimed & effects.nodes.keys()):
+                return True
+        return False
+
+    def _yield(self, peers: set[PeerId]) -> None:
+        """Leaves PNodes to other work. They stay so for a while, for the next session of a series."""
+        self._yielded |= dict.fromkeys(sorted(peers), Instant(self._effects.now + self._effects.limits.serving_retry_s))
 
     def _claimed_by_models(self, kept: Mapping[PeerId, int]) -> set[PeerId]:
         """The PNodes of ``kept`` whose memory a requested model needs for its first replica: one, or all for a split."""
@@ -244,15 +266,11 @@ class ServedModels:
         return claimed
 
     async def _watch_claims(self) -> None:
-        """Renews the yielded PNodes while there are preemptible subscribers. Each stays so for a while, for the next session of a series."""
+        """Renews the yielded PNodes while there are preemptible subscribers."""
         effects, self._watching = self._effects, True
         while any(each.preemptible for each in self._subscriptions.values()):
-            kept = self._kept()
-            claimed = self._claimed_by_models(kept)
-            if self.claimed is not None:
-                claimed |= await self.claimed(kept)
-            self._yielded |= dict.fromkeys(sorted(claimed), Instant(effects.now + effects.limits.serving_retry_s))
-            self._yielded = {peer: until for peer, until in self._yielded.items() if until > effects.now}
+            kept = self.kept()
+            self._yield(self._claimed_by_models(kept) | await self._claims.claimed(kept))
             await effects.pause(effects.limits.serving_poll_s)
         self._watching = False
 
@@ -261,9 +279,10 @@ class ServedModels:
     def reconcile(self) -> None:
         """Reconciles all replica sets, and sends changes to subscribers. Runs regularly, and after every event that cannot wait."""
         idle = self._idle()
+        self._yielded = {peer: until for peer, until in self._yielded.items() if until > self._effects.now}
         for served in self._served.values():
             served.batch_replicas = 0
-            served.yield_memory(self._yielded if served in idle else ())
+            served.yield_memory(self._yielded, idle=served in idle)
         for subscription in self._subscriptions.values():
             served = subscription.served
             served.batch_replicas = max((served.batch_replicas, *subscription.batch_jobs.values()))
@@ -346,6 +365,7 @@ class ServedModels:
             context=replica.context,
             prefill_per_s=0.0 if state is None else state.prefill_per_s,
             prefill_tokens=0 if state is None else state.prefill_tokens,
+            later_stages=tuple(replica.hosts)[1:],
         )
 
 

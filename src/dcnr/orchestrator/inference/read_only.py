@@ -7,8 +7,10 @@ requests are retried on a new one.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from dcnr.flow import Flow
 from dcnr.ids import SERVING, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256, VNodeId
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
@@ -17,13 +19,15 @@ from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.placement.planner import Planner, plan
-from dcnr.orchestrator.placement.problem import Placement, Problem
+from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import Base
 from dcnr.training.recipe import PORTABLE
 
+MakeRoom = Callable[[SessionId, Problem], Flow[bool]]
+"""Unloads models for a placement that has found no room, and returns whether it has: :meth:`.ServedModels.make_room`."""
 RESULT = -1
 """Edge number of the first model output sent to the orchestrator; others count down. Outputs are awaited, as ``Done`` may come first."""
 _RENEWALS_PER_TTL = 3
@@ -36,11 +40,10 @@ class Registry:
 
     effects: Effects
     planner: Planner
+    make_room: MakeRoom
     placements: dict[SessionId, ReadOnlyPlacement] = field(default_factory=dict)
     unreadable: set[tuple[SessionId, int]] = field(default_factory=set)
     """(session, step) of checkpoints that a host could not read; older ones are used instead."""
-    unplaced: dict[SessionId, Problem] = field(default_factory=dict)
-    """The last placement that found no room, by the id of its source, until :mod:`.claims` has looked at it."""
 
     def readable(self, source: ModelSource) -> list[Base]:
         """The source's committed checkpoints that no host has failed to read, oldest first."""
@@ -136,16 +139,19 @@ class ReadOnlyPlacement(ABC):
             trusted = tuple(c for c in problem.candidates if nodes[c.peer].operator == operator)
             problem = replace(problem, candidates=trusted)
 
-        def planned(answer: Placement | str) -> None:
-            if self.closed:
-                return
-            if isinstance(answer, str):
-                self.registry.unplaced = {self.source.id: problem}
-                self._refuse(answer)
-            else:
-                self._load_manifest(dict(answer.spots))
+        self.effects.flows.start(self._search(problem, operator))
 
-        self.effects.flows.start(plan(self.effects, problem), planned)
+    async def _search(self, problem: Problem, operator: str) -> None:
+        answer = await plan(self.effects, problem)
+        freed = isinstance(answer, str) and not self.closed and await self.registry.make_room(self.source.id, problem)
+        if self.closed:
+            return
+        if freed:
+            self.start(operator)
+        elif isinstance(answer, str):
+            self._refuse(answer)
+        else:
+            self._load_manifest(dict(answer.spots))
 
     def _training_locations(self) -> dict[VNodeId, PeerId] | None:
         """The PNodes on which the needed VNodes are being trained; ``None`` = not all of them are."""

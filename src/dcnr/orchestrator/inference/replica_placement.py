@@ -94,11 +94,10 @@ def room_on(node: Node, effects: Effects, serving: str) -> int:
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
     """Returns a function for a PNode's decode speed in tokens/s: measured, or estimated from its GFLOP/s and the speeds of others."""
-    known = [
-        node.speeds[need.model] / node.capabilities.gflops
-        for node in effects.nodes.values()
-        if need.model in node.speeds
-    ]
+    measured = [node for node in effects.nodes.values() if need.model in node.speeds]
+    # An untrusted PNode can report any speed.
+    credible = [node for node in measured if trusts(effects, node)] or measured
+    known = (node.speeds[need.model] / node.capabilities.gflops for node in credible)
     per_gflops = max(known, default=_DECODE_EFFICIENCY * 1e9 / max(need.flops, 1))
     return lambda node: node.speeds.get(need.model) or per_gflops * node.capabilities.gflops
 

@@ -66,6 +66,8 @@ class ReplicaSet:
     """Number of requests on the previous model version. This set needs capacity for as many before it takes over."""
     batch_replicas: int = 0
     """Number of replicas that batch jobs have asked for, whatever the load is."""
+    _claimed: Collection[PeerId] = ()
+    """PNodes whose memory other work needs, which get no stage of a split for speed."""
     _yielded: Collection[PeerId] = ()
     """PNodes whose memory this model version leaves to other work."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
@@ -134,11 +136,11 @@ class ReplicaSet:
             if peer in self.effects.nodes:
                 self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
 
-    def yield_memory(self, peers: Collection[PeerId]) -> None:
-        """Ends the replicas on these PNodes, and adds none there until the next call."""
-        self._yielded = peers
+    def yield_memory(self, peers: Collection[PeerId], *, idle: bool) -> None:
+        """Keeps the split for speed off these PNodes until the next call, and all replicas if the model is ``idle``."""
+        self._claimed, self._yielded = peers, peers if idle else ()
         for peer, replica in list(self.replicas.items()):
-            if any(host in peers for host in replica.hosts):
+            if any(host in self._yielded for host in replica.hosts):
                 self._dismiss(peer, _YIELDED)
 
     def release(self) -> None:
@@ -171,6 +173,7 @@ class ReplicaSet:
         }
         ready = {peer: replica for peer, replica in staying.items() if replica.ready}
         excluded = dict.fromkeys(self._avoided, "a client does not reach it") | self.recent_failures()
+        excluded |= dict.fromkeys(self._claimed, _YIELDED)
         self.speed_split.reconcile(list(staying.values()), excluded, batch_job=self.batch_replicas > 0)
         if ready:
             for peer in [peer for peer in self.replicas if self._leaves(peer)]:

@@ -12,7 +12,7 @@ from dcnr.model import metrics
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation import Evaluation
 from dcnr.orchestrator.inference.forward import ForwardPasses, ForwardRequest, batch_problem
-from dcnr.orchestrator.inference.read_only import Registry
+from dcnr.orchestrator.inference.read_only import MakeRoom, Registry
 from dcnr.orchestrator.inference.request_queue import NOT_EXPECTED, R, RequestQueue
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.inference.uncached_generation import GenerateRequest, UncachedGeneration, generation_problem
@@ -27,16 +27,16 @@ from dcnr.session.log import Base
 class Serving:
     """An orchestrator's entry point to all inference that runs on read-only placements, that is, without a KV cache."""
 
-    def __init__(self, effects: Effects, planner: Planner) -> None:
+    def __init__(self, effects: Effects, planner: Planner, make_room: MakeRoom) -> None:
         self._effects = effects
-        self.registry = Registry(effects, planner)
-        self._placements = self.registry.placements
+        self._registry = Registry(effects, planner, make_room)
+        self._placements = self._registry.placements
 
     # --- requests -------------------------------------------------------------------------------------------
 
     def generate(self, request: int, message: m.Generate, source: ModelSource) -> None:
         """Streams tokens from the source's newest checkpoint."""
-        base, network = self.registry.newest(source), source.served
+        base, network = self._registry.newest(source), source.served
         if problem := generation_problem(network):
             raise UsageError(problem)
         if base.manifest is None:
@@ -69,7 +69,7 @@ class Serving:
         for placement in self._placements.values():
             if placement.source == source and placement.base.step == step:
                 return placement.base
-        commits = self.registry.readable(source)
+        commits = self._registry.readable(source)
         if step > 0:
             return next((commit for commit in commits if commit.step == step), None)
         if step < 0 and source.checkpoints:
@@ -92,7 +92,7 @@ class Serving:
                 other.advance()
                 return
         kind(
-            registry=self.registry, source=source, base=base, rows=rows, results=results, queue=deque([queued])
+            registry=self._registry, source=source, base=base, rows=rows, results=results, queue=deque([queued])
         ).start()
 
     def evaluate(
@@ -109,7 +109,7 @@ class Serving:
             then(reason)
             return
         Evaluation(
-            registry=self.registry,
+            registry=self._registry,
             source=ModelSource.of_session(owner),
             base=base,
             rows=owner.recipe.rows,
@@ -123,7 +123,7 @@ class Serving:
         """Evaluates the newest readable checkpoint on all held-out examples, for a client."""
         if problem := metrics.top_k_problem(owner.network, top_k):
             raise UsageError(f"top_k: {problem}")
-        base = self.registry.newest(ModelSource.of_session(owner))
+        base = self._registry.newest(ModelSource.of_session(owner))
         if base.manifest is None:
             raise Unavailable(f"session {owner.id} has no readable checkpoint")
 

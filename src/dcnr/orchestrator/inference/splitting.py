@@ -31,8 +31,8 @@ LEAST_GAIN: Final = 1.03
 """Predicted speedup that is worth another stage, or cuts that use memory less evenly."""
 _BISECTIONS: Final = 14
 """Steps of the search for the time of the slowest stage, which find it to a small part of a layer."""
-_ENGINE_SLOTS: Final = 3
-"""Least slots for each engine of a model with state per sequence: for one sequence and two snapshots."""
+_STAGE_SLOTS: Final = 3
+"""Least slots for each stage of a model with state per sequence: for one sequence and two snapshots."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,10 +70,10 @@ class ModelLayout:
         return kv_capacity(length) if self.paged else length * 9 // 8 + 128
 
     def cached(self, parts: int, limits: Limits) -> int:
-        """Least KV cache size of each of ``parts`` stages, in tokens: one long sequence for each engine, of which there is one per stage."""
+        """Least KV cache size of each of ``parts`` stages, in tokens: a long sequence per stage, as older PNodes divide it evenly."""
         sequences = parts if self.paged else parts + 1
         tokens = sequences * self.capacity(min(self.declared, limits.serving_positions_least))
-        return max(tokens, parts * _ENGINE_SLOTS * TOKENS_PER_SLOT) if self.sequence[-1] else tokens
+        return max(tokens, parts * _STAGE_SLOTS * TOKENS_PER_SLOT) if self.sequence[-1] else tokens
 
     def context(self, parts: int, cached: int) -> int:
         """The longest sequence for which each of ``parts`` stages has room in a KV cache of ``cached`` tokens."""

@@ -52,7 +52,13 @@ def why_it_waits(
         parts.append(
             f"{held / 2**20:,.1f} MiB are held by session {', '.join(holding)}: this session continues when that ends"
         )
-    if foreign := sum(node.foreign_bytes for node in here.values()):
+    served = sum(state.reserved_bytes for node in here.values() for state in node.servings)
+    if served:
+        text = (
+            "are held by served models, which yield a few minutes after their last request, or when their gateway stops"
+        )
+        parts.append(f"{served / 2**20:,.1f} MiB {text}")
+    if foreign := sum(node.foreign_bytes for node in here.values()) - served:
         text = "are held by sessions of other orchestrators: this session continues when they end"
         parts.append(f"{foreign / 2**20:,.1f} MiB {text}")
     for peer, (_, reason) in sorted(refused.items()):
