@@ -139,7 +139,7 @@ def test_plans_count_the_memory_of_a_kept_model_as_free(preemptible):
 def test_a_session_says_that_it_waits_for_a_model_with_requests():
     club = Club(TIGHT, preemptible=False)
     club.run_until("orchestrator tells: waiting")
-    (session,) = club.ask(m.GetStatus())[0].sessions
+    (session,) = club.orchestrators[0].machine._sessions.owners.values()
     assert "held by served models" in session.reason
     assert "other orchestrators" not in session.reason
 

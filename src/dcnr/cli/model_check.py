@@ -42,8 +42,8 @@ def check(
     from dcnr.huggingface.small_files import file_in, read_json
     from dcnr.installation import pip_command, torch_command
     from dcnr.model.weight_formats import DEFAULT_FORMAT
-    from dcnr.roles.capabilities import serving_threads
     from dcnr.roles.serving import chosen_backend
+    from dcnr.roles.serving_threads import serving_threads
 
     try:
         from dcnr.verification.model_check.comparison import compare

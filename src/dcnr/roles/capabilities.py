@@ -12,20 +12,10 @@ from dcnr.compute.speed import numpy_gflops
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
 from dcnr.installation import has_torch, torch_command
-from dcnr.platform.cores import physical_cores, pinned_cores
+from dcnr.platform.cores import pinned_cores
 from dcnr.protocol.messages import Capabilities
 
 logger = logging.getLogger("dcnr.roles.pnode")
-
-SERVING_THREADS = 1, 2, 4, 8
-"""Allowed thread counts of inference in torch. The count changes its bits, so a few usual ones let more machines continue each other's
-responses. 8 cores saturate the usual memory bandwidth: one reads 13 GB/s (measured)."""
-
-
-def serving_threads(most: int) -> int:
-    """Returns the largest of :data:`SERVING_THREADS` up to ``most``; 0 = up to the physical cores."""
-    most = most or physical_cores()
-    return max(threads for threads in SERVING_THREADS if threads <= max(most, 1))
 
 
 def default_memory_bytes() -> int:

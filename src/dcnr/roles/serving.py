@@ -89,7 +89,7 @@ def serving_backend(written: Network, precision: str, most: int) -> Backend:
     from dcnr.inference.model_runner import threads_for
     from dcnr.inference.serving_class import backend_for
     from dcnr.model.rewrite import SERVING, rewritten
-    from dcnr.roles.capabilities import serving_threads
+    from dcnr.roles.serving_threads import serving_threads
 
     backend, threads = (
         chosen_backend(precision, threads_for(written, serving_threads(most))),

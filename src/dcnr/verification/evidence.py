@@ -9,8 +9,8 @@ from dcnr.errors import ComputeError
 from dcnr.inference.model_runner import threads_for
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.roles.capabilities import SERVING_THREADS
 from dcnr.roles.compute_child import run_child
+from dcnr.roles.serving_threads import SERVING_THREADS
 from dcnr.session.record import Record
 from dcnr.trust.evidence import AnyEvidence
 from dcnr.trust.receipts import StoredStateClaim

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dcnr.compute.engine import Engines
 from dcnr.compute.environment import adopt_class
 from dcnr.model.int8_base import INT8_CLASS
-from dcnr.roles.capabilities import serving_threads
 from dcnr.roles.int8_training import chosen_engines
+from dcnr.roles.serving_threads import serving_threads
 
 
 def all_cores() -> Engines:

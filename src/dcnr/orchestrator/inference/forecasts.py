@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from statistics import median_low
 from typing import Final, NamedTuple
 
 from dcnr.ids import PeerId
@@ -42,7 +41,8 @@ class Forecaster:
         self._row_bytes, self._head_share, self._lengths = row_bytes, head_share, lengths
         measured = (node for node in self._nodes.values() if need.model in node.prefill_speeds)
         ratios = [node.prefill_speeds[need.model] / node.capabilities.gflops for node in measured]
-        self._per_gflops = median_low(ratios) if ratios else 1e9 / max(need.flops, 1)
+        median = (len(ratios) - 1) // 2
+        self._per_gflops = sorted(ratios)[median] if ratios else 1e9 / max(need.flops, 1)
 
     def prefill_per_s(self, peer: PeerId) -> float:
         """A PNode's prefill speed with the whole model: measured, or estimated from its GFLOP/s and the speeds of others."""
