@@ -41,11 +41,14 @@ class Speeds:
 
     def record(self, step: SchedulerOutput, started_at: float, now: float) -> None:
         """Takes a step whose result has arrived."""
+        alone = started_at >= self.finished_at
         busy_s, self.finished_at = now - max(started_at, self.finished_at), now
         was_overdue, self._overdue = self._overdue, busy_s > self._limits.engine_step_s
         if self._overdue and not was_overdue:
             return  # Probably a suspension. Clients would avoid a replica that seems so slow, so it would never measure again.
         if step.prefill_tokens >= _MIN_CHUNK_TOKENS:
+            if alone:  # In a full pipeline, the other stages would have computed other chunks meanwhile.
+                busy_s /= self._stages
             self._prefill_tokens = _PREFILL_DECAY * self._prefill_tokens + len(step.rows)
             self._prefill_s = _PREFILL_DECAY * self._prefill_s + busy_s
         elif not step.prefill_tokens and step.draft_tokens < len(step.rows) and started_at < now:

@@ -55,7 +55,7 @@ def _figure(name: str, value: float, unit: str, against: str, samples: Mapping[s
 async def _token_s(answers: Answers, tokens: int) -> float:
     """Return the mean inter-token latency of one completion, in seconds."""
     arrived: list[float] = []
-    async with aclosing(answers.stream(PROMPT, max_tokens=tokens)) as pieces:
+    async with aclosing(answers.stream(PROMPT, max_tokens=tokens, drafts=False)) as pieces:
         async for piece in pieces:
             arrived += [time.perf_counter()] * len(piece.tokens)
     return (arrived[-1] - arrived[0]) / (len(arrived) - 1)

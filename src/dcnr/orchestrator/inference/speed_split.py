@@ -160,7 +160,7 @@ class SpeedSplit:
         if effects.why_no_splits:
             return effects.why_no_splits
         if self._weights.need.torch:
-            return "a part of the model runs in torch, whose bits differ between machines"
+            return "some VNodes run in torch, whose bits differ between machines"
         if not spares:
             return "no trusted PNode has a whole replica ready as the spare"
         if not any(spare.state and spare.state.prefill_per_s for spare in spares):
