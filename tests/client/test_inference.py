@@ -436,7 +436,7 @@ async def test_max_tokens_is_reduced_to_the_longest_context_and_goes_to_a_replic
 
 
 async def test_a_request_without_a_limit_goes_to_a_faster_replica_with_room_for_a_long_response() -> None:
-    network = Network(replica("split", context=4096), replica("whole", context=32768, tokens_per_s=1.0))
+    network = Network(replica("split", context=1024), replica("whole", context=32768, tokens_per_s=1.0))
     async with network.client() as client, client.answers("it") as answers:
         stream = answers.stream(PROMPT, max_tokens=10**6)
         assert (await anext(stream)).peer == "split"

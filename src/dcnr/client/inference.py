@@ -26,7 +26,7 @@ from dcnr.protocol.inference import FINGERPRINT_DIGITS, NOT_SERVING
 from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS
 from dcnr.trust.responses import ResponseReceipt
 
-_LONG_TOKENS = 2048
+_LONG_TOKENS = 512
 """Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""

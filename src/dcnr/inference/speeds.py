@@ -5,7 +5,7 @@ from __future__ import annotations
 from dcnr.config import Limits
 from dcnr.inference.drafts import RowCosts
 from dcnr.inference.sequences import SchedulerOutput
-from dcnr.model.pipelined_prefill import CHUNK_MULTIPLE, chunk_tokens
+from dcnr.model.pipelined_prefill import CHUNK_MULTIPLE, FIXED_SHARE, chunk_tokens
 
 _MIN_CHUNK_TOKENS = 8
 """Smallest prefill chunk, however slow the machines are or may be. Shorter steps say little about the prefill speed."""
@@ -64,6 +64,6 @@ class Speeds:
         tokens = int(self._limits.prefill_step_s * self.prefill_per_s / self._stages)
         if self._stages > 1 and tokens >= CHUNK_MULTIPLE:
             step_s = 1 / self.decode_per_s / self._stages if self.decode_per_s else self._first_stage_s
-            fastest = chunk_tokens(self._peak_backlog, self._stages, step_s, 1 / self.prefill_per_s)
+            fastest = chunk_tokens(self._peak_backlog, self._stages, FIXED_SHARE * step_s, 1 / self.prefill_per_s)
             tokens = min(tokens - tokens % CHUNK_MULTIPLE, fastest)
         return max(tokens, _MIN_CHUNK_TOKENS)

@@ -6,6 +6,8 @@ import math
 
 CHUNK_MULTIPLE = 16
 """Prefill chunks are multiples of this many tokens, so that they fill the kernels' tiles."""
+FIXED_SHARE = 0.5
+"""A chunk's fixed cost as a share of a decode step. Both read all weights, but a chunk computes meanwhile."""
 
 
 def chunk_tokens(tokens: int, stages: int, step_s: float, token_s: float) -> int:

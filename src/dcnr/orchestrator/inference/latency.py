@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dcnr.model.pipelined_prefill import chunk_tokens
+from dcnr.model.pipelined_prefill import FIXED_SHARE, chunk_tokens
 
 HOP_S: Final = 0.001
 """Time that a message between two stages spends in their processes and PNodes, without the network."""
@@ -47,8 +47,7 @@ def predict(stages: Sequence[StageSpeed], prompt_tokens: int, row_bytes: int = 0
     steps_s = [stage.share * (1 - head_share) / stage.tokens_per_s for stage in stages]
     sends_s = [row_bytes / stage.bytes_per_s for stage in stages[:-1]]
     once_s = head_share / stages[-1].tokens_per_s + sum(HOP_S + stage.round_trip_s / 2 for stage in stages)
-    # Each chunk reads the stage's weights again, as a decode step does.
-    fixed_s = [HOP_S + max(step_s - row_s, 0.0) for step_s, row_s in zip(steps_s, rows_s, strict=True)]
+    fixed_s = [HOP_S + FIXED_SHARE * step_s for step_s in steps_s]
     size = min(prompt_tokens, chunk_tokens(prompt_tokens, len(stages), max(fixed_s), max(rows_s + sends_s)))
     chunk_s = [batch_s + size * row_s for batch_s, row_s in zip(fixed_s, rows_s, strict=True)]
     chunk_s += [size * send_s for send_s in sends_s]
