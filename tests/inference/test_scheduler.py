@@ -190,11 +190,11 @@ def test_nobody_waits_for_a_long_prompt():
 
 def test_simultaneous_prompts_finish_one_after_the_other_and_the_shortest_first():
     model = Model(token_budget=16)
-    seqs = [model.scheduler.add([token] * size, size + 1) for token, size in enumerate((48, 32, 32))]
+    seqs = [model.scheduler.add([token] * size, size + 1) for token, size in enumerate((48, 30, 30))]
     finished_after = {}
     while (done := model.step()) is not None:
         finished_after |= dict.fromkeys(done, model.computed)
-    assert [finished_after[seq] for seq in seqs] == [112, 32, 64]
+    assert [finished_after[seq] for seq in seqs] == [108, 30, 60]
 
 
 def test_a_stream_of_short_prompts_does_not_starve_a_long_one():

@@ -192,12 +192,13 @@ class Scheduler:
     def _prefill(self, output: SchedulerOutput, token_budget: int) -> None:
         """Chunked prefill: gives the token budget to the prompts with the least work left, which minimizes the mean time to first token."""
         prompts = [seq for seq, slot in self.running.items() if seq.num_needed_tokens - slot.num_computed_tokens > 1]
+        work = {seq: seq.num_needed_tokens - self._longest_prefix(seq)[1] for seq in prompts}
         if self._step % _OLDEST_PROMPT_TURN:
-            prompts.sort(key=lambda seq: seq.num_needed_tokens - self._longest_prefix(seq)[1])
+            prompts.sort(key=work.__getitem__)
         for seq in prompts:
             slot, left = self.running[seq], token_budget - output.prefill_tokens
-            if left <= 0:
-                break
+            if output.prefill_tokens and work[seq] > left:
+                break  # A part of another prompt would only delay the first token of this step's.
             if seq.logits_from is not None and len(output.logits) >= _MAX_LOGITS:
                 continue
             self._copy_prefix(output, slot, seq)
@@ -206,7 +207,6 @@ class Scheduler:
                 end = min(end, max(slot.num_computed_tokens, seq.logits_from - 1) + _MAX_LOGITS - len(output.logits))
             if slot.num_computed_tokens + self._block_size <= end < seq.num_needed_tokens:
                 end -= end % self._block_size
-                token_budget = 0  # The rest would only delay this prompt.
             end = self._plan_snapshots(output, slot, seq, end)
             output.prefill_tokens += end - slot.num_computed_tokens
             self._add_rows(output, slot, seq, end)
