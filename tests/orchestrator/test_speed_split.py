@@ -196,6 +196,30 @@ def test_only_a_long_prefill_shows_that_a_split_is_slower_than_predicted(tokens:
     assert lan.run().hosts() == hosts
 
 
+def test_one_slow_prompt_does_not_skew_the_stages() -> None:
+    lan = Lan(10, 10).run(15)
+    lan.whole["b"] = {"prefill_per_s": 6.0}
+    assert (lan.run().hosts(), lan.comparison.forecasts[1].shares) == ("ab", pytest.approx((0.5, 0.5), abs=0.01))
+
+
+def test_a_split_that_was_fast_ends_only_after_three_slow_prompts() -> None:
+    lan, hosts = Lan(10, 10).run(), []
+    for speed in (45.0, 20.0, 20.0, 20.0):
+        lan.stage = {"prefill_tokens": 500}
+        lan.run(4).stage = {"prefill_per_s": speed}
+        hosts.append(lan.run().hosts())
+    assert hosts == ["ab", "ab", "ab", ""]
+
+
+def test_shorter_requests_do_not_make_a_split_seem_slow_before_the_next_comparison() -> None:
+    lan = Lan(10, 10).run()
+    lan.whole["a"] = {"mean_prompt_tokens": 200, "mean_completion_tokens": 10}
+    for _ in range(6):
+        whole, _, split = lan.run(2).told[1].replicas
+        assert split.prefill_per_s > whole.prefill_per_s
+        assert lan.comparison.forecasts[0].first_token_s == lan.comparison.prompt_tokens / whole.prefill_per_s
+
+
 def test_a_queue_withdraws_the_split_whose_requests_then_finish() -> None:
     lan = Lan(10, 10).run()
     lan.stage = {"open": 4, "waiting": 1}
@@ -209,7 +233,7 @@ def test_noisy_speeds_near_the_threshold_start_one_split_that_stays() -> None:
     lan, draw, gains = Lan(10, 10), random.Random(1), []
     for _ in range(120):
         for name in "ab":
-            lan.whole[name] = {"prefill_per_s": draw.uniform(22, 28), "tokens_per_s": draw.uniform(3.7, 4.7)}
+            lan.whole[name] = {"prefill_per_s": draw.uniform(22, 28), "tokens_per_s": draw.uniform(3.4, 4.4)}
         if len(forecasts := lan.run(10).comparison.forecasts) == 2:
             gains.append(forecasts[0].response_s / forecasts[1].response_s)
     assert 20 < sum(gain < LIMITS.split_gain for gain in gains) < 100

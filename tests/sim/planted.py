@@ -544,7 +544,7 @@ PLANTED = (
     ),
     _bug(
         "a new token resets the backoff for a dead PNode",
-        "dcnr.client.inference",
+        "dcnr.client.routing",
         "return replica.peer, replica.serving",
         "return replica.peer, replica.token",
         "Answers",

@@ -204,5 +204,5 @@ def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: p
     found = json.loads(capsys.readouterr().out)
     assert found["split_for_speed"]
     assert 10 < found["split"]["first_token_s"] < 12
-    with pytest.raises(UnknownName, match="No model 'other' is being served"):
+    with pytest.raises(UnknownName, match="no gateway or chat uses a model 'other'"):
         explain.explain("other")

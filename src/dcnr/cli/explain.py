@@ -54,7 +54,7 @@ def explain(
             elif model := explain_model(net, subject):
                 explanation = model
             else:
-                raise UnknownName(f"{error}. No model {subject!r} is being served either") from None
+                raise UnknownName(f"no gateway or chat uses a model {subject!r}, and {error}") from None
     data_parallel = explanation.pop("data_parallel", False)
     if json:
         print_json(explanation)
@@ -90,6 +90,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "free": size(info.memory_free_bytes),
         "upload": upload_speed(info),
         "hosts": ", ".join(entry.partition("/")[2] for entry in info.vnodes) or "nothing",
+        "serves": ", ".join(dict.fromkeys(state.name for state in info.servings if state.state == "ready")),
         **explain_pnode(net, info),
     }
 

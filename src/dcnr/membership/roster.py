@@ -74,7 +74,7 @@ class Node:
     speeds: dict[str, float] = field(default_factory=dict)
     """Measured decode speed of a single request in tokens/s, by model and precision."""
     prefill_speeds: dict[str, float] = field(default_factory=dict)
-    """Measured prefill speed in tokens/s, by model and precision."""
+    """Best measured prefill speed in tokens/s, by model and precision. After a slow prompt, the PNode may get none that corrects it."""
     trains: bool = False
     """Whether the PNode's newest heartbeat reports work for a session of any orchestrator."""
     latency_s: float = 0.0

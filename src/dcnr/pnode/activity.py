@@ -103,7 +103,9 @@ def describe_replica(serving: ServingState) -> str:
     match serving.state:
         case "ready":
             doing = "serving" if serving.open else "ready for"
-            return f"{doing} inference requests to {name} ({serving.tokens_per_s:.0f} tokens/s)"
+            # A whole replica has measured its speed when it is ready.
+            detail = f"{serving.tokens_per_s:.0f} tokens/s" if serving.tokens_per_s else "a pipeline stage"
+            return f"{doing} inference requests to {name} ({detail})"
         case "loading":
             return f"loading {name} for inference"
         case "ending":

@@ -52,6 +52,8 @@ def main() -> int:
     pipes = open_pipes()
     try:
         _serve(pipes)
+    except BrokenPipeError:
+        os._exit(1)  # The PNode is gone, and a normal exit would flush the pipe again.
     except (DCNRError, OSError, ValueError, RuntimeError) as error:
         pipes.report({"failed": str(error) or type(error).__name__})
     return 1

@@ -53,7 +53,7 @@ def fastest_split(
     # Among equals, those with a whole replica come first, because they download nothing.
     loaded = {peer for peer in free if any(state.serving == weights.id for state in nodes[peer].servings)}
     fastest = sorted(free, key=lambda peer: (-forecaster.prefill_per_s(peer), peer not in loaded, peer))
-    reason, options = "no two idle machines are near each other", []
+    reason, options = "it needs two idle machines near each other", []
     for group in islice(_groups(nodes, fastest, effects.limits.parts_most), _TRIED):
         for count in range(2, len(group) + 1):
             reason = "the idle machines have too little memory beside the whole replicas"

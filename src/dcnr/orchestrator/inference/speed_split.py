@@ -7,6 +7,7 @@ needs a larger gain to start than to stay, a comparison must hold for ``split_af
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
@@ -28,6 +29,8 @@ _SMOOTHING: Final = 0.25
 """Weight of a replica's new mean lengths in the typical request, so that replicas count by their traffic."""
 _FILLING_TOKENS: Final = 200
 """Least prefill backlog whose speed counts. A shorter one does not fill the pipeline, and would keep clients from sending long prompts."""
+_JUDGED_PREFILLS: Final = 3
+"""Number of long prefills of which the fastest counts, so that one busy moment does not end a split that has proved itself."""
 _DRAIN_POLL_S: Final = 2.0
 """Interval at which an undone split is checked for open requests. Heartbeats report those that were under way by the first check."""
 
@@ -40,13 +43,13 @@ class SpeedSplit:
         self._replica: Replica | None = None
         self._shares: tuple[float, ...] = ()
         self._predicted: Latency
-        self._prefill_per_s = 0.0
-        """The split's measured speed after its last long prefill; 0 = it has had none."""
+        self._prefill_speeds: deque[float] = deque(maxlen=_JUDGED_PREFILLS)
+        """The split's measured speed after each of its last long prefills."""
         self._filled = False
         """Whether the split is computing a long prefill."""
         self._reason = "the first comparison is still to come"
         self._forecasts: list[m.ReplicaForecast] = []
-        self._lengths = ASSUMED_LENGTHS
+        self._lengths = self._compared_lengths = ASSUMED_LENGTHS
         self._reported: dict[str, RequestLengths] = {}
         """The mean lengths that each replica has reported last, by its access token."""
         self._sessions: set[SessionId] = set()
@@ -63,7 +66,7 @@ class SpeedSplit:
         if self._replica is None or self._replica.state is None or not self._replica.ready:
             return []
         latency = self._latency(self._replica)
-        prefill_per_s = self._lengths.prompt / latency.first_token_s
+        prefill_per_s = self._compared_lengths.prompt / latency.first_token_s
         state = replace(self._replica.state, prefill_per_s=prefill_per_s, tokens_per_s=1 / latency.token_s)
         return [replace(self._replica, state=state)]
 
@@ -72,8 +75,8 @@ class SpeedSplit:
         return m.SplitComparison(
             names=(self._weights.name, name),
             reason=self._reason if self._replica is None or self._replica.ready else "its stages are loading",
-            prompt_tokens=self._lengths.prompt,
-            completion_tokens=self._lengths.completion,
+            prompt_tokens=self._compared_lengths.prompt,
+            completion_tokens=self._compared_lengths.completion,
             forecasts=tuple(self._forecasts),
         )
 
@@ -88,7 +91,7 @@ class SpeedSplit:
             self.undo(obstacle)
             self._reason, self._confirmed_at, self._forecasts = obstacle, effects.now, []
         elif effects.now - self._compared_at >= effects.limits.rebalance_every_s:
-            self._compared_at = effects.now
+            self._compared_at, self._compared_lengths = effects.now, self._lengths
             self._failed = {peer: until for peer, until in self._failed.items() if until > effects.now}
             self._compare(spares, {**excluded, **dict.fromkeys(self._failed, "could not load a stage recently")})
 
@@ -162,7 +165,7 @@ class SpeedSplit:
         if self._weights.need.torch:
             return "some VNodes run in torch, whose bits differ between machines"
         if not spares:
-            return "no trusted PNode has a whole replica ready as the spare"
+            return "it needs a whole replica as the spare, and none is loaded yet on a trusted PNode"
         if not any(spare.state and spare.state.prefill_per_s for spare in spares):
             return "the PNodes with whole replicas are too old to measure prefill, upgrade them"
         if batch_job or effects.now - self._no_queue_at >= effects.limits.rebalance_every_s:
@@ -175,7 +178,8 @@ class SpeedSplit:
         """Follows the queues, the lengths of requests, and the split's prefill speed."""
         if self._replica and (own := self._replica.state):
             if self._filled and not own.prefill_tokens:
-                self._prefill_per_s, self._filled = own.prefill_per_s, False
+                self._prefill_speeds.append(own.prefill_per_s)
+                self._filled = False
             self._filled |= own.prefill_tokens >= _FILLING_TOKENS
         states = {replica.token: replica.state for replica in replicas if replica.state}
         if not any(state.waiting for state in states.values()):
@@ -191,8 +195,9 @@ class SpeedSplit:
     def _latency(self, replica: Replica) -> Latency:
         """The latency of the typical request on the running split: by its measured speeds, or else as predicted."""
         latency, state = self._predicted, replica.state
-        if 0 < self._prefill_per_s < math.inf:
-            latency = replace(latency, first_token_s=self._lengths.prompt / self._prefill_per_s)
+        prefill_per_s = max(self._prefill_speeds, default=0.0)
+        if 0 < prefill_per_s < math.inf:
+            latency = replace(latency, first_token_s=self._compared_lengths.prompt / prefill_per_s)
         if state and 0 < state.tokens_per_s < math.inf:
             latency = replace(latency, token_s=1 / state.tokens_per_s)
         return latency
@@ -211,7 +216,8 @@ class SpeedSplit:
         elif self._is_due(whole, best[1]):
             self._replica, self._shares = new_replica(weights, best[0]), best[1].shares
             self._predicted = forecaster.latency(best[1].pnodes, self._shares)
-            self._prefill_per_s, self._filled = 0.0, False
+            self._prefill_speeds.clear()
+            self._filled = False
             self._sessions, self._confirmed_at = self._running(), self._effects.now
             self._replica.lease(weights, preemptible=True)
 
