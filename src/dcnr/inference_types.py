@@ -92,6 +92,8 @@ class Ask(Message):
     """PNodes of version 0.2.0 ignore it."""
     no_drafts: bool = False
     """Turns speculative decoding off, so that the timing does not depend on the text. It changes no token, so receipts omit it."""
+    signed: bool = False
+    """Asks a replica with the feature ``signed-tokens`` for a :class:`TokenSignature` with all tokens, in place of a receipt at the end."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,6 +105,19 @@ class TokenLogprobs(Message):
     top_tokens: tuple[int, ...] = ()
     """The most probable tokens at this position, in descending order."""
     top_logprobs: tuple[float, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TokenSignature(Message):
+    """A PNode's signature of the receipt for a response's tokens so far, with the fields of that receipt that the client does not know."""
+
+    key: bytes = b""
+    signature: bytes = b""
+    vocabulary: int = 0
+    nonce: bytes = b""
+    """For a split model, this and the next two fields are those of its :class:`dcnr.trust.stages.StageProof`."""
+    sample: int = 0
+    statements: tuple[Signed, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,3 +139,5 @@ class Answered(Message):
     """Number of draft tokens that speculative decoding has tried for the whole request, in the last message."""
     accepted: int = 0
     """Number of the ``drafted`` tokens that matched the sampled ones."""
+    signature: TokenSignature | None = None
+    """The signature that each message with tokens has if :attr:`Ask.signed` is set."""

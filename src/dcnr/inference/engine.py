@@ -14,7 +14,7 @@ from dcnr.inference.constraints.matcher import GrammarMatcher
 from dcnr.inference.drafts import choose_drafts, extend_draft, with_recomputation
 from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.inference.prompt_lookup import Guess, PromptLookup
-from dcnr.inference.sampler import Sampled, TokenQuery
+from dcnr.inference.sampler import Sampled, TokenQuery, sampling_query
 from dcnr.inference.scheduler import Scheduler
 from dcnr.inference.sequences import LogitsRow, SchedulerOutput, Sequence
 from dcnr.inference.speeds import Speeds
@@ -230,28 +230,17 @@ class Engine:
             rows=scheduled.rows,
             wanted=[row.row for row in scheduled.logits],
             queries=[self._query(row) for row in scheduled.logits],
+            requests=[self.requests[row.seq].id for row in scheduled.logits],
             replicas={slot: replica for slot, replica in running if replica},
         )
 
     def _query(self, row: LogitsRow) -> TokenQuery:
         request, token_ids, position = self.requests[row.seq], row.seq.token_ids, row.position + 1
-        ask, sampling = request.ask, request.ask.sampling
+        ask = request.ask
         if not row.extends and not request.resample:  # A prompt logprob.
             top = max(ask.logprobs, 0)
-            return TokenQuery(position=position, known=token_ids[position], logprobs=top, sampling=sampling)
-        prompt_len = len(ask.prompt) - ask.given
-        penalised = (sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty) != (1, 0, 0)
-        return TokenQuery(
-            position=position,
-            known=-1,
-            logprobs=ask.logprobs,
-            sampling=sampling,
-            prompt=token_ids[:prompt_len] if penalised else (),
-            answer=(token_ids + row.seq.draft)[prompt_len:position] if penalised else (),
-            suppressed=ask.stop if position - prompt_len < ask.min_tokens else (),
-            logit_bias=ask.constraint.logit_bias if ask.constraint else (),
-            mask=self._mask(row.seq, position),
-        )
+            return TokenQuery(position=position, known=token_ids[position], logprobs=top, sampling=ask.sampling)
+        return sampling_query(ask, token_ids + row.seq.draft, position, self._mask(row.seq, position))
 
     def postprocess(self, sampled: list[Sampled]) -> Outputs:
         """Ends the oldest step in flight: takes the ``sampled`` tokens, one per query of its batch, and returns the requests' new chunks."""

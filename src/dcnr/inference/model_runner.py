@@ -43,6 +43,8 @@ class Batch:
     wanted: Sequence[int]
     """Indexes of the rows whose logits are needed, one for each query in ``queries``."""
     queries: Sequence[TokenQuery]
+    requests: Sequence[int] = ()
+    """In the first stage, the id of each query's request."""
     replicas: Mapping[int, int] = field(default_factory=dict)
     """In a process that replicas share, the number of each slot's replica, which is that of its adapter in the decoder."""
 

@@ -16,7 +16,7 @@ import numpy as np
 
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Backend
-from dcnr.inference_types import Sampling, TokenLogprobs
+from dcnr.inference_types import Ask, Sampling, TokenLogprobs
 from dcnr.kernels import rowwise
 from dcnr.kernels.binding import NDArray, blocks
 from dcnr.kernels.program import Program
@@ -58,6 +58,23 @@ class TokenQuery:
 
 Sampled = tuple[int, TokenLogprobs | None]
 """A sampled or known token, with its logprobs if they were requested."""
+
+
+def sampling_query(ask: Ask, token_ids: Sequence[int], position: int, mask: bytes) -> TokenQuery:
+    """The query that samples a request's token at ``position``. ``token_ids``: its prompt and completion, at least up to there."""
+    sampling, prompt_len = ask.sampling, len(ask.prompt) - ask.given
+    penalised = (sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty) != (1, 0, 0)
+    return TokenQuery(
+        position=position,
+        known=-1,
+        logprobs=ask.logprobs,
+        sampling=sampling,
+        prompt=token_ids[:prompt_len] if penalised else (),
+        answer=token_ids[prompt_len:position] if penalised else (),
+        suppressed=ask.stop if position - prompt_len < ask.min_tokens else (),
+        logit_bias=ask.constraint.logit_bias if ask.constraint else (),
+        mask=mask,
+    )
 
 
 def process_logits(logits: NDArray, queries: Sequence[TokenQuery], vocabulary: int, backend: Backend) -> list[Sampled]:

@@ -16,6 +16,7 @@ from dcnr.inference_types import Constraint as Constraint
 from dcnr.inference_types import Range as Range
 from dcnr.inference_types import Sampling as Sampling
 from dcnr.inference_types import TokenLogprobs as TokenLogprobs
+from dcnr.inference_types import TokenSignature as TokenSignature
 from dcnr.protocol.base import Message, Signed
 from dcnr.protocol.references import Neighbour, StateRef
 
@@ -23,6 +24,12 @@ FINGERPRINT_DIGITS = 12
 """Leading digits of a replica's id and of its serving class that make up the fingerprint of its responses."""
 NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
+AUDITOR_PREFIX = "audit-"
+
+
+def auditor_id(model: str) -> str:
+    """The id under which a PNode reports its streaming auditor of the model with this served id."""
+    return AUDITOR_PREFIX + model
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,7 +98,7 @@ class Replica(Message):
     latency_s: float
     """Round-trip time between the orchestrator and the PNode."""
     audited: bool = False
-    """Whether the PNode is untrusted. It then signs its completions, and clients report them (:class:`ReportAnswer`)."""
+    """Whether a PNode of the replica is untrusted. It then signs its completions, and clients report them (:class:`ReportAnswer`)."""
     features: tuple[str, ...] = ()
     """Entries of :data:`dcnr.training.recipe.FEATURES` that all PNodes of the replica support."""
     context: int = 0
@@ -102,6 +109,8 @@ class Replica(Message):
     """Number of prompt tokens that the replica's requests still have to compute."""
     later_stages: tuple[PeerId, ...] = ()
     """The PNodes of the pipeline stages after the first. Replicas on the same PNode compete for its cores."""
+    pipeline: bytes = b""
+    """The :attr:`ServeModel.pipeline` of a split replica with an untrusted stage."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,6 +182,11 @@ class ServeModel(Message):
     """The sha256 of the tokenizer's file, which the PNode downloads for the first request with a grammar; '' = there is none."""
     preemptible: bool = False
     """Whether the PNode ends the replica if another one needs its memory, as for the stages of a split for speed."""
+    pipeline: bytes = b""
+    """The serialized :class:`dcnr.trust.stages.Pipeline` whose id is ``serving``, if the stages are to sign their work."""
+    audits: str = ""
+    """Id of the model whose responses this lease is to audit, by streaming its weights from disk. It then serves no requests, and
+    ``serving`` is :func:`auditor_id` of it. Only for PNodes with the feature ``streamed-audits``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

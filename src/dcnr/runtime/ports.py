@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
+from dcnr.inference_types import TokenSignature
 from dcnr.machine import DrawAgain, Event, Handle, HomeScanned, Serve, TensorRef
 from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
@@ -314,6 +315,10 @@ class InferenceService(Protocol):
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
         """This PNode's signed receipt for a response; ``None`` = it has no key, or does not serve the model any more."""
+
+    def signature(self, ask: Ask, tokens: Sequence[int], stages: TokenSignature) -> TokenSignature:
+        """Signs a response's tokens so far. ``stages``: what the serving process has put into the newest chunk. Raises
+        :class:`~dcnr.errors.Unavailable` where :meth:`receipt` returns ``None``."""
 
 
 class DataService(ObjectService, Protocol):

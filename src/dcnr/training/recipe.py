@@ -41,6 +41,10 @@ INFERENCE = "answers"
 """Name of the PNode feature of serving inference requests with a whole model, which no recipe needs."""
 PIPELINED_PREFILL = "pipelined-prefill"
 """The PNode feature of serving a split model with several batches of one sequence in flight."""
+SIGNED_TOKENS = "signed-tokens"
+"""The PNode feature of signing tokens as they are streamed, and its work as a pipeline stage of a served model."""
+STREAMED_AUDITS = "streamed-audits"
+"""The PNode feature of auditing responses, also those of split models, with one block of the weights in memory at a time."""
 LONG_CONTEXT = "long-context"
 """Name of the PNode feature of serving sequences that are longer than a model's declared input, which no recipe needs."""
 LORA = "lora"
@@ -510,6 +514,8 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     MIN_TOKENS: lambda *_: False,
     LONG_CONTEXT: lambda *_: False,
     PIPELINED_PREFILL: lambda *_: False,
+    SIGNED_TOKENS: lambda *_: False,
+    STREAMED_AUDITS: lambda *_: False,
     **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
 }
 """Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use. A session is

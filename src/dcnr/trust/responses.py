@@ -1,25 +1,28 @@
 """Receipts of inference: a replica's signed statement about a response, and the evidence of a wrong response.
 
 Within a serving class, each token is determined by the preceding tokens, the sampling settings and the weights. So another PNode can
-recompute all tokens of a response at once, by teacher forcing. The first difference is a wrong token.
+recompute all tokens of a response at once, by teacher forcing. The first difference is a wrong token. A receipt may cover only
+the beginning of a response.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, fields, replace
 from functools import cached_property
 from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId, is_sha256, sha256_of
-from dcnr.inference_types import Ask, Constraint, Sampling
+from dcnr.inference_types import Ask, Constraint, Sampling, TokenSignature
 from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
+from dcnr.protocol.inference import Replica
 from dcnr.session.log import signed_from_json, signed_to_json
 from dcnr.trust.signatures import Verify, is_signed, may_have
+from dcnr.trust.stages import Pipeline, StageProof
 
 ANSWER = "answer"
 """Signature purpose (domain separator) of a :class:`ResponseReceipt`."""
@@ -40,7 +43,7 @@ class ResponseReceipt:
 
     peer: PeerId
     serving: str
-    """Digest of the served model, from :func:`served_id`."""
+    """Digest of the served model, from :func:`served_id`, or the id of a split replica."""
     serving_class: str
     vocabulary: int
     """Number of token ids that could be sampled; 0 = the model's whole vocabulary."""
@@ -55,6 +58,10 @@ class ResponseReceipt:
     suppressed: tuple[int, ...] = ()
     """Tokens that could not be sampled before the response had ``min_tokens``, or before it matched the grammar."""
     constraint: Constraint | None = None
+    stages: StageProof | None = None
+    """The statements of all stages of a split replica, whose first stage is ``peer``."""
+    cuts: tuple[str, ...] = ()
+    """In an auditor's receipt for a response with ``stages``, its :func:`~dcnr.trust.chains.cut_digest` at each cut, in hexadecimal."""
 
     @staticmethod
     def of(ask: Ask, peer: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int]) -> ResponseReceipt:
@@ -66,15 +73,52 @@ class ResponseReceipt:
             vocabulary=vocabulary,
             prompt=ask.prompt,
             given=ask.given,
-            sampling=ask.sampling,
+            sampling=_as_sent(ask.sampling),
             tokens=tuple(tokens),
             min_tokens=ask.min_tokens,
             suppressed=ask.stop if ask.min_tokens or ask.constraint else (),
-            constraint=ask.constraint,
+            constraint=ask.constraint
+            and replace(
+                ask.constraint, logit_bias=tuple((int(id), _as_float(bias)) for id, bias in ask.constraint.logit_bias)
+            ),
+        )
+
+    def with_stages(self, pipeline: bytes, signature: TokenSignature) -> ResponseReceipt:
+        """Adds the statements in a streamed ``signature`` to a receipt, if its replica has a serialized ``pipeline``."""
+        if not pipeline:
+            return self
+        stages = StageProof(
+            pipeline=Pipeline.from_bytes(pipeline),
+            nonce=signature.nonce,
+            sample=signature.sample,
+            statements=signature.statements,
+        )
+        return replace(self, stages=stages, serving_class=stages.serving_class)
+
+    def audited(
+        self, auditor: PeerId, serving_class: str, vocabulary: int, tokens: Iterable[int], cuts: Iterable[str] = ()
+    ) -> ResponseReceipt:
+        """Builds the receipt that an auditor signs after recomputing this response."""
+        return replace(
+            self,
+            peer=auditor,
+            serving_class=serving_class,
+            vocabulary=vocabulary,
+            tokens=tuple(tokens),
+            audit=self.id,
+            stages=None,
+            cuts=tuple(cuts),
         )
 
     def to_bytes(self) -> bytes:
-        values = asdict(self)
+        # ``asdict`` would copy each token, for each streamed signature.
+        values = {field.name: getattr(self, field.name) for field in fields(self)}
+        values["sampling"] = asdict(self.sampling)
+        values["constraint"] = self.constraint and asdict(self.constraint)
+        values["stages"] = self.stages and self.stages.to_json()
+        for name in ("stages", "cuts"):
+            if not values[name]:
+                del values[name]
         if self.constraint is None:  # Then older versions read it, too.
             del values["constraint"]
             if not self.min_tokens:
@@ -99,6 +143,8 @@ class ResponseReceipt:
                 min_tokens=int(value.get("min_tokens", 0)),
                 suppressed=tuple(map(int, value.get("suppressed", ()))),
                 constraint=_constraint(value["constraint"]) if "constraint" in value else None,
+                stages=StageProof.from_json(value["stages"]) if "stages" in value else None,
+                cuts=tuple(map(str, value.get("cuts", ()))),
             )
             if receipt.to_bytes() != data:
                 raise ValueError("it is not in its canonical form")
@@ -109,11 +155,21 @@ class ResponseReceipt:
         return sha256_of(self.to_bytes())
 
     @property
+    def model(self) -> str:
+        """The :func:`served_id` of the response's model. A split replica's receipt without ``stages`` has no such id, and proves nothing."""
+        return self.stages.pipeline.model if self.stages else self.serving
+
+    @property
+    def hosts(self) -> tuple[PeerId, ...]:
+        """The PNodes that have signed for the response."""
+        return self.stages.pipeline.hosts if self.stages else (self.peer,)
+
+    @property
     def question(self) -> Ask:
         """Inference request with which an auditor samples the tokens of this response again."""
         given = self.given + len(self.tokens)
         return Ask(
-            serving=self.serving,
+            serving=self.model,
             token="",
             prompt=(*self.prompt, *self.tokens),
             given=given,
@@ -130,10 +186,50 @@ class ResponseReceipt:
         return Sha256(self.constraint.tokenizer if self.constraint and self.constraint.grammar else "")
 
     def check(self, signed: Signed, verify: Verify) -> None:
-        """Raises :class:`ProtocolError` unless ``signed`` is this receipt with a valid signature of its PNode."""
+        """Raises :class:`ProtocolError` unless ``signed`` is this receipt with a valid signature of its PNode, and of all stages."""
         authentic = signed.body == self.to_bytes() and may_have(self.peer, signed.key)
         if not authentic or not is_signed(signed, ANSWER, verify):
             raise ProtocolError(f"PNode {self.peer[:12]} has not signed this answer")
+        if self.stages is not None:
+            self.stages.check(self.tokens, verify)
+            pipeline = self.stages.pipeline
+            agreed = pipeline.id, pipeline.hosts[0], pipeline.vocabulary, self.stages.serving_class
+            if agreed != (self.serving, self.peer, self.vocabulary, self.serving_class):
+                raise ProtocolError(f"the answer of PNode {self.peer[:12]} has the statements of another pipeline")
+
+    def is_audit_of(self, response: ResponseReceipt) -> bool:
+        """Whether this is a complete recomputation of ``response``, whose bits must be equal."""
+        return (self.audit, self.serving_class, self.vocabulary) == (
+            response.id,
+            response.serving_class,
+            response.vocabulary,
+        ) and (len(self.tokens), len(self.cuts)) == (len(response.tokens), len(response.hosts) - 1)
+
+
+def streamed_receipt(
+    ask: Ask, replica: Replica, tokens: Sequence[int], signature: TokenSignature | None, verify: Verify
+) -> Signed:
+    """Returns the signed receipt for all ``tokens`` that a replica has streamed so far, from the ``signature`` of the newest ones. Raises
+    :class:`ProtocolError` if that is missing or wrong."""
+    if signature is None:
+        raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its tokens")
+    receipt = ResponseReceipt.of(ask, replica.peer, replica.serving_class, signature.vocabulary, tokens)
+    receipt = receipt.with_stages(replica.pipeline, signature)
+    if receipt.serving_class != replica.serving_class:
+        raise ProtocolError("a pipeline stage has signed another serving class than it has announced")
+    signed = Signed(body=receipt.to_bytes(), key=signature.key, signature=signature.signature)
+    receipt.check(signed, verify)
+    return signed
+
+
+def _as_float(number: float) -> float:
+    return float(number) + 0.0  # Without a negative zero, which protobuf may drop.
+
+
+def _as_sent(sampling: Sampling) -> Sampling:
+    """Gives sampling parameters the types that protobuf does, so that a client and a PNode serialize a receipt to the same bytes."""
+    floats: dict[str, Any] = {name: _as_float(value) for name, value in asdict(sampling).items()}
+    return Sampling(**floats | {"top_k": int(sampling.top_k), "seed": int(sampling.seed)})
 
 
 def _constraint(value: Any) -> Constraint:
@@ -158,6 +254,13 @@ def first_wrong(claimed: ResponseReceipt, computed: ResponseReceipt) -> int:
     """Returns the index of the first token in which two receipts differ, or -1."""
     pairs = enumerate(zip(claimed.tokens, computed.tokens, strict=True))
     return next((place for place, (ours, theirs) in pairs if ours != theirs), -1)
+
+
+def wrong_host(claimed: ResponseReceipt, computed: ResponseReceipt) -> PeerId:
+    """Returns the PNode that an auditor contradicts, or ''. ``claimed`` has passed its check, and ``computed`` is an audit of it."""
+    if claimed.stages is not None:
+        return claimed.stages.first_wrong_host(computed.cuts, computed.tokens)
+    return claimed.peer if claimed.tokens != computed.tokens else PeerId("")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -218,6 +321,11 @@ class WrongResponse:
         return tuple(ResponseReceipt.from_bytes(receipt.body) for receipt in self.auditors)
 
     @property
+    def accused(self) -> PeerId:
+        """The PNode that the auditors contradict: for a split model, the host of the first wrong stage."""
+        return wrong_host(self.answer, self.others[0]) if self.others else self.answer.peer
+
+    @property
     def inputs(self) -> tuple[Sha256, ...]:
         """Hashes of all objects needed to recompute the response."""
         return tuple(sorted({*self.states.values(), self.answer.tokenizer} - {Sha256("")}))
@@ -230,12 +338,12 @@ class WrongResponse:
             raise ProtocolError(f"the receipt of {name} is that of an audit, not of an answer")
         for other, signed in zip(self.others, self.auditors, strict=True):
             other.check(signed, verify)
-            if other.audit != answer.id or other.serving_class != answer.serving_class or other.peer == answer.peer:
+            if not other.is_audit_of(answer) or other.peer == self.accused:
                 raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
-            if len(other.tokens) != len(answer.tokens) or first_wrong(answer, other) < 0:
+            if not self.accused or wrong_host(answer, other) != self.accused:
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
         network = sha256_of(self.definition)
-        if served_id(network, self.rewrites, self.states, self.precision, self.source) != answer.serving:
+        if served_id(network, self.rewrites, self.states, self.precision, self.source) != answer.model:
             raise ProtocolError(f"the weights are not those with which {name} was to answer")
         if self.objects not in ((), self.inputs):
             raise ProtocolError("the objects are not the weights")

@@ -397,7 +397,11 @@ def _answer(answers: InferenceService) -> Callable[[Any], AsyncIterator[Any]]:
             async for part in parts:
                 answered = messages_pb2.Answered.FromString(part)
                 tokens += answered.tokens
-                if answered.finish and tokens and (receipt := answers.receipt(ask, tokens)) is not None:
+                if ask.signed and answered.tokens:
+                    answered.signature.CopyFrom(
+                        to_proto(answers.signature(ask, tokens, from_proto(answered.signature)))
+                    )
+                elif answered.finish and tokens and (receipt := answers.receipt(ask, tokens)) is not None:
                     answered.receipt.append(to_proto(receipt))
                 yield answered
 

@@ -26,6 +26,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
 from dcnr.inference.validation import check
+from dcnr.inference_types import TokenSignature
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children
 from dcnr.protocol.inference import NOT_SERVING
@@ -289,6 +290,15 @@ class ServingProcesses:
         )
         return self._sign(ANSWER, receipt.to_bytes())
 
+    def signature(self, ask: Ask, tokens: Sequence[int], stages: TokenSignature) -> TokenSignature:
+        replica = self._running.get(ask.serving)
+        if replica is None or self._sign is None:
+            raise Unavailable("the replica has ended, or this PNode has no key")
+        model = replica.model
+        receipt = ResponseReceipt.of(ask, self._home.peer, replica.status.serving_class, model.vocabulary, tokens)
+        signed = self._sign(ANSWER, receipt.with_stages(model.pipeline, stages).to_bytes())
+        return replace(stages, key=signed.key, signature=signed.signature, vocabulary=model.vocabulary)
+
     async def draw_again(self, effect: DrawAgain, post: Callable[[Event], None]) -> None:
         """Audits another PNode's response by resampling each token after the response's own earlier ones, in one prefill."""
         response = Sha256(hashlib.sha256(effect.receipt).hexdigest())
@@ -307,14 +317,7 @@ class ServingProcesses:
         async with aclosing(self._stream(replica, response.question, frames.AGAIN, data)) as chunks:
             async for chunk in chunks:
                 tokens += json.loads(chunk or b"[]")
-        receipt = replace(
-            response,
-            peer=self._home.peer,
-            serving_class=replica.status.serving_class,
-            vocabulary=replica.model.vocabulary,
-            tokens=tuple(tokens),
-            audit=response.id,
-        )
+        receipt = response.audited(self._home.peer, replica.status.serving_class, replica.model.vocabulary, tokens)
         return self._sign(ANSWER, receipt.to_bytes())
 
     def _ready(self, serving: str) -> _Replica:

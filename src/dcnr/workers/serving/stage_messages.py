@@ -33,6 +33,7 @@ def pack_batch(step: int, batch: Batch, values: Mapping[Value, NDArray]) -> byte
         "values": [[*key, *value.shape] for key, value in values.items()],
     }
     head["work"][_QUERIES] = [_fields_of(query) for query in head["work"].pop("queries")]
+    del head["work"]["requests"]
     del head["work"]["replicas"]  # A split replica has its processes to itself.
     for query in head["work"][_QUERIES]:
         query["sampling"] = _fields_of(query["sampling"])

@@ -688,7 +688,7 @@ class ModelPart(_message.Message):
     def __init__(self, host: _Optional[_Union[Neighbour, _Mapping]] = ..., vnodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServeModel(_message.Message):
-    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads", "tokenizer", "preemptible")
+    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads", "tokenizer", "preemptible", "pipeline", "audits")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     DEFINITION_FIELD_NUMBER: _ClassVar[int]
@@ -705,6 +705,8 @@ class ServeModel(_message.Message):
     THREADS_FIELD_NUMBER: _ClassVar[int]
     TOKENIZER_FIELD_NUMBER: _ClassVar[int]
     PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
+    PIPELINE_FIELD_NUMBER: _ClassVar[int]
+    AUDITS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     definition: bytes
@@ -721,7 +723,9 @@ class ServeModel(_message.Message):
     threads: int
     tokenizer: str
     preemptible: bool
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: bool = ...) -> None: ...
+    pipeline: bytes
+    audits: str
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: bool = ..., pipeline: _Optional[bytes] = ..., audits: _Optional[str] = ...) -> None: ...
 
 class EndServing(_message.Message):
     __slots__ = ("serving",)
@@ -1862,7 +1866,7 @@ class Sampling(_message.Message):
     def __init__(self, temperature: _Optional[float] = ..., top_k: _Optional[int] = ..., top_p: _Optional[float] = ..., min_p: _Optional[float] = ..., repetition_penalty: _Optional[float] = ..., presence_penalty: _Optional[float] = ..., frequency_penalty: _Optional[float] = ..., seed: _Optional[int] = ...) -> None: ...
 
 class Ask(_message.Message):
-    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt", "constraint", "no_drafts")
+    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt", "constraint", "no_drafts", "signed")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
@@ -1876,6 +1880,7 @@ class Ask(_message.Message):
     CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
     CONSTRAINT_FIELD_NUMBER: _ClassVar[int]
     NO_DRAFTS_FIELD_NUMBER: _ClassVar[int]
+    SIGNED_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     prompt: _containers.RepeatedScalarFieldContainer[int]
@@ -1889,7 +1894,8 @@ class Ask(_message.Message):
     cache_salt: str
     constraint: Constraint
     no_drafts: bool
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: bool = ...) -> None: ...
+    signed: bool
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: bool = ..., signed: bool = ...) -> None: ...
 
 class Constraint(_message.Message):
     __slots__ = ("grammar", "logit_bias", "tokenizer", "feature")
@@ -1924,7 +1930,7 @@ class TokenLogprobs(_message.Message):
     def __init__(self, token: _Optional[int] = ..., logprob: _Optional[float] = ..., top_tokens: _Optional[_Iterable[int]] = ..., top_logprobs: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Answered(_message.Message):
-    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted")
+    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted", "signature")
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     FINISH_FIELD_NUMBER: _ClassVar[int]
@@ -1933,6 +1939,7 @@ class Answered(_message.Message):
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     DRAFTED_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     tokens: _containers.RepeatedScalarFieldContainer[int]
     logprobs: _containers.RepeatedCompositeFieldContainer[TokenLogprobs]
     finish: str
@@ -1941,7 +1948,24 @@ class Answered(_message.Message):
     receipt: _containers.RepeatedCompositeFieldContainer[Signed]
     drafted: int
     accepted: int
-    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ...) -> None: ...
+    signature: TokenSignature
+    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ..., signature: _Optional[_Union[TokenSignature, _Mapping]] = ...) -> None: ...
+
+class TokenSignature(_message.Message):
+    __slots__ = ("key", "signature", "vocabulary", "nonce", "sample", "statements")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SIGNATURE_FIELD_NUMBER: _ClassVar[int]
+    VOCABULARY_FIELD_NUMBER: _ClassVar[int]
+    NONCE_FIELD_NUMBER: _ClassVar[int]
+    SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    STATEMENTS_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    signature: bytes
+    vocabulary: int
+    nonce: bytes
+    sample: int
+    statements: _containers.RepeatedCompositeFieldContainer[Signed]
+    def __init__(self, key: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., vocabulary: _Optional[int] = ..., nonce: _Optional[bytes] = ..., sample: _Optional[int] = ..., statements: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
     __slots__ = ("receipt",)
@@ -1984,7 +2008,7 @@ class FollowReplicas(_message.Message):
     def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages")
+    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages", "pipeline")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -2002,6 +2026,7 @@ class Replica(_message.Message):
     PREFILL_PER_S_FIELD_NUMBER: _ClassVar[int]
     PREFILL_TOKENS_FIELD_NUMBER: _ClassVar[int]
     LATER_STAGES_FIELD_NUMBER: _ClassVar[int]
+    PIPELINE_FIELD_NUMBER: _ClassVar[int]
     serving: str
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -2019,7 +2044,8 @@ class Replica(_message.Message):
     prefill_per_s: float
     prefill_tokens: int
     later_stages: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ...) -> None: ...
+    pipeline: bytes
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ...) -> None: ...
 
 class Replicas(_message.Message):
     __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted")
