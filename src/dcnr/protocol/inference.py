@@ -26,6 +26,17 @@ NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
 AUDITOR_PREFIX = "audit-"
 
+CHECKED = "checked"
+"""Verdict on a response that a trusted PNode has recomputed with the same result, or that only trusted PNodes have computed."""
+WRONG = "wrong"
+"""Verdict on a response that a trusted auditor has contradicted. The PNode at fault is already distrusted."""
+UNCHECKED = "unchecked"
+"""Verdict on a response whose audit was not possible, or was optional and has been dropped."""
+PENDING = "pending"
+"""Reply to a long poll that has ended before the verdict. The client sends the same :class:`ReportAnswer` again."""
+VERDICT_POLL_S = 5.0
+"""Longest time for which an orchestrator holds a :class:`ReportAnswer` that waits for its verdict."""
+
 
 def auditor_id(model: str) -> str:
     """The id under which a PNode reports its streaming auditor of the model with this served id."""
@@ -37,11 +48,22 @@ class ReportAnswer(Message):
     """Forwards an untrusted PNode's receipt for a completion to an orchestrator, for audits. Answered by :class:`AnswerReported`."""
 
     receipt: Signed
+    wait: bool = False
+    """Whether this is an idempotent long poll for the verdict, of up to :data:`VERDICT_POLL_S`."""
+    required: bool = False
+    """Whether the completion is always audited, and before others, because a person waits for that."""
+    ballot: str = ""
+    """Id of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AnswerReported(Message):
-    """Acknowledges :class:`ReportAnswer`, without revealing whether the completion will be audited."""
+    """Acknowledges :class:`ReportAnswer`."""
+
+    result: str = ""
+    """The verdict, such as :data:`CHECKED`, or :data:`PENDING`; '' = the report did not wait, or the orchestrator is an older one."""
+    reason: str = ""
+    """Why the completion is wrong or unchecked."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +72,8 @@ class AuditAnswer(Message):
 
     receipt: bytes
     """Body of the audited PNode's receipt."""
+    urgent: bool = False
+    """Whether a person waits for this audit, which then does not yield to other work."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +101,8 @@ class FollowReplicas(Message):
     preemptible: bool = False
     """Whether the subscriber only keeps the model loaded. Without other subscribers, replicas then yield their memory to training and to
     other models. Older orchestrators ignore it: see :attr:`~dcnr.protocol.people.PersonList.preempts`."""
+    validates: bool = False
+    """Whether the client asks for signed tokens, and obeys :attr:`Replicas.validate`. Others get no replicas that need either."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,6 +163,10 @@ class Replicas(Message):
     """Why there is no replica, and what is being done about it."""
     distrusted: tuple[PeerId, ...] = ()
     """PNodes whose results were recently wrong. Clients cancel their requests there and fail over."""
+    unaudited: str = ""
+    """Why nothing can audit the model's untrusted replicas, and what would help; '' = they are audited, or there are none."""
+    validate: bool = False
+    """Whether the charter demands that a completion of an untrusted replica is released only after its audit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

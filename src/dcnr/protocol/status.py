@@ -64,6 +64,10 @@ class NodeInfo(Message):
     """Remaining duration of a distrusted PNode's exclusion from inference."""
     kept_bytes: int = 0
     """Memory that is not free, but yields to training: that of splits for speed, and of models that are only kept loaded."""
+    responses_reported: int = 0
+    """Number of the PNode's responses that clients have reported to this orchestrator since its start."""
+    responses_checked: int = 0
+    """Number of the reported responses that an auditor has recomputed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,6 +135,15 @@ class SplitComparison(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class UnauditedModel(Message):
+    """A model that untrusted PNodes serve, and that nothing can audit."""
+
+    name: str
+    reason: str
+    """The obstacle, and what would help."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Status(Message):
     descriptor: Descriptor
     uptime_s: float
@@ -160,3 +173,4 @@ class Status(Message):
     waits_for: str = ""
     """At a standby that does not reach the store: that store with its addresses, as a phrase that follows "waits for" in messages."""
     splits: tuple[SplitComparison, ...] = ()
+    unaudited: tuple[UnauditedModel, ...] = ()

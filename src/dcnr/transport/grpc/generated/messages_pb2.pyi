@@ -1448,7 +1448,7 @@ class ListNodes(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes")
+    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
     COLOUR_FIELD_NUMBER: _ClassVar[int]
@@ -1474,6 +1474,8 @@ class NodeInfo(_message.Message):
     DISTRUST_FIELD_NUMBER: _ClassVar[int]
     DISTRUST_S_FIELD_NUMBER: _ClassVar[int]
     KEPT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RESPONSES_REPORTED_FIELD_NUMBER: _ClassVar[int]
+    RESPONSES_CHECKED_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     capabilities: Capabilities
     colour: str
@@ -1499,7 +1501,9 @@ class NodeInfo(_message.Message):
     distrust: str
     distrust_s: float
     kept_bytes: int
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ...) -> None: ...
+    responses_reported: int
+    responses_checked: int
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ...) -> None: ...
 
 class RecallStates(_message.Message):
     __slots__ = ("session", "objects", "token")
@@ -1575,8 +1579,16 @@ class MirrorState(_message.Message):
     copied_bytes: int
     def __init__(self, url: _Optional[str] = ..., behind_s: _Optional[float] = ..., problem: _Optional[str] = ..., copied_bytes: _Optional[int] = ...) -> None: ...
 
+class UnauditedModel(_message.Message):
+    __slots__ = ("name", "reason")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    reason: str
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1595,6 +1607,7 @@ class Status(_message.Message):
     IS_STANDBY_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     SPLITS_FIELD_NUMBER: _ClassVar[int]
+    UNAUDITED_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1613,7 +1626,8 @@ class Status(_message.Message):
     is_standby: bool
     waits_for: str
     splits: _containers.RepeatedCompositeFieldContainer[SplitComparison]
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ...) -> None: ...
+    unaudited: _containers.RepeatedCompositeFieldContainer[UnauditedModel]
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ...) -> None: ...
 
 class SplitComparison(_message.Message):
     __slots__ = ("names", "reason", "prompt_tokens", "completion_tokens", "forecasts")
@@ -1968,20 +1982,32 @@ class TokenSignature(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., vocabulary: _Optional[int] = ..., nonce: _Optional[bytes] = ..., sample: _Optional[int] = ..., statements: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
-    __slots__ = ("receipt",)
+    __slots__ = ("receipt", "wait", "required", "ballot")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    WAIT_FIELD_NUMBER: _ClassVar[int]
+    REQUIRED_FIELD_NUMBER: _ClassVar[int]
+    BALLOT_FIELD_NUMBER: _ClassVar[int]
     receipt: Signed
-    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ...) -> None: ...
+    wait: bool
+    required: bool
+    ballot: str
+    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ...) -> None: ...
 
 class AnswerReported(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("result", "reason")
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    result: str
+    reason: str
+    def __init__(self, result: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AuditAnswer(_message.Message):
-    __slots__ = ("receipt",)
+    __slots__ = ("receipt", "urgent")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    URGENT_FIELD_NUMBER: _ClassVar[int]
     receipt: bytes
-    def __init__(self, receipt: _Optional[bytes] = ...) -> None: ...
+    urgent: bool
+    def __init__(self, receipt: _Optional[bytes] = ..., urgent: bool = ...) -> None: ...
 
 class AnswerAudited(_message.Message):
     __slots__ = ("answer", "receipt", "reason")
@@ -1994,18 +2020,20 @@ class AnswerAudited(_message.Message):
     def __init__(self, answer: _Optional[str] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class FollowReplicas(_message.Message):
-    __slots__ = ("target", "precision", "avoid", "replicas", "preemptible")
+    __slots__ = ("target", "precision", "avoid", "replicas", "preemptible", "validates")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PRECISION_FIELD_NUMBER: _ClassVar[int]
     AVOID_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
+    VALIDATES_FIELD_NUMBER: _ClassVar[int]
     target: str
     precision: str
     avoid: _containers.RepeatedScalarFieldContainer[str]
     replicas: int
     preemptible: bool
-    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ...) -> None: ...
+    validates: bool
+    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ..., validates: bool = ...) -> None: ...
 
 class Replica(_message.Message):
     __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages", "pipeline")
@@ -2048,7 +2076,7 @@ class Replica(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ...) -> None: ...
 
 class Replicas(_message.Message):
-    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted")
+    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -2061,6 +2089,8 @@ class Replicas(_message.Message):
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     DISTRUSTED_FIELD_NUMBER: _ClassVar[int]
+    UNAUDITED_FIELD_NUMBER: _ClassVar[int]
+    VALIDATE_FIELD_NUMBER: _ClassVar[int]
     target: str
     release: str
     session: str
@@ -2073,7 +2103,9 @@ class Replicas(_message.Message):
     replicas: _containers.RepeatedCompositeFieldContainer[Replica]
     reason: str
     distrusted: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ...) -> None: ...
+    unaudited: str
+    validate: bool
+    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: bool = ...) -> None: ...
 
 class ValidateSession(_message.Message):
     __slots__ = ("session", "top_k")
