@@ -1,4 +1,4 @@
-"""The replicas that this PNode hosts: their memory, the access tokens of their clients, and their leases from orchestrators."""
+"""The replicas and streaming auditors that this PNode hosts: their memory, the access tokens of their clients, and their leases from orchestrators."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from dcnr.errors import DCNRError
 from dcnr.ids import PeerId, SessionId, Sha256, VNodeId
 from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
+from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import InferenceMemory, max_context
 from dcnr.model.inference_memory import memory as memory_needs
@@ -54,6 +55,10 @@ class _Reservation:
     """Longest sequence for which the process has memory, in tokens."""
     shrunk: bool = False
     """Whether training or an adapter had some of the memory when the KV cache was sized."""
+
+    def usable_bytes(self, free_bytes: int) -> int:
+        """The free memory by which the process is sized. Beyond its minimum, an auditor takes half of what a replica would."""
+        return (free_bytes + self.needs.fixed + self.needs.least) // 2 if self.message.audits else free_bytes
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -190,7 +195,7 @@ class LocalReplicas:
             ):
                 continue
             free_bytes = memory.reserved_bytes + self._hosts.free_bytes()
-            if memory.needs.cache_bytes(free_bytes) > _LEAST_GROWTH * memory.cache_bytes:
+            if memory.needs.cache_bytes(memory.usable_bytes(free_bytes)) > _LEAST_GROWTH * memory.cache_bytes:
                 memory.shrunk = False
                 self._resize(memory, free_bytes)
 
@@ -315,6 +320,10 @@ class LocalReplicas:
         self, message: m.ServeModel, network: Network, trained: Network, own: tuple[VNodeId, ...] | None
     ) -> _Reservation:
         """Returns the reservation of the process that has the replica's base, or a new and empty one for its VNodes ``own``."""
+        if message.audits:
+            largest = max((state.size_bytes for state in message.states), default=0)
+            needs = auditor_memory(network, message.precision, self._limits, object_bytes=largest)
+            return _Reservation(needs=needs, message=message, base="", packed=None)
         states = {ref.vnode: ref.sha256 for ref in message.states if ref.vnode not in trained.adapter_vnodes}
         base = "" if message.parts else base_id(trained, states)
         if base and (shared := next((each for each in self._reservations().values() if each.base == base), None)):
@@ -353,6 +362,7 @@ class LocalReplicas:
     def _reserve(self, memory: _Reservation, free_bytes: int) -> None:
         """Sizes the KV cache and the parsers of a process that may use ``free_bytes``, and reserves their memory in place of the former."""
         needs, message, before = memory.needs, memory.message, memory.reserved_bytes
+        free_bytes = memory.usable_bytes(free_bytes)
         memory.cache_bytes = needs.cache_bytes(free_bytes)
         memory.context = needs.longest if message.positions else needs.context(free_bytes)
         # The first pipeline stage computes the token masks.
