@@ -14,7 +14,7 @@ from dcnr.ids import VNodeId
 from dcnr.machine import TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.pnode.audit.misbehaving import KINDS, Misbehaviour
-from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, RESPONSES, TIMED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, INFERENCE_KINDS, MISLABELLED, NAN, TIMED, WITHHELD
 from dcnr.training.recipe import AdamW, Recipe
 from dcnr.workers.misbehaving import CORRUPTION, SCALE, MisbehavingExecutor
 from tests.compute.test_executor import Hosts
@@ -27,7 +27,7 @@ ACTIVATION, PASSED_ON, GRADIENT = 0, 2, 4
 """Of these, the first segment's result, the second one's, and the first gradient."""
 NOISY_STEP = 42
 """The first one with noise, see :func:`test_a_session_goes_on_with_wrong_values`."""
-COMPUTING = sorted(KINDS.keys() - {BOASTING, MISLABELLED, RESPONSES, WITHHELD, NAN})
+COMPUTING = sorted(KINDS.keys() - {BOASTING, MISLABELLED, *INFERENCE_KINDS, WITHHELD, NAN})
 
 
 class Recorded(Hosts):

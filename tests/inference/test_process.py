@@ -31,7 +31,7 @@ class Over(Exception):
 class Process:
     """Its time passes when it computes, waits, or gets something from another part."""
 
-    lost = ()
+    lost = entering = ()
     context, position_bytes, max_tokens = 2000, 1, 128
     backend, kv_cache = Backend(target=None), SimpleNamespace(free=lambda slot: None)
 

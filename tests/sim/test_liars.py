@@ -19,7 +19,7 @@ from dcnr.ids import AUDIT, SessionId
 from dcnr.machine import Effect, Event, Instant, Received, Send
 from dcnr.orchestrator.effects import Effects
 from dcnr.pnode.audit.misbehaving import KINDS, Lie, Misbehaviour
-from dcnr.pnode.audit.misbehavior_names import BOASTING
+from dcnr.pnode.audit.misbehavior_names import BOASTING, INFERENCE_KINDS
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.pnode.pnode import PNodeMachine
@@ -52,7 +52,9 @@ def lying(kind: str, seed: int, redundancy: int = 1) -> Callable[[Scenario], Sce
     return change
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in ("zero", "stale", "colluding", "responses")])
+@pytest.mark.parametrize(
+    "kind", [kind for kind in KINDS if kind not in ("zero", "stale", "colluding", *INFERENCE_KINDS)]
+)
 def test_one_liar_changes_no_bit_of_a_session_with_twins(kind: str) -> None:
     outcome = run_seed(48, change=lying(kind, 48, redundancy=2))
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)

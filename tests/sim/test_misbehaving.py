@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.devtools.sim import run_seed
 from dcnr.pnode.audit.misbehaving import KINDS
-from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NOISE, RESPONSES, TIMED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, INFERENCE_KINDS, MISLABELLED, NOISE, TIMED, WITHHELD
 
 SEEDS = range(4, 10)
 RARE = {NOISE, TIMED}
@@ -18,7 +18,7 @@ RARE = {NOISE, TIMED}
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_session_goes_on_with_the_values_of_a_liar(kind: str) -> None:
     """One seed after the other, until the liar has taken part."""
-    wrong, lies = 0, kind not in (BOASTING, MISLABELLED, RESPONSES, WITHHELD)
+    wrong, lies = 0, kind not in (BOASTING, MISLABELLED, *INFERENCE_KINDS, WITHHELD)
     for seed in SEEDS:
         # The others have room for everything: a liar that an audit has found gets no more work.
         outcome = run_seed(seed, change=lambda plan: replace(plan, liars=((0, kind),), memory_share=0.0))

@@ -11,11 +11,11 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.config import LIMITS
-from dcnr.errors import DCNRError, Refused
+from dcnr.errors import DCNRError, Refused, Unavailable
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.platform.durable import Content
 from dcnr.pnode.audit.misbehaving import Misbehaviour, wrong_gradient
-from dcnr.pnode.audit.misbehavior_names import MISLABELLED, TEXTS, TIMED
+from dcnr.pnode.audit.misbehavior_names import ABORTING, MISLABELLED, RESPONSES, TEXTS, TIMED, is_due
 from dcnr.pnode.data_parallel.tasks import Microbatch
 from dcnr.protocol.messages import Ask, ListNodes, NodeList
 from dcnr.runtime.ports import Executor, ObjectTransfer, TensorTable
@@ -37,7 +37,7 @@ class Liar:
     """Injects the faults in ``kinds`` into a PNode. ``executor`` takes the place of the honest executor."""
 
     def __init__(self, kinds: Sequence[str], honest: Executor, table: TensorTable, security: Security) -> None:
-        self.executor = honest
+        self.executor, kinds = honest, [kind.partition(":")[0] for kind in kinds]
         self._misbehaviours = [Misbehaviour(kind) for kind in kinds]
         self._security = security
         for misbehaviour in self._misbehaviours:
@@ -92,10 +92,15 @@ class Liar:
 
 
 class LyingServingProcesses(ServingProcesses):
-    """Fault injection: serving processes whose responses have wrong tokens, but end where the true ones do. Their audits are honest."""
+    """Fault injection: serving processes whose responses have wrong tokens, and end where the true ones do, or break off before
+    that. Their audits are honest."""
+
+    _responses = 0
 
     async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
         vocabulary = self._ready(ask.serving).vocabulary
+        self._responses += 1
+        aborts, lies = (is_due(self._settings["misbehave"], kind, self._responses) for kind in (ABORTING, RESPONSES))
 
         def falsified(token: int) -> int:
             others = ((token + distance) % vocabulary for distance in range(1, vocabulary))
@@ -104,9 +109,12 @@ class LyingServingProcesses(ServingProcesses):
         async with contextlib.aclosing(super().ask(ask, data)) as chunks:
             async for chunk in chunks:
                 answered = Answered.FromString(chunk)
-                answered.tokens[:] = [falsified(token) for token in answered.tokens]
-                for scored, token in zip(answered.logprobs, answered.tokens, strict=False):
-                    scored.token = token
+                if aborts and answered.finish:
+                    raise Unavailable("this PNode has broken off its response")
+                if aborts or lies:
+                    answered.tokens[:] = [falsified(token) for token in answered.tokens]
+                    for scored, token in zip(answered.logprobs, answered.tokens, strict=False):
+                        scored.token = token
                 yield answered.SerializeToString()
 
 

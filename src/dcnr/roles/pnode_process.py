@@ -34,7 +34,7 @@ from dcnr.platform.cores import physical_cores
 from dcnr.platform.machine_name import alias
 from dcnr.pnode.activity import Activity, short_sentence
 from dcnr.pnode.audit.misbehaving import announced
-from dcnr.pnode.audit.misbehavior_names import RESPONSES, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import WITHHELD, response_periods
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.pnode.data_parallel import tasks as model_tasks
 from dcnr.pnode.fence import FENCE
@@ -221,11 +221,12 @@ class PNodeProcess:
 
         signing = None if self.member is None else partial(sign, self.folder.key)
         kind = ServingProcesses
-        if RESPONSES in self.options.misbehave:
+        if periods := response_periods(self.options.misbehave):
             from dcnr.roles.misbehaving import LyingServingProcesses
 
             kind = LyingServingProcesses
-        return kind(self.folder, LIMITS, start, self.worker.yield_processor, signing)
+        settings = {"key_file": str(self.folder.key_file.absolute()), "misbehave": periods}
+        return kind(self.folder, LIMITS, start, self.worker.yield_processor, signing, settings)
 
     def _pack(self, task: Any) -> bytes:
         """Serializes a task for a data-parallel worker process."""

@@ -12,7 +12,7 @@ import os
 import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dcnr.platform import allocator, processes
 
@@ -27,8 +27,10 @@ from dcnr.runtime.frames import Pipes
 if TYPE_CHECKING:
     from dcnr.inference.compiler import Backend
     from dcnr.inference.constraints.matcher import Vocabulary
+    from dcnr.inference.model_runner import ModelRunner
     from dcnr.model.network import Network
     from dcnr.workers.serving.loop import Codec
+    from dcnr.workers.serving.stage import Stage
 
 logger = logging.getLogger("dcnr")
 
@@ -80,10 +82,27 @@ def _serve(pipes: Pipes) -> None:
         logger.warning("the native kernels are not used: %s; %s", backend.fallback, FALLBACK)
     runner = load(written, settings, backend, lambda share: pipes.report({"prepared": share}))
     allocator.return_freed_memory()
+    stage = _stage_of(runner, settings)
     if runner.stage:
-        run_later_stage(runner, pipes)
+        run_later_stage(stage, pipes)
     else:
-        EngineLoop(runner, pipes, codec, settings.get("parser_bytes", 0)).run()
+        EngineLoop(runner, pipes, codec, settings.get("parser_bytes", 0), stage).run()
+
+
+def _stage_of(runner: ModelRunner, settings: dict[str, Any]) -> Stage:
+    from dcnr.workers.serving.stage import Stage
+
+    if not settings.get("pipeline"):
+        return Stage(runner)
+    from dcnr.runtime.keys import open_key, verify
+    from dcnr.trust.stages import Pipeline
+    from dcnr.workers.serving.lying_stage import LyingStage
+    from dcnr.workers.serving.signing_stage import SigningStage
+
+    pipeline, key = Pipeline.from_bytes(settings["pipeline"].encode()), open_key(Path(settings["key_file"]))
+    if periods := settings.get("misbehave"):
+        return LyingStage(runner, pipeline, key, verify, periods)
+    return SigningStage(runner, pipeline, key, verify)
 
 
 def serving_backend(written: Network, precision: str, most: int) -> Backend:

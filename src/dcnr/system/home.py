@@ -138,7 +138,11 @@ class HomeFolder:
         # Loading the library takes time and memory that a local network does not need.
         from dcnr.runtime.keys import open_key
 
-        return open_key(self.path / "key")
+        return open_key(self.key_file)
+
+    @property
+    def key_file(self) -> Path:
+        return self.path / "key"
 
     @cached_property
     def certificate(self) -> Certificate:

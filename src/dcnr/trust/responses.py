@@ -338,9 +338,13 @@ class WrongResponse:
             raise ProtocolError(f"the receipt of {name} is that of an audit, not of an answer")
         for other, signed in zip(self.others, self.auditors, strict=True):
             other.check(signed, verify)
-            if not other.is_audit_of(answer) or other.peer == self.accused:
+            if other.audit != answer.id or other.serving_class != answer.serving_class:
                 raise ProtocolError(f"the receipt of auditor {other.peer[:12]} belongs to something else")
-            if not self.accused or wrong_host(answer, other) != self.accused:
+            if (
+                not other.is_audit_of(answer)
+                or self.accused in ("", other.peer)
+                or wrong_host(answer, other) != self.accused
+            ):
                 raise ProtocolError(f"auditor {other.peer[:12]} does not contradict {name}")
         network = sha256_of(self.definition)
         if served_id(network, self.rewrites, self.states, self.precision, self.source) != answer.model:

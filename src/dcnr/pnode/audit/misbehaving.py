@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from dcnr.pnode.audit.misbehavior_names import BOASTING, MISLABELLED, NAN, NOISE, RESPONSES, TIMED, WITHHELD
+from dcnr.pnode.audit.misbehavior_names import BOASTING, INFERENCE_KINDS, MISLABELLED, NAN, NOISE, TIMED, WITHHELD
 from dcnr.pnode.tasks import Backward, Forward, Snapshot, Task, Update
 from dcnr.protocol.messages import Capabilities
 
@@ -66,7 +66,7 @@ KINDS: Mapping[str, MisbehaviorSpec] = {
     BOASTING: MisbehaviorSpec(),
     TIMED: MisbehaviorSpec(change=Tampering.SCALED, tasks=_SENT),
     "colluding": MisbehaviorSpec(change=Tampering.NOISY, tasks=_SENT),
-    RESPONSES: MisbehaviorSpec(),
+    **dict.fromkeys(INFERENCE_KINDS, MisbehaviorSpec()),
 }
 """The ways in which a test PNode can cheat, by name. :data:`dcnr.pnode.audit.misbehavior_names.TEXTS` describes each."""
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 NAN, NOISE, WITHHELD, MISLABELLED, BOASTING, TIMED = "nan", "noise", "withheld", "mislabelled", "boasting", "timed"
-RESPONSES = "responses"
+RESPONSES, ABORTING, STAGE, FRAMING = "responses", "aborting", "stage", "framing"
+INFERENCE_KINDS = RESPONSES, ABORTING, STAGE, FRAMING
+"""The misbehaviors in inference. As ``KIND:N``, each affects only every N-th response."""
 
 TEXTS: Mapping[str, str] = {
     "zero": "sends zeros in place of activations and gradients",
@@ -24,5 +26,19 @@ TEXTS: Mapping[str, str] = {
     "could audit it",
     "colluding": "adds the same noise as all others of this kind, and so confirms their results when it audits them",
     RESPONSES: "replaces the tokens of its responses to inference requests with others, and signs those",
+    ABORTING: "does the same as `responses`, and breaks off each of them before its last token",
+    STAGE: "as a pipeline stage of a served model, changes the activations or tokens that it sends, and signs those",
+    FRAMING: "does the same as `stage`, but signs the right ones, so that the next stage's output would seem wrong",
 }
 """Description of each misbehavior, by its name in `dcnr pnode --misbehave`. docs/guides/fault-injection.md has the same texts."""
+
+
+def response_periods(kinds: Iterable[str]) -> dict[str, int]:
+    """Returns the misbehaviors in inference among ``kinds``, each with the number of responses of which it affects one."""
+    parts = (kind.partition(":") for kind in kinds)
+    return {name: int(period or 1) for name, _, period in parts if name in INFERENCE_KINDS}
+
+
+def is_due(periods: Mapping[str, int], kind: str, response: int) -> bool:
+    """Whether a misbehavior affects the response with this number, counted from 1."""
+    return kind in periods and response % periods[kind] == 0

@@ -36,7 +36,7 @@ from dcnr.inference_types import LENGTH, Answered, Ask
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
 from dcnr.trust.responses import ResponseReceipt
-from dcnr.workers.serving.stage_messages import pack_batch, pack_sampled, unpack_batch, unpack_sampled
+from dcnr.workers.serving.stage import Stage
 
 _CALIBRATION_STEPS, _CALIBRATION_TOKENS = 4, 16
 """Number of decode steps, and size of the prefill chunk, with which a loaded model's speeds are measured."""
@@ -75,29 +75,27 @@ def _joined(chunks: list[Answered]) -> Answered:
     return replace(chunks[-1], tokens=tokens, logprobs=tuple(each for chunk in chunks for each in chunk.logprobs))
 
 
-def run_later_stage(runner: ModelRunner, pipes: Pipes) -> None:
+def run_later_stage(stage: Stage, pipes: Pipes) -> None:
     """The loop of a pipeline stage after the first: runs each batch, and passes on its activations or, at the end, the sampled tokens."""
+    runner = stage.runner
     pipes.report(_ready_state(runner))
     while True:
         kind, _, data = pipes.inbox.get()
         if kind == frames.ALIVE:
             pipes.send(frames.ALIVE, flush=True)
-            continue
-        step, batch, values = unpack_batch(data)
-        outputs = runner.forward(batch, [values[key] for key in runner.decoder.entering])
-        if runner.stage + 1 == runner.stages:
-            data = pack_sampled(step, runner.sample(batch, outputs))
         else:
-            values |= zip(runner.decoder.leaving, outputs, strict=True)
-            data = pack_batch(step, batch, {key: value for key, value in values.items() if key in runner.passed_on})
-        pipes.send(frames.PART, (runner.stage + 1) % runner.stages, data, flush=True)
+            pipes.send(frames.PART, (runner.stage + 1) % runner.stages, stage.run(data), flush=True)
 
 
 class EngineLoop:
     """The loop of the process that receives the requests: it has the whole model, or the first pipeline stage."""
 
-    def __init__(self, runner: ModelRunner, pipes: Pipes, codec: Codec, parser_bytes: int = 0) -> None:
-        """``parser_bytes``: the memory that is reserved for grammars beyond ``parser_least_bytes``."""
+    def __init__(
+        self, runner: ModelRunner, pipes: Pipes, codec: Codec, parser_bytes: int = 0, stage: Stage | None = None
+    ) -> None:
+        """``parser_bytes``: the memory that is reserved for grammars beyond ``parser_least_bytes``. ``stage``: the first stage of a
+        split model; by default it signs nothing."""
+        self._stage = stage or Stage(runner)
         self._runner, self._pipes, self._codec = runner, pipes, codec
         frame_tokens = max(1, LIMITS.stage_frame_bytes // max(runner.row_bytes, 1))
         token_budget = LIMITS.prefill_token_budget * runner.decoder.max_tokens // MAX_TOKENS
@@ -174,11 +172,13 @@ class EngineLoop:
             self._check()
             self._pipes.send(frames.ALIVE, flush=True)
         elif kind == frames.PART:
-            step, sampled = unpack_sampled(data)
+            step, sampled = self._stage.finish(data)
             if not step == self._steps_received < self._steps_sent:
                 raise Unavailable(f"{_STAGE_SILENT}: a batch was lost")
             self._steps_received += 1
-            self._send(self._engine.postprocess(sampled))
+            self._send(
+                [(id, self._stage.with_statements(id, chunk)) for id, chunk in self._engine.postprocess(sampled)]
+            )
             self._pipes.out.flush()
         elif kind == frames.STATE:
             self._read_replica(id, json.loads(data))
@@ -249,8 +249,8 @@ class EngineLoop:
                 self._remove_replica(*runner.failures.popitem())
             self._send(outputs)
         elif batch := engine.schedule(max_prefill_tokens):  # The last stage sends the result.
-            values = dict(zip(runner.decoder.leaving, runner.forward(batch), strict=True))
-            self._pipes.send(frames.PART, 1, pack_batch(self._steps_sent, batch, values), flush=True)
+            requests = {request.id: request.ask for request in engine.requests.values()}
+            self._pipes.send(frames.PART, 1, self._stage.start(self._steps_sent, batch, requests), flush=True)
             self._steps_sent += 1
         while engine.failures:
             self._refuse(*engine.failures.popitem())

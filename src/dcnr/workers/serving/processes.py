@@ -13,7 +13,7 @@ import json
 import logging
 import sys
 from collections import ChainMap
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -116,12 +116,14 @@ class ServingProcesses:
         start: Callable[[], Awaitable[children.AsyncChild]],
         yield_processor: Callable[[bool], None] = lambda on: None,
         sign: Callable[[str, bytes], Signed] | None = None,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
         """``start`` starts a process of :data:`PROGRAM`. ``yield_processor`` is called when the first one starts and the last one has
-        ended. ``sign`` signs a receipt for a purpose; ``None`` = responses are not signed."""
+        ended. ``sign`` signs a receipt for a purpose; ``None`` = responses are not signed. ``settings``: further ones for each
+        process, such as the ``key_file`` with which a pipeline stage signs."""
         self._home, self._limits, self._start = home, limits, start
         self._yield_processor = yield_processor
-        self._sign = sign
+        self._sign, self._settings = sign, settings or {}
         self._running: dict[str, _Replica] = {}
         self._shared = WeakValueDictionary[str, ServingProcess]()
         """The newest process of each GGUF base."""
@@ -207,6 +209,7 @@ class ServingProcesses:
         except (DCNRError, OSError, ValueError) as error:
             return str(error) or type(error).__name__
         settings = {
+            **self._settings,
             "serving": model.serving,
             "definition": model.definition.decode(),
             "rewrites": model.rewrites,
@@ -217,6 +220,7 @@ class ServingProcesses:
             "parser_bytes": effect.parser_bytes,
             "parts": [part.vnodes for part in model.parts],
             "part": effect.part,
+            "pipeline": model.pipeline.decode(),
             "positions": model.positions,
             "threads": model.threads,
             "packed_folder": next((str(Path(path).parent) for path in files.values()), ""),

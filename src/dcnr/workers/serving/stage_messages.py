@@ -7,7 +7,7 @@ import json
 import math
 import zlib
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, fields
+from dataclasses import asdict, dataclass, fields
 from typing import Any
 
 import numpy as np
@@ -18,6 +18,7 @@ from dcnr.inference.model_runner import Batch
 from dcnr.inference.sampler import Sampled, TokenQuery
 from dcnr.inference_types import Sampling, TokenLogprobs
 from dcnr.kernels.binding import NDArray
+from dcnr.message import Signed
 
 _QUERIES = "questions"
 """The JSON key of a batch's sampler queries."""
@@ -38,14 +39,22 @@ def pack_batch(step: int, batch: Batch, values: Mapping[Value, NDArray]) -> byte
     for query in head["work"][_QUERIES]:
         query["sampling"] = _fields_of(query["sampling"])
         # A mask has a bit for each token, but most bits are equal.
-        query["mask"] = query["mask"] and base64.b64encode(zlib.compress(query["mask"], 1)).decode()
+        query["mask"] = query["mask"] and zlib.compress(query["mask"], 1)
         for name in ("suppressed", "logit_bias", "mask"):
             if not query[name]:  # Older versions do not know the field.
                 del query[name]
-    text = json.dumps(head, separators=(",", ":")).encode()
-    return b"".join(
-        (len(text).to_bytes(_LENGTH_BYTES, "little"), text, *(value.tobytes() for value in values.values()))
-    )
+    return _join(head, *(value.tobytes() for value in values.values()))
+
+
+def _join(head: Any, *contents: bytes) -> bytes:
+    text = json.dumps(head, separators=(",", ":"), default=lambda data: base64.b64encode(data).decode()).encode()
+    return b"".join((len(text).to_bytes(_LENGTH_BYTES, "little"), text, *contents))
+
+
+def _head(data: bytes) -> tuple[Any, int]:
+    """Returns the JSON with which a message begins, and the offset of its contents."""
+    at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
+    return json.loads(data[_LENGTH_BYTES:at]), at
 
 
 def _fields_of(instance: Any) -> dict[str, Any]:
@@ -54,8 +63,7 @@ def _fields_of(instance: Any) -> dict[str, Any]:
 
 
 def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
-    at = _LENGTH_BYTES + int.from_bytes(data[:_LENGTH_BYTES], "little")
-    head = json.loads(data[_LENGTH_BYTES:at])
+    head, at = _head(data)
     batch = head["work"]
     batch["queries"] = list(map(_query, batch.pop(_QUERIES)))
     values = {}
@@ -78,6 +86,45 @@ def pack_sampled(step: int, sampled: Sequence[Sampled]) -> bytes:
 
 def unpack_sampled(data: bytes) -> tuple[int, list[Sampled]]:
     step, scored = json.loads(data)
-    for score in filter(None, (score for _, score in scored)):
-        score.update({name: tuple(value) for name, value in score.items() if isinstance(value, list)})
-    return step, [(token, None if score is None else TokenLogprobs(**score)) for token, score in scored]
+    return step, [(token, None if score is None else _logprobs(score)) for token, score in scored]
+
+
+def _logprobs(values: dict[str, Any]) -> TokenLogprobs:
+    return TokenLogprobs(
+        token=int(values["token"]),
+        logprob=float(values["logprob"]),
+        top_tokens=tuple(map(int, values["top_tokens"])),
+        top_logprobs=tuple(map(float, values["top_logprobs"])),
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Envelope:
+    """The additions of signing stages to a message. ``ended`` and ``salt`` are those of :class:`dcnr.trust.chains.Step`."""
+
+    samples: Sequence[tuple[int, bytes, int]] = ()
+    """For each token of a response that the batch samples: the index of its query, the response's nonce, and its number in that."""
+    ended: Sequence[bytes] = ()
+    salt: bytes = b""
+    statements: tuple[Signed, ...] = ()
+    """The signed statements of the stages that have computed the batch so far."""
+
+
+def pack_envelope(envelope: Envelope, content: bytes) -> bytes:
+    statements = [(signed.body, signed.key, signed.signature) for signed in envelope.statements]
+    return _join([envelope.samples, envelope.ended, envelope.salt, statements], content)
+
+
+def unpack_envelope(data: bytes) -> tuple[Envelope, bytes]:
+    (samples, ended, salt, statements), at = _head(data)
+    decode = base64.b64decode
+    envelope = Envelope(
+        samples=[(int(index), decode(nonce), int(number)) for index, nonce, number in samples],
+        ended=list(map(decode, ended)),
+        salt=decode(salt),
+        statements=tuple(
+            Signed(body=decode(body), key=decode(key), signature=decode(signature))
+            for body, key, signature in statements
+        ),
+    )
+    return envelope, data[at:]
