@@ -14,6 +14,7 @@ from dcnr.errors import NotFound, NotInThisVersion, Unreachable
 from dcnr.ids import DatasetId, Epoch, NetworkId, SessionId
 from dcnr.model.graph import Definition
 from dcnr.protocol.messages import Answered, Ask, EventRecord, FollowReplicas, GetStatus, Message, RowsRef, SessionInfo
+from dcnr.runtime.keys import verify
 from dcnr.session.events import SessionEvent
 from tests.records import RECORD
 
@@ -142,6 +143,7 @@ class FakeNetwork:
             return load_network(path)
 
         return Toolkit(
+            verify=verify,
             open_calls=lambda address: self,
             open_data=lambda address: self,
             prepare=prepare,

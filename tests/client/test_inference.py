@@ -348,7 +348,7 @@ async def test_a_gateway_keeps_current_loaded_while_there_are_people_and_it_cann
         promoted, following = False, 0
 
         async def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
-            assert message == m.FollowReplicas(target="current", preemptible=True)
+            assert message == m.FollowReplicas(target="current", preemptible=True, validates=True)
             if not self.promoted:
                 self.promoted = True
                 raise UnknownName("no release is promoted")
@@ -537,7 +537,11 @@ async def news() -> None:
 
 
 def reported(network: Network) -> list[ResponseReceipt]:
-    return [ResponseReceipt.from_bytes(one.receipt.body) for one in network.asked if isinstance(one, m.ReportAnswer)]
+    return [
+        ResponseReceipt.from_bytes(one.receipt.body)
+        for one in network.asked
+        if isinstance(one, m.ReportAnswer) and not one.wait
+    ]
 
 
 async def test_strangers_answer_what_others_have_no_time_for_and_their_answers_are_reported() -> None:

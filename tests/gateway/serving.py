@@ -18,6 +18,7 @@ import aiohttp
 import tokenizers
 import uvicorn.server
 
+from dcnr.completions.outputs import Check
 from dcnr.completions.ports import Prompt
 from dcnr.config import Limits
 from dcnr.data.chat.uploads import read_upload
@@ -51,6 +52,7 @@ def tokenizer() -> Any:
 class Piece(Answered):
     fingerprint: str = "weights-class"
     untrusted_peer: str = ""
+    check: Check | None = None
 
 
 def logprobs_of(token: int, top: int) -> TokenLogprobs:
@@ -72,6 +74,9 @@ class Model:
     generation: Mapping[str, Any] = field(default_factory=dict)
     serving: ServingState = field(default_factory=ServingState)
     untrusted_peer: str = ""
+    check: Check | None = None
+    validations: list[str] = field(default_factory=list)
+    """The ballot of each call of :meth:`validated`."""
     piece_tokens: int = 1
     """Tokens in one message."""
     fails: Exception | None = None
@@ -93,6 +98,10 @@ class Model:
         while self.open != answers:
             self._news.clear()
             await self._news.wait()
+
+    def validated(self, ballot: str = "") -> Model:
+        self.validations.append(ballot)
+        return self
 
     async def call_format(self):
         return call_format(self.chat_template)
@@ -128,6 +137,7 @@ class Model:
                     drafted=2 if last else 0,
                     accepted=1 if last else 0,
                     untrusted_peer=self.untrusted_peer,
+                    check=self.check,
                 )
                 if self.go_on is not None:
                     await self.go_on.wait()

@@ -13,23 +13,24 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Self
 
+from dcnr.client.receipts import ReceiptReports, ReplicaResponse
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.client.routing import Router, identity
-from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.outputs import EndDetector, TokenChunk
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
 from dcnr.inference.requests import new_request
 from dcnr.inference.validation import only_scores, too_long
 from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS, NOT_SERVING
-from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS
-from dcnr.trust.responses import ResponseReceipt
+from dcnr.protocol.inference import CHECKED, FINGERPRINT_DIGITS, NOT_SERVING, WRONG
+from dcnr.training.recipe import LONG_CONTEXT, MIN_TOKENS, SIGNED_TOKENS
 
 _LONG_TOKENS = 512
 """Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
+_KEEPALIVE = TokenChunk(fingerprint="")
 
 
 async def choose_generator(answers: Answers, *, tokens: int | None = None) -> Model | None:
@@ -79,10 +80,7 @@ class Answers:
         """Backoff state of each model replica that has failed this client's requests, by PNode and weights."""
         self._router = Router()
         self._failover = _FailoverQueue()
-        self._unsigned: set[PeerId] = set()
-        """Untrusted PNodes that did not sign a response correctly. They get no more requests."""
-        self._reports: set[asyncio.Task[None]] = set()
-        """Tasks that forward untrusted PNodes' signed receipts of their responses to an orchestrator, for audits."""
+        self._reports = ReceiptReports(client, self._replicas)
 
     async def __aenter__(self) -> Self:
         return self
@@ -91,10 +89,7 @@ class Answers:
         await self.close()
 
     async def close(self) -> None:
-        if self._reports:
-            await asyncio.wait(self._reports, timeout=self._client.limits.dial_timeout_s)
-        for report in self._reports:
-            report.cancel()
+        await self._reports.close()
         await self._replicas.close()
 
     async def model(self) -> Model:
@@ -140,6 +135,9 @@ class Answers:
         constraint: m.Constraint | None = None,
         drafts: bool = True,
         trusted_only: bool = False,
+        validate: bool = False,
+        ballot: str = "",
+        end_detector: EndDetector | None = None,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
@@ -149,8 +147,12 @@ class Answers:
         ``drafts``: whether replicas may decode speculatively, which changes no token, but makes the timing depend on the text.
         ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
 
+        With ``validate``, or the charter's rule, an untrusted replica's tokens are held back until they have passed an audit, and wrong
+        ones are generated again. The caller then cannot stop in time, so ``end_detector`` does. ``ballot``: the vote until whose end
+        evidence about this completion stays unpublished.
+
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
-        replica responds for ``client_patience_s``.
+        replica responds for ``client_patience_s``, or nothing can validate its tokens.
         """
         with self._replicas.used():
             model = await self._replicas.model()
@@ -168,7 +170,14 @@ class Answers:
                 constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
                 drafts=drafts,
             )
-            completion = _Completion(request=request, tokenizer=model.tokenizer, trusted_only=trusted_only)
+            completion = _Completion(
+                request=request,
+                tokenizer=model.tokenizer,
+                trusted_only=trusted_only,
+                validate=max_tokens > 0 and (validate or self._replicas.validate),
+                ballot=ballot,
+                end_detector=end_detector,
+            )
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
                     yield replace(completion.origin, finish=finish)
@@ -195,38 +204,67 @@ class Answers:
             completion.finish = LENGTH
             yield replace(completion.origin, finish=LENGTH)
             return
-        limits, loop = self._client.limits, asyncio.get_running_loop()
-        asked_at = loop.time()
-        request = completion.ask(replica)
+        response = ReplicaResponse(replica, completion.ask(replica))
+        holds, held = completion.validate and replica.audited, list[TokenChunk]()
+        before, awaited = (completion.scored, completion.attempts), False
+        try:
+            async with aclosing(self._receive(response, completion)) as chunks:
+                async for chunk in chunks:
+                    if holds and (chunk.tokens or chunk.prompt_logprobs or chunk.finish):
+                        held.append(chunk)
+                    yield _KEEPALIVE if holds else chunk
+            awaited = holds
+        finally:
+            verdict = self._reports.report(response, required=awaited, ballot=completion.ballot)
+        if not held:
+            return
+        while verdict and not (await asyncio.wait({verdict}, timeout=self._client.limits.response_keepalive_s))[0]:
+            yield _KEEPALIVE
+        completion.heard_at = asyncio.get_running_loop().time()
+        if response.check.result == CHECKED:
+            for chunk in held:
+                yield chunk
+        else:
+            completion.scored, completion.attempts = before
+            await self._discard(response, completion)
+
+    async def _discard(self, response: ReplicaResponse, completion: _Completion) -> None:
+        """Takes back the held tokens of a response that has not passed its audit, so that they are generated again."""
+        replica, check = response.replica, response.check
+        del completion.given[response.request.given :]
+        completion.finish = ""
+        error = Unavailable(f"the response of an untrusted replica was {check.result}: {check.reason}")
+        self._record_failure(replica, completion, error, completion.heard_at)
+        if response.receipt and check.result != WRONG:
+            completion.unchecked[identity(replica)] = check.reason or check.result
+            # The audit may have been dropped because the replica is being replaced.
+            await self._replicas.changed(self._client.limits.heartbeat_interval_s)
+
+    async def _receive(self, response: ReplicaResponse, completion: _Completion) -> AsyncGenerator[TokenChunk]:
+        """Adds the chunks of one replica to the completion, and yields them. Records the replica's failure."""
+        replica, request, loop = response.replica, response.request, asyncio.get_running_loop()
+        ends = completion.end_detector() if completion.validate and completion.end_detector else lambda _: False
+        asked_at, enough = loop.time(), any(map(ends, completion.given))
         routed = self._router.send(replica, request, asked_at)
         try:
-            async with aclosing(self._client.data.answer(replica.addresses, request)) as chunks:
-                while not completion.finish:
-                    async with asyncio.timeout(limits.response_silence_s):
-                        chunk = await anext(chunks, None)
-                    if chunk is None:
-                        raise Unavailable(f"PNode {replica.peer[:12]} has ended the response too early")
-                    if replica.peer in self._replicas.distrusted:
-                        raise Unavailable(f"the results of PNode {replica.peer[:12]} were wrong")
+            async with aclosing(self._verified_chunks(response)) as chunks:
+                async for chunk in chunks:
                     self._failures.pop(identity(replica), None)
                     completion.heard_at = loop.time()
                     routed.received(chunk.tokens, completion.heard_at)
                     new = completion.append(chunk)
-                    if chunk.finish and replica.audited and request.max_tokens:
-                        try:
-                            self._check_receipt(replica, request, completion, chunk)
-                        except ProtocolError:
-                            completion.finish = ""
-                            yield replace(new, finish="")
-                            raise
+                    enough = enough or any(map(ends, chunk.tokens))
                     if (
                         chunk.finish == LENGTH
                         and len(completion.given) == request.max_tokens < completion.request.max_tokens
                     ):
                         completion.finish = ""  # This replica's context is full, and another one may have a longer one.
-                        yield replace(new, finish="")
+                    if enough and (response.receipt or not replica.audited):  # Older PNodes only sign at the end.
+                        completion.finish = STOP
+                    check = response.check if replica.audited and chunk.tokens else None
+                    yield replace(new, finish=completion.finish, check=check)
+                    if chunk.finish or completion.finish:
                         return
-                    yield new
         except TimeoutError:
             self._record_failure(replica, completion, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
         except (Unavailable, Refused, ProtocolError) as error:
@@ -234,30 +272,29 @@ class Answers:
         finally:
             routed.end(loop.time())
 
-    def _check_receipt(self, replica: m.Replica, request: m.Ask, completion: _Completion, last: m.Answered) -> None:
-        """Reports an untrusted PNode's receipt for auditing. Raises :class:`ProtocolError` if it does not match the response."""
-        tokens = tuple(completion.given[request.given :])
-        signed = last.receipt[0] if last.receipt else None
-        try:
-            if signed is None or not (completion.ended() or len(completion.given) == request.max_tokens):
-                raise ProtocolError(f"PNode {replica.peer[:12]} has not signed its response, or not finished it")
-            receipt = ResponseReceipt.from_bytes(signed.body)
-            if receipt != ResponseReceipt.of(request, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
-                raise ProtocolError(f"PNode {replica.peer[:12]} has signed something other than its response")
-        except ProtocolError:
-            self._unsigned.add(replica.peer)
-            raise
-        report = asyncio.create_task(self._send_receipt(replica.peer, signed), name="response receipt")
-        self._reports.add(report)
-        report.add_done_callback(self._reports.discard)
-
-    async def _send_receipt(self, peer: PeerId, receipt: m.Signed) -> None:
-        try:
-            await self._client.expect(m.ReportAnswer(receipt=receipt), m.AnswerReported)
-        except ProtocolError:
-            self._unsigned.add(peer)  # The signature is wrong.
-        except DCNRError:
-            pass  # Audits sample many responses, so one receipt may be lost.
+    async def _verified_chunks(self, response: ReplicaResponse) -> AsyncGenerator[m.Answered]:
+        """Asks a replica, and yields its chunks as far as they may be used. Raises ``TimeoutError`` if it is silent."""
+        replica = response.replica
+        async with aclosing(self._client.data.answer(replica.addresses, response.request)) as chunks:
+            while True:
+                async with asyncio.timeout(self._client.limits.response_silence_s):
+                    chunk = await anext(chunks, None)
+                if chunk is None:
+                    raise Unavailable(f"PNode {replica.peer[:12]} has ended the response too early")
+                if self._replicas.excludes(replica):
+                    raise Unavailable(f"the results of the replica at PNode {replica.peer[:12]} were wrong")
+                accepted = len(response.tokens)
+                try:
+                    if replica.audited and chunk.tokens:
+                        response.accept_tokens(chunk, self._client.verify_signature)
+                    if replica.audited and chunk.finish:
+                        response.accept_finish(chunk)
+                except ProtocolError:
+                    self._replicas.reject(replica)
+                    if len(response.tokens) > accepted:  # Only the finish is refused.
+                        yield replace(chunk, finish="")
+                    raise
+                yield chunk
 
     # --- choosing a replica ---------------------------------------------------------------------------------
 
@@ -275,17 +312,16 @@ class Answers:
             now = loop.time()
             self._router.retain(self._replicas.ready)
             known = (*self._replicas.ready, *self._replicas.loading)
-            allowed = [one for one in known if not (one.audited and completion.trusted_only)]
+            allowed = [one for one in known if not self._obstacle(one, completion)]
             if known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
                 raise Unavailable(
-                    f"only untrusted PNodes serve {self._target!r} now, and they must not read this request. Ask again when a "
-                    "trusted one has loaded the model, or ask without documents"
+                    f"only untrusted PNodes serve {self._target!r} now, and {self._obstacle(known[0], completion)}"
                 )
             if 0 < max(map(completion.room, allowed), default=0) < least:
                 if not completion.given:
                     raise too_long(len(request.prompt), max(one.context for one in allowed))
                 return None
-            usable = (one for one in allowed if one.state == "ready" and one.peer not in self._unsigned)
+            usable = (one for one in allowed if one.state == "ready" and not self._replicas.excludes(one))
             ready = [one for one in usable if completion.room(one) >= least]
             for name, used, feature in (
                 ("min_tokens", request.min_tokens, MIN_TOKENS),
@@ -306,6 +342,15 @@ class Answers:
                 why = self._replicas.last_reason or completion.lost or "the PNodes do not finish loading the model"
                 raise Unavailable(f"no replica serves {self._target!r}: {why}")
             await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
+
+    def _obstacle(self, replica: m.Replica, completion: _Completion) -> str:
+        """Why a request must not go to a replica because that is untrusted, or ''."""
+        if not replica.audited:
+            return ""
+        if completion.trusted_only:
+            return "they must not read this request. Ask again when a trusted one has loaded the model, or ask without documents"
+        why = self._replicas.unaudited or completion.unchecked.get(identity(replica))
+        return f"their response cannot be validated: {why}" if completion.validate and why else ""
 
     def _backoff_until(self, replica: m.Replica) -> float:
         failure = self._failures.get(identity(replica))
@@ -350,6 +395,11 @@ class _Completion:
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
     trusted_only: bool
+    validate: bool
+    ballot: str
+    end_detector: EndDetector | None
+    unchecked: dict[tuple[PeerId, str], str] = field(default_factory=dict)
+    """For each replica whose tokens could not be validated, the reason."""
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)
@@ -360,7 +410,7 @@ class _Completion:
     """The error with which a replica last failed this request, causing a failover; ``None`` = none has."""
     attempts: int = 0
     """Number of replicas in a row that failed this request without producing anything; too many end the request."""
-    origin: TokenChunk = field(default_factory=lambda: TokenChunk(fingerprint=""))
+    origin: TokenChunk = _KEEPALIVE
     """Template for the chunks that the caller gets: it has no tokens, but names the PNode and weights that serve the request."""
     scored: int = 0
     """Number of the prompt's tokens whose logprobs have arrived."""
@@ -391,6 +441,7 @@ class _Completion:
             else min(self.request.min_tokens, max_tokens),
             serving=replica.serving,
             token=replica.token,
+            signed=replica.audited and SIGNED_TOKENS in replica.features,
             prompt_logprobs=self.request.prompt_logprobs and self.scored < len(self.request.prompt) - 1,
         )
 

@@ -18,6 +18,7 @@ from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
 from dcnr.session.release import Release
 from dcnr.training.columns import Wanted
 from dcnr.training.dataset import Column
+from dcnr.trust.signatures import Verify
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -247,5 +248,6 @@ class Toolkit:
     """Reads a file for a forward pass: an array for each input. Gets the labels that have numbers, by column."""
     load_tokenizer: Callable[[bytes], Tokenizer]
     load_network: Callable[[Path], Definition]
+    verify: Verify
     community: str = ""
     """Id of the community that the client connects to; '' = a network without TLS and identities."""

@@ -33,6 +33,8 @@ class InferenceRequests(Protocol):
     @property
     def data(self) -> DataCalls: ...
 
+    def verify_signature(self, key: bytes, signature: bytes, data: bytes) -> bool: ...
+
     async def expect(self, message: m.Message, kind: type[Reply]) -> Reply: ...
 
     def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]: ...
@@ -94,6 +96,12 @@ class ReplicaTracker:
         """The model's replicas that accept inference requests now, according to the orchestrator's newest update."""
         self.distrusted: frozenset[PeerId] = frozenset()
         """PNodes whose results the orchestrator has recently found wrong; the client abandons responses that they are streaming."""
+        self._rejected: set[str] = set()
+        """Ids of the PNodes and pipelines that have not signed a response correctly."""
+        self.unaudited = ""
+        """Why nothing can audit the untrusted replicas, and what would help; '' = something can, or there are none."""
+        self.validate = False
+        """Whether the charter demands that untrusted tokens are only released after their audit."""
         self.reason = ""
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
         self.last_reason = ""
@@ -105,7 +113,9 @@ class ReplicaTracker:
         self._failed_at: dict[PeerId, float] = {}
         """The progress at which each PNode has failed to load the model, since a replica was ready. To get that far again is none."""
         self._client = client
-        self._request = m.FollowReplicas(target=target, precision=precision, replicas=replicas, preemptible=preemptible)
+        self._request = m.FollowReplicas(
+            target=target, precision=precision, replicas=replicas, preemptible=preemptible, validates=True
+        )
         self._model: Model | None = None
         self._error: DCNRError | None = None
         self._changed = asyncio.Event()
@@ -169,6 +179,17 @@ class ReplicaTracker:
             self._task.cancel()
         self._start()
 
+    def reject(self, replica: m.Replica) -> None:
+        """Excludes a replica that has not signed correctly. In a pipeline, any stage may be at fault, so its PNodes stay usable."""
+        self._rejected.add(replica.serving if replica.pipeline else replica.peer)
+        if self._task is not None:
+            self.avoid(replica.peer)
+
+    def excludes(self, replica: m.Replica) -> bool:
+        """Whether this client has rejected a replica, or one of its stages is distrusted."""
+        rejected = replica.peer in self._rejected or replica.serving in self._rejected
+        return rejected or not self.distrusted.isdisjoint((replica.peer, *replica.later_stages))
+
     def _start(self) -> None:
         self._error = None
         self._task = asyncio.create_task(self._follow(), name=f"replicas of {self._request.target}")
@@ -220,7 +241,7 @@ class ReplicaTracker:
                 network = analysed(self._model.definition)
                 context = max_context(network) if isinstance(network, Network) else update.context
             self._model = replace(self._model, context=context)
-        self.reason = update.reason
+        self.reason, self.unaudited, self.validate = update.reason, update.unaudited, update.validate
         self.distrusted = frozenset(update.distrusted)
         for one in before:
             if all(one.peer != other.peer for other in self.loading):

@@ -63,6 +63,9 @@ class Requests:
         """The data service of the orchestrator in use."""
         return self._orchestrators.data
 
+    def verify_signature(self, key: bytes, signature: bytes, data: bytes) -> bool:
+        return self._toolkit.verify(key, signature, data)
+
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of the network at {self.address}>"
 

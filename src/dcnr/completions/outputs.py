@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
 from dcnr.inference_types import Answered
+
+EndDetector = Callable[[], Callable[[int], bool]]
+"""Creates a function that gets each token of a completion from the first one on, and returns whether no more are needed."""
+
+
+@dataclass(slots=True, eq=False)
+class Check:
+    """The state of the audit of an untrusted replica's tokens. The client updates it when the verdict arrives."""
+
+    result: str
+    """``pending``, and then ``checked``, ``wrong`` or ``unchecked``."""
+    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,6 +31,8 @@ class TokenChunk(Answered):
     """The PNode that generated this chunk; '' = several together."""
     certified: bool = True
     """Whether that PNode is trusted, that is, certified by an operator. A share of the responses of others is audited."""
+    check: Check | None = field(default=None, compare=False)
+    """The audit of this chunk's tokens; ``None`` = it has no tokens of an untrusted PNode."""
 
     @property
     def untrusted_peer(self) -> str:

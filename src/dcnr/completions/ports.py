@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.outputs import EndDetector, TokenChunk
 from dcnr.inference import detokenizer
 from dcnr.inference.chat.tools import CallFormat
 from dcnr.inference_types import Constraint, Sampling
@@ -100,6 +100,7 @@ class LanguageModel(Protocol):
         cache_salt: str = "",
         constraint: Constraint | None = None,
         drafts: bool = True,
+        end_detector: EndDetector | None = None,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion; closing the generator aborts it. Raises the errors of :meth:`dcnr.client.inference.Answers.stream`."""
         ...

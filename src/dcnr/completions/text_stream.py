@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 
+from dcnr.completions.outputs import Check
 from dcnr.completions.ports import LanguageModel, Tokenizer
 from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall
 from dcnr.inference.detokenizer import Detokenizer, StopStrings, named_special
@@ -74,6 +75,8 @@ class TextChunk:
     fingerprint: str = ""
     untrusted: frozenset[str] = frozenset()
     """The untrusted PNodes that generated the chunk."""
+    checks: frozenset[Check] = frozenset()
+    """The audits of the tokens of untrusted PNodes."""
 
     @property
     def visible(self) -> bool:
@@ -100,6 +103,7 @@ class TextChunk:
             cached=self.cached + other.cached,
             fingerprint=other.fingerprint or self.fingerprint,
             untrusted=self.untrusted | other.untrusted,
+            checks=self.checks | other.checks,
         )
 
 
@@ -141,6 +145,10 @@ class _CompletionText:
         self._tokens_left -= 1
         return self._parse(self.detokenizer.push(token), last=False)
 
+    def stops_at(self, token: int) -> bool:
+        self.push(token)
+        return self.stopped
+
     def finish(self) -> Parsed:
         """Ends the completion, and returns what was held back, with the tool calls."""
         return Parsed() if self._content_stopped else self._parse(self.detokenizer.finish(), last=True)
@@ -176,6 +184,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
         prompt_logprobs=params.prompt_logprobs,
         min_tokens=params.min_tokens,
         constraint=params.constraint,
+        end_detector=lambda: _CompletionText(model.tokenizer, stop_tokens, params).stops_at,
     )
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
     async with aclosing(chunks):
@@ -208,6 +217,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 accepted=chunk.accepted,
                 fingerprint=chunk.fingerprint,
                 untrusted=frozenset({chunk.untrusted_peer} - {""}),
+                checks=frozenset([chunk.check] if chunk.check else ()),
             )
             if text.stopped:
                 return

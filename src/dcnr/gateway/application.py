@@ -16,6 +16,7 @@ from dcnr.errors import DCNRError
 from dcnr.gateway import (
     ballots,
     chat_completions,
+    checks,
     completions,
     contributions,
     dashboard,
@@ -54,6 +55,7 @@ def application(
         *responses_api.ROUTES,
         *completions.ROUTES,
         *tokenization.ROUTES,
+        *checks.ROUTES,
     ]
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *search.ROUTES]

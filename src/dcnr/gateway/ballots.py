@@ -4,15 +4,18 @@ Only the texts of the answers depend on which is whose. The seeds and the order 
 settings, no shared prefix cache and no speculative decoding, and both decode as many tokens as the longer answer has before either is
 shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate,
 whose threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
+
+The tokens of untrusted PNodes are validated, including those after the end of the shorter answer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import math
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from itertools import zip_longest
@@ -55,12 +58,50 @@ _PAIRS_KEPT = 8
 """Pairs of answers on which a person can still cast a ballot, or repeat one whose reply was lost."""
 
 
-async def _decode(model: TextModel, prompt: Prompt, max_tokens: int, most: int) -> AsyncGenerator[TextChunk]:
-    """Yields an answer of up to ``most`` tokens, one by one and without the text of its reasoning. After the chunk that ends it, the model
-    goes on decoding up to ``max_tokens``, and chunks have no text."""
-    output = OutputFormat(reasoning=reasoning_after(model, prompt))
-    text = Detokenizer(model.tokenizer, model.ends, begins=True, stop=prompt.stop, markers=output.markers)
-    parser = OutputParser(output)
+class _AnswerText:
+    """Detokenizes an answer of up to ``most`` tokens, without its reasoning."""
+
+    def __init__(self, model: TextModel, prompt: Prompt, most: int) -> None:
+        output = OutputFormat(reasoning=reasoning_after(model, prompt))
+        self._text = Detokenizer(model.tokenizer, model.ends, begins=True, stop=prompt.stop, markers=output.markers)
+        self._parser, self._ends, self._most = OutputParser(output), model.ends, most
+        self._answered = self.decoded = 0
+        self.length = math.inf
+        """Number of tokens with which the answer has ended; infinite before that."""
+
+    def push(self, token: int) -> TextChunk:
+        self.decoded += 1
+        if self.decoded > self.length:
+            return TextChunk(tokens=1)
+        piece = self._parser.push(self._text.push(token)).content
+        if self._answered or piece:  # The tokens of the reasoning before the answer do not count.
+            self._answered += 1
+        stopped = self._text.stopped or token in self._ends
+        if stopped or self._answered >= self._most:
+            return TextChunk(text=piece + self.finish(), tokens=1, finish="stop" if stopped else "length")
+        return TextChunk(text=piece, tokens=1)
+
+    def finish(self) -> str:
+        self.length = self.decoded
+        return self._parser.push(self._text.finish(), last=True).content
+
+
+async def _decode(
+    model: TextModel, prompt: Prompt, max_tokens: int, most: int, lengths: list[float], side: int
+) -> AsyncGenerator[TextChunk]:
+    """Yields an answer token by token. After its end, the model goes on decoding up to ``max_tokens``, and chunks have no text.
+    ``lengths``: those of both sides' answers before their validation, which begins when the longer one's is reached."""
+
+    def end_detector() -> Callable[[int], bool]:
+        unchecked = _AnswerText(model, prompt, most)
+
+        def ends(token: int) -> bool:
+            unchecked.push(token)
+            lengths[side] = unchecked.length
+            return unchecked.decoded >= max(lengths)
+
+        return ends
+
     chunks = model.stream(
         prompt.tokens,
         max_tokens=max_tokens,
@@ -72,25 +113,15 @@ async def _decode(model: TextModel, prompt: Prompt, max_tokens: int, most: int) 
         min_tokens=0,
         cache_salt=secrets.token_hex(16),
         drafts=False,
+        end_detector=end_detector,
     )
-    finish, answered = "", 0
+    text = _AnswerText(model, prompt, most)
     async with aclosing(chunks):
         async for chunk in chunks:
             for token in chunk.tokens:
-                if finish:
-                    yield TextChunk(tokens=1)
-                    continue
-                piece = parser.push(text.push(token)).content
-                if answered or piece:  # The tokens of the reasoning before the answer do not count.
-                    answered += 1
-                if text.stopped or token in model.ends:
-                    finish = "stop"
-                elif answered >= most:
-                    finish = "length"
-                rest = parser.push(text.finish(), last=True).content if finish else ""
-                yield TextChunk(text=piece + rest, tokens=1, finish=finish)
-    if not finish:
-        yield TextChunk(text=parser.push(text.finish(), last=True).content, finish="length")
+                yield text.push(token)
+    if text.decoded < text.length:
+        yield TextChunk(text=text.finish(), finish="length")
 
 
 async def answer_pair(
@@ -102,7 +133,9 @@ async def answer_pair(
     total = most + (reasoning_most if any(reasoning_after(*pair) for pair in pairs) else 0)
     max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
-    async with aclosing(interleave([_decode(*pair, max_tokens, most) for pair in pairs], None)) as chunks:
+    lengths = [math.inf] * len(pairs)
+    streams = [_decode(*pair, max_tokens, most, lengths, side) for side, pair in enumerate(pairs)]
+    async with aclosing(interleave(streams, None)) as chunks:
         async for number, chunk in chunks:
             decoded[number] += chunk.tokens
             if not answers[number].finish:
@@ -194,6 +227,7 @@ def routes() -> list[Route]:
     async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
         gateway, caller = gateway_of(request), caller_of(request)
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
+        models = [model.validated(str(prepared.vote)) for model in models]
         library = people_of(request).library
         if prepared.prompt:
             found, today = await _held_out_sources(library, prepared)

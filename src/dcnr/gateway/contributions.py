@@ -94,6 +94,8 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "ready": serving.replicas > 0,
         "progress": serving.progress,
         "reason": serving.reason,
+        "unaudited": serving.unaudited,
+        "validates": serving.validates,
         "queue": people.queue.waiting,
         "gate": people.calibrations.state(shared_model(model)) if people.library.count else "off",
         "thinking_switch": has_thinking_switch(model.chat_template),

@@ -9,6 +9,7 @@ from typing import Any
 from starlette.requests import Request
 
 from dcnr.completions.fields import Fields
+from dcnr.completions.outputs import Check
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.completions.structured import Structure
 from dcnr.completions.text_stream import CompletionParams
@@ -36,6 +37,10 @@ class Gateway:
     people: People | None = None
     default_model: str = CURRENT
     """The model for requests that name none. It is listed first, because programs often take the first one."""
+    person: str = ""
+    """The person whose key the request has; '' = it has none, or a key of the gateway."""
+    checks: dict[tuple[str, str], frozenset[Check]] = field(default_factory=dict)
+    """The audits of the newest responses of untrusted PNodes, by person and response id."""
 
     def model_name(self, fields: Fields) -> str:
         return fields.text("model") or self.default_model
@@ -47,7 +52,7 @@ def gateway_of(request: Request) -> Gateway:
     if gateway.people is None or request.state.caller is None:
         return gateway
     network = PersonalModels(gateway.network, gateway.people, request.state.caller)
-    return replace(gateway, network=network, default_model=CURRENT)
+    return replace(gateway, network=network, default_model=CURRENT, person=request.state.caller.person)
 
 
 async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields, TextModel]:
@@ -118,7 +123,7 @@ def read_generation(
     """Parses the fields that say how the completions are sent. Raises :class:`UsageError`."""
     return GenerationRequest(
         name=gateway.model_name(fields),
-        model=model,
+        model=model.validated() if fields.flag("validate") else model,
         prompts=prompts,
         completions=completions,
         tools=structure.tools,

@@ -94,6 +94,9 @@ class _QueuedModel:
     def on_trusted_pnodes(self) -> _QueuedModel:
         return _QueuedModel(self.model.on_trusted_pnodes(), self.people, self.caller)
 
+    def validated(self, ballot: str = "") -> _QueuedModel:
+        return replace(self, model=self.model.validated(ballot))
+
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         people, caller = self.people, self.caller
         biased = (constraint := settings.get("constraint")) and constraint.logit_bias and not self.allows_bias

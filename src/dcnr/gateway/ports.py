@@ -35,6 +35,10 @@ class ServingState:
     """Whether a ready or loading replica is on trusted PNodes."""
     busy: bool = False
     """Whether a replica is computing a request of this process."""
+    unaudited: str = ""
+    """Why nothing can audit the untrusted replicas, and what would help; '' = something can, or there are none."""
+    validates: bool = False
+    """Whether there is an untrusted replica whose responses the charter holds back until their audit."""
 
 
 class TextModel(LanguageModel, Protocol):
@@ -45,6 +49,10 @@ class TextModel(LanguageModel, Protocol):
 
     def on_trusted_pnodes(self) -> TextModel:
         """The same model, whose requests never reach an untrusted PNode. Raises :class:`~dcnr.errors.Refused` if it cannot ensure that."""
+        ...
+
+    def validated(self, ballot: str = "") -> TextModel:
+        """The same model, which releases untrusted tokens only after their audit. ``ballot``: the vote that its responses are for."""
         ...
 
 

@@ -50,13 +50,13 @@ class _ItemWriter(ResponseWriter):
     """Turns the chunks of one completion into output items, and into the events that build them."""
 
     def __init__(self, generation: GenerationRequest, fields: Fields) -> None:
-        super().__init__(generation)
+        super().__init__(generation, "resp_")
         sampling = generation.completions[0].sampling
         self._sequence = count()
         self._items: list[dict[str, Any]] = []
         self._begun = False
         self._response: dict[str, Any] = {
-            "id": f"resp_{secrets.token_hex(12)}",
+            "id": self.id,
             "object": "response",
             "created_at": int(time.time()),
             "status": "in_progress",

@@ -16,6 +16,7 @@ from starlette.types import Receive, Scope, Send
 
 from dcnr.completions.text_stream import TextChunk, complete, interleave
 from dcnr.errors import DCNRError, NotInThisVersion
+from dcnr.gateway.checks import check_entry, remember_checks
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest
 from dcnr.gateway.personal_models import allowing_bias
@@ -26,8 +27,9 @@ from dcnr.people.citations import Citer
 class ResponseWriter(ABC):
     """The JSON format of an endpoint, and the token counts of one response so far."""
 
-    def __init__(self, generation: GenerationRequest) -> None:
+    def __init__(self, generation: GenerationRequest, id_prefix: str) -> None:
         self.generation = generation
+        self.id = f"{id_prefix}{secrets.token_hex(12)}"
         self._citers: dict[int, Citer] = {}
         self.total = TextChunk()
         """The counts and origins of all chunks so far, without their text."""
@@ -43,6 +45,12 @@ class ResponseWriter(ABC):
     @abstractmethod
     def end(self, error: DCNRError | None) -> bytes:
         """The last events of a stream."""
+
+    def count(self, gateway: Gateway, chunk: TextChunk) -> None:
+        """Adds a chunk to the total, and lets the asker look up its audits."""
+        self.total = self.total.counted(chunk)
+        if chunk.checks:
+            remember_checks(gateway, self.id, self.total.checks)
 
     def cite(self, number: int, chunk: TextChunk) -> TextChunk:
         """Inserts citations into the next chunk of completion ``number``."""
@@ -67,7 +75,8 @@ class ResponseWriter(ABC):
     def origin(self) -> dict[str, Any]:
         """The members of a response that say which weights and untrusted PNodes have generated it."""
         untrusted = {"uncertified": sorted(self.total.untrusted)} if self.total.untrusted else {}
-        return {"system_fingerprint": self.total.fingerprint or None, **untrusted}
+        check = {"check": check_entry(self.id, self.total.checks)} if self.total.checks else {}
+        return {"system_fingerprint": self.total.fingerprint or None, **untrusted, **check}
 
     @property
     def usage(self) -> dict[str, Any]:
@@ -113,7 +122,9 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
     """Yields the chunks of all completions with their indexes, and updates usage and metrics."""
     metrics, began = gateway.metrics, time.monotonic()
     if gate := writer.generation.gate:
-        async with aclosing(interleave([_ask_gate(writer, gate)], gateway.limits.http_silence_s)) as keepalives:
+        async with aclosing(
+            interleave([_ask_gate(gateway, writer, gate)], gateway.limits.http_silence_s)
+        ) as keepalives:
             async for keepalive in keepalives:
                 yield keepalive
     generation = writer.generation
@@ -130,7 +141,7 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
         async for number, chunk in chunks:
             if chunk.tokens and not writer.total.tokens:
                 metrics.first_token_s.observe(time.monotonic() - began)
-            writer.total = writer.total.counted(chunk)
+            writer.count(gateway, chunk)
             metrics.completion_tokens.inc(chunk.tokens)
             metrics.cached_tokens.inc(chunk.cached)
             metrics.drafted_tokens.inc(max(chunk.drafted, 0))
@@ -138,13 +149,13 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
             yield number, writer.cite(number, chunk)
 
 
-async def _ask_gate(writer: ResponseWriter, gate: Gate) -> AsyncGenerator[TextChunk]:
+async def _ask_gate(gateway: Gateway, writer: ResponseWriter, gate: Gate) -> AsyncGenerator[TextChunk]:
     """Yields keepalives until the model has decided. After a No, it replaces the writer's request."""
     stream = complete(allowing_bias(writer.generation.model), gate.question.completion(gate.threshold))
     with suppress(NotInThisVersion):  # Only replicas without constraints are left.
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
-                writer.total = writer.total.counted(TextChunk(fingerprint=chunk.fingerprint, untrusted=chunk.untrusted))
+                writer.count(gateway, replace(chunk, tokens=0, cached=0))
                 if gate.question.no in chunk.token_ids:
                     writer.generation = gate.unanswered
                 elif not (chunk.tokens or chunk.finish):
@@ -171,15 +182,11 @@ class ChoiceWriter(ResponseWriter):
     """Writes the responses of the endpoints with ``choices``: chat completions and completions."""
 
     def __init__(self, generation: GenerationRequest, choice_format: ChoiceFormat) -> None:
-        super().__init__(generation)
+        super().__init__(generation, f"{choice_format.prefix}-")
         self._format, self._begun = choice_format, set[int]()
         self._first = True
         """Whether nothing was written yet. A stream has the members about the prompt, such as its sources, only in its first chunk."""
-        self._head = {
-            "id": f"{choice_format.prefix}-{secrets.token_hex(12)}",
-            "created": int(time.time()),
-            "model": generation.name,
-        }
+        self._head = {"id": self.id, "created": int(time.time()), "model": generation.name}
 
     def whole(self, completions: list[TextChunk]) -> dict[str, Any]:
         choices = [

@@ -41,6 +41,7 @@ class LocalModel(ChatModel):
         return self.engine.context
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
+        settings.pop("end_detector", None)  # No token is held back here.
         async with aclosing(self.engine.generate(new_request(prompt, self.context, **settings))) as chunks:
             async for chunk in chunks:
                 yield TokenChunk(**field_values(chunk), fingerprint="")

@@ -297,6 +297,12 @@ def _load_tokenizer(data: bytes) -> Tokenizer:
     return text.load_tokenizer(data)
 
 
+def _verify(key: bytes, signature: bytes, data: bytes) -> bool:
+    from dcnr.runtime.keys import verify
+
+    return verify(key, signature, data)
+
+
 TOOLKIT = Toolkit(
     open_calls=OrchestratorClient,
     open_data=NumpyDataClient,
@@ -304,6 +310,7 @@ TOOLKIT = Toolkit(
     read_rows=_read_rows,
     load_tokenizer=_load_tokenizer,
     load_network=load_network,
+    verify=_verify,
 )
 
 

@@ -13,7 +13,7 @@ from typing import Any, Self
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model, ReplicaTracker, analysed, expected_context
-from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.outputs import EndDetector, TokenChunk
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
@@ -30,6 +30,7 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
+from dcnr.system.charter_files import read_draft
 from dcnr.training.dataset import tokenizer_key
 
 logger = logging.getLogger(__name__)
@@ -42,12 +43,16 @@ class CachedGenerator:
     answers: Answers
     model: Model
     trusted_only: bool = False
+    validate: bool = False
+    ballot: str = ""
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
-        stream = self.answers.stream(prompt, **settings, trusted_only=self.trusted_only)
+        stream = self.answers.stream(
+            prompt, **settings, trusted_only=self.trusted_only, validate=self.validate, ballot=self.ballot
+        )
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
                 yield chunk
@@ -67,6 +72,15 @@ class UncachedGenerator:
     target: str
     """Id of the release or session with whose weights text is generated."""
     fingerprint: str
+    validate: bool = False
+
+    async def _check_trusted(self) -> None:
+        """Raises :class:`Refused` if the orchestrator may use untrusted PNodes, because no audit covers generation without a KV cache."""
+        untrusted = any(node.untrusted for node in await self.client.nodes())
+        if untrusted and not read_draft(await self.client.charters()).newest.charter.validate_responses:
+            raise Refused(
+                "a model without a KV cache cannot be validated. `dcnr charter propose --validate-responses` keeps it on trusted PNodes"
+            )
 
     async def stream(
         self,
@@ -82,7 +96,10 @@ class UncachedGenerator:
         cache_salt: str = "",
         constraint: m.Constraint | None = None,
         drafts: bool = True,
+        end_detector: EndDetector | None = None,
     ) -> AsyncGenerator[TokenChunk]:
+        if self.validate:
+            await self._check_trusted()
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
         if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens or constraint:
             raise NotInThisVersion(
@@ -129,6 +146,8 @@ class TextModel(ChatModel):
             constraints=any(CONSTRAINTS in replica.features for replica in known),
             trusted=any(not replica.audited for replica in known),
             busy=self.generator.answers.busy,
+            unaudited=replicas.unaudited,
+            validates=replicas.validate and any(replica.audited for replica in known),
         )
 
     @property
@@ -146,6 +165,11 @@ class TextModel(ChatModel):
         return replace(
             self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
         )
+
+    def validated(self, ballot: str = "") -> TextModel:
+        if isinstance(self.generator, UncachedGenerator):
+            return replace(self, generator=replace(self.generator, validate=True))
+        return replace(self, generator=replace(self.generator, validate=True, ballot=ballot))
 
     def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         return self.generator.stream(prompt, **settings)

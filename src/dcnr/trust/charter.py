@@ -107,6 +107,8 @@ class Charter:
     """Whether a release must win a vote to become the current one."""
     trusted_documents: bool = False
     """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
+    validate_responses: bool = False
+    """Whether the responses of untrusted PNodes are only released after their audit."""
     instructions: str = ""
     """Instructions for the model, which gateways put into its system message."""
     gateway_keys: bool = False
@@ -121,7 +123,9 @@ class Charter:
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
         optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
-        return json_bytes(field_values(self, optional=(*optional, "trusted_documents", "instructions")))
+        return json_bytes(
+            field_values(self, optional=(*optional, "trusted_documents", "validate_responses", "instructions"))
+        )
 
 
 def id_of(payload: bytes) -> str:
@@ -154,6 +158,7 @@ def read_charter(payload: bytes) -> Charter:
             approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
             vote="vote" in value and _flag(value, "vote"),
             trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
+            validate_responses="validate_responses" in value and _flag(value, "validate_responses"),
             instructions=_instructions(value),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
             standbys=_ids(value, "standbys") if "standbys" in value else (),

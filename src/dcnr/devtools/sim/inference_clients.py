@@ -9,6 +9,7 @@ from contextlib import aclosing
 from types import SimpleNamespace
 from typing import Any
 
+from dcnr.devtools.sim.community import verify
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.releases import SERVED
@@ -102,6 +103,7 @@ class InferenceClients:
             open_calls=lambda address: _Connection(world, processes[address]),
             open_data=lambda address: _Connection(world, processes[address]),
             community="",
+            verify=verify,
         )
         draw = random.Random(f"users {world.random.random()}")
         async with (

@@ -27,6 +27,11 @@ def trusts(effects: Effects, node: Node) -> bool:
     return effects.community is None or bool(node.operator)
 
 
+def validates_responses(effects: Effects) -> bool:
+    """Whether the charter forbids releasing tokens of untrusted PNodes before their audit."""
+    return effects.community is not None and effects.community.charter.validate_responses
+
+
 def check_limit(effects: Effects, name: str, count: int) -> None:
     """Raises :class:`Refused` if ``count`` is above this limit of the charter. See :data:`~dcnr.trust.charter.LIMITS`."""
     most = None if effects.community is None else effects.community.charter.limits.get(name)

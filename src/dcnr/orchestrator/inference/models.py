@@ -18,7 +18,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import trusts, validates_responses
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -317,7 +317,8 @@ class ServedModels:
         reason = "" if replicas else f"{why}. It will answer when that has changed"
         nodes = self._effects.nodes
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
-        coarse = weights.id, reason, tuple(map(_coarse, replicas)), distrusted
+        validate = validates_responses(self._effects)
+        coarse = weights.id, reason, tuple(map(_coarse, replicas)), distrusted, validate
         loads = tuple((one.open, one.prefill_tokens, one.tokens_per_s, one.prefill_per_s) for one in replicas)
         for request, sent in subscription.followers.items():
             routes = len(replicas) > 1 and not (
@@ -342,6 +343,7 @@ class ServedModels:
                 replicas=replicas,
                 reason=reason,
                 distrusted=distrusted,
+                validate=validate,
             )
             self._effects.respond(request, update, last=False)
 

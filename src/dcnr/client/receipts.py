@@ -1,0 +1,116 @@
+"""Verifies the signatures of untrusted replicas, reports their receipts to an orchestrator, and follows the verdicts of its audits."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field, replace
+
+from dcnr.client.replicas import InferenceRequests, ReplicaTracker
+from dcnr.completions.outputs import Check
+from dcnr.errors import DCNRError, ProtocolError, Unavailable
+from dcnr.inference_types import LENGTH, STOP
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import PENDING, UNCHECKED
+from dcnr.trust.responses import ResponseReceipt, streamed_receipt
+from dcnr.trust.signatures import Verify
+
+_FOLLOWED_MOST = 64
+"""Number of open long polls from which a client follows no further optional audits. Each holds a receipt with its whole prompt."""
+
+
+@dataclass(slots=True)
+class ReplicaResponse:
+    """One replica's part of a completion. Only that of an untrusted replica is verified, and gets a receipt."""
+
+    replica: m.Replica
+    request: m.Ask
+    tokens: tuple[int, ...] = ()
+    receipt: m.Signed | None = None
+    """The replica's receipt for all ``tokens``. Without :attr:`Ask.signed`, it only comes with the last chunk."""
+    check: Check = field(default_factory=lambda: Check(PENDING))
+
+    def accept_tokens(self, chunk: m.Answered, verify: Verify) -> None:
+        """Adds a chunk's tokens. Raises :class:`ProtocolError` if they must not be used."""
+        request, tokens = self.request, self.tokens + chunk.tokens
+        if request.given + len(tokens) > request.max_tokens or not set(request.stop).isdisjoint(tokens[:-1]):
+            raise self._violation("has continued after the end of its response")
+        if chunk.logprobs and tuple(one.token for one in chunk.logprobs) != chunk.tokens:
+            raise self._violation("has sent the logprobs of other tokens")
+        if request.signed:
+            self.receipt = streamed_receipt(request, self.replica, tokens, chunk.signature, verify)
+        self.tokens = tokens
+
+    def accept_finish(self, last: m.Answered) -> None:
+        """Raises :class:`ProtocolError` unless the tokens justify the finish reason, and have a receipt."""
+        request, replica, tokens = self.request, self.replica, self.tokens
+        stopped = last.finish == STOP and tokens and tokens[-1] in request.stop
+        if not (stopped or (last.finish == LENGTH and request.given + len(tokens) == request.max_tokens)):
+            raise self._violation("has ended its response too early")
+        if request.signed or not tokens:
+            return
+        if not last.receipt:
+            raise self._violation("has not signed its response")
+        receipt = ResponseReceipt.from_bytes(last.receipt[0].body)
+        if receipt != ResponseReceipt.of(request, replica.peer, replica.serving_class, receipt.vocabulary, tokens):
+            raise self._violation("has signed something other than its response")
+        self.receipt = last.receipt[0]
+
+    def _violation(self, what: str) -> ProtocolError:
+        return ProtocolError(f"PNode {self.replica.peer[:12]} {what}")
+
+
+class ReceiptReports:
+    """A client's background tasks that report receipts, and write the verdicts into :attr:`ReplicaResponse.check`."""
+
+    def __init__(self, client: InferenceRequests, replicas: ReplicaTracker) -> None:
+        self._client, self._replicas = client, replicas
+        self._deliveries: set[asyncio.Task[m.AnswerReported]] = set()
+        self._polls: set[asyncio.Task[None]] = set()
+
+    async def close(self) -> None:
+        """Waits briefly until the receipts are delivered, but for no verdict."""
+        if self._deliveries:
+            await asyncio.wait(self._deliveries, timeout=self._client.limits.dial_timeout_s)
+        for task in (*self._deliveries, *self._polls):
+            task.cancel()
+
+    def report(self, response: ReplicaResponse, *, required: bool, ballot: str) -> asyncio.Task[None] | None:
+        """Reports a response that has ended. Returns the task that ends with its verdict; ``None`` = it stays unchecked."""
+        check = response.check
+        if response.receipt is None:
+            check.result, check.reason = UNCHECKED, "its PNode has not signed it"
+            return None
+        report = m.ReportAnswer(receipt=response.receipt, required=required, ballot=ballot)
+        delivery = asyncio.create_task(self._send(response.replica, report), name="response receipt")
+        self._deliveries.add(delivery)
+        delivery.add_done_callback(self._deliveries.discard)
+        if not required and len(self._polls) >= _FOLLOWED_MOST:
+            check.result, check.reason = UNCHECKED, "too many responses wait for their audits"
+            return None
+
+        async def follow() -> None:
+            reply = await delivery
+            while reply.result in ("", PENDING):
+                reply = await self._send(response.replica, replace(report, wait=True))
+                if not reply.result:
+                    reply = m.AnswerReported(result=UNCHECKED, reason="the orchestrator is too old to tell: upgrade it")
+            check.result, check.reason = reply.result, reply.reason
+
+        poll = asyncio.create_task(follow(), name="response verdict")
+        self._polls.add(poll)
+        poll.add_done_callback(self._polls.discard)
+        return poll
+
+    async def _send(self, replica: m.Replica, report: m.ReportAnswer) -> m.AnswerReported:
+        """Sends a report, again while no orchestrator replies. A failure becomes the verdict ``unchecked``."""
+        limits, loop = self._client.limits, asyncio.get_running_loop()
+        end = loop.time() + limits.client_patience_s
+        while True:
+            try:
+                return await self._client.expect(report, m.AnswerReported)
+            except DCNRError as error:
+                if isinstance(error, ProtocolError):  # The signature is wrong.
+                    self._replicas.reject(replica)
+                if not isinstance(error, Unavailable) or loop.time() >= end:
+                    return m.AnswerReported(result=UNCHECKED, reason=str(error))
+            await asyncio.sleep(limits.redial_most_s)
