@@ -10,6 +10,7 @@ from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.devtools.sim.data_parallel import ModelExecutor
+from dcnr.devtools.sim.stages import SigningStage
 from dcnr.devtools.sim.tensors import HandleTable
 from dcnr.devtools.sim.worker import Executor
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
@@ -52,8 +53,11 @@ class ServingProcess:
     """State of a PNode's simulated serving process, which runs inference for one model."""
 
     model: ServeModel
+    stage: SigningStage | None = None
     ready: bool = False
     stopping: bool = False
+    stalled: bool = False
+    """Whether a first pipeline stage waits for a batch that was lost."""
     tokens: tuple[str, ...] = ()
     open: int = 0
     waiting: int = 0

@@ -3,35 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
+from functools import partial
+from itertools import pairwise
 from typing import Any, Final
 
 from dcnr import machine as e
-from dcnr.devtools.sim.community import signer_of
+from dcnr.devtools.sim.community import signer_of, verify
+from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process, ServingProcess
+from dcnr.devtools.sim.stages import SERVING_CLASS, Output, SigningStage, audited_cuts
+from dcnr.devtools.sim.stages import VOCABULARY as VOCABULARY
+from dcnr.devtools.sim.stages import next_token as next_token
 from dcnr.devtools.sim.timeline import Timeline
-from dcnr.errors import Refused, Unavailable, Unreachable
+from dcnr.errors import ProtocolError, Refused, Unavailable, Unreachable
 from dcnr.inference_types import LENGTH
 from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import NOT_SERVING
+from dcnr.protocol.inference import NOT_SERVING, auditor_id
+from dcnr.trust.chains import Step
 from dcnr.trust.responses import ANSWER, ResponseReceipt
+from dcnr.trust.stages import REFUSED
 
-VOCABULARY: Final = 50
-_CLASS: Final = "simulated"
+_ENDED: Final = "the process that computed the answer has ended"
 _SLOTS: Final = 2
 """Number of requests that a replica decodes at once."""
 
 
-def next_token(model: str, text: Sequence[int], seed: int) -> int:
-    return hashlib.sha256(repr((model, list(text), seed)).encode()).digest()[0] % VOCABULARY
-
-
 def receipt(process: Process, request: m.Ask, tokens: Sequence[int]) -> ResponseReceipt:
     """Return the unsigned receipt of a PNode's response."""
-    return ResponseReceipt.of(request, process.peer, _CLASS, VOCABULARY, tokens)
+    return ResponseReceipt.of(request, process.peer, SERVING_CLASS, VOCABULARY, tokens)
 
 
 def signed(receipt: ResponseReceipt) -> m.Signed:
@@ -42,15 +44,17 @@ def signed(receipt: ResponseReceipt) -> m.Signed:
 class ServingProcesses:
     """Simulates the serving processes of all PNodes: their lifecycle, requests and audits."""
 
-    def __init__(self, world: Timeline) -> None:
-        self._world = world
+    def __init__(self, world: Timeline, network: Network) -> None:
+        self._world, self._network = world, network
         self.names: dict[str, str] = {}
         """Names of the served models, by the id prefix in their responses' fingerprints, so that clients can compute the expected tokens."""
+        self.new_stage: Callable[..., SigningStage] = SigningStage
 
     # --- effects -------------------------------------------------------------------------------------------
 
     def serve(self, process: Process, model: m.ServeModel) -> None:
-        replica = process.servings[model.serving] = ServingProcess(model=model)
+        stage = self.new_stage(model, process.peer, signer_of(process.peer), verify) if model.pipeline else None
+        replica = process.servings[model.serving] = ServingProcess(model=model, stage=stage)
         self.names[model.serving[:12]] = model.name
 
         def ready() -> None:
@@ -78,7 +82,7 @@ class ServingProcesses:
         if process.servings.get(serving) is not replica:
             return
         del process.servings[serving]
-        self._fail_requests(replica, Unavailable("the process that computed the answer has ended"))
+        self._fail_requests(replica, Unavailable(_ENDED))
         event = e.Served(serving=serving, state="failed" if reason else "ended", reason=reason)
         self._later(lambda: self._world.deliver(process, event), process)
 
@@ -101,7 +105,7 @@ class ServingProcesses:
             serving=replica.model.serving,
             state="ready",
             progress=1.0,
-            serving_class=_CLASS,
+            serving_class=SERVING_CLASS,
             tokens_per_s=20.0 / process.speed,
             open=replica.open,
             waiting=replica.waiting,
@@ -115,12 +119,13 @@ class ServingProcesses:
         """Recompute another PNode's response for an audit."""
         answer = ResponseReceipt.from_bytes(effect.receipt)
         message = m.AnswerAudited(answer=answer.id, reason="this PNode does not have the model")
-        if (replica := process.servings.get(answer.serving)) is not None and replica.ready:
+        able = [auditor_id(answer.model)] if answer.stages else [auditor_id(answer.model), answer.model]
+        if replica := next((each for each in map(process.servings.get, able) if each and each.ready), None):
             text, seed = (*answer.prompt, *answer.tokens), answer.sampling.seed
             tokens = tuple(
                 next_token(replica.model.name, text[:place], seed) for place in range(len(answer.prompt), len(text))
             )
-            own = replace(answer, peer=process.peer, tokens=tokens, audit=answer.id)
+            own = answer.audited(process.peer, SERVING_CLASS, answer.vocabulary, tokens, audited_cuts(answer))
             message = m.AnswerAudited(answer=answer.id, receipt=(signed(own),))
         event = e.DrawnAgain(peer=effect.peer, message=message)
         self._later(lambda: self._world.deliver(process, event), process)
@@ -136,7 +141,7 @@ class ServingProcesses:
             raise Unavailable(NOT_SERVING)
         if request.token not in replica.tokens:
             raise Refused("the permission to ask this PNode is wrong or too old")
-        text, runs = list(request.prompt), False
+        text, runs, nonce = list(request.prompt), False, b""
         replica.waiting += 1
         try:
             while replica.open == _SLOTS:
@@ -146,24 +151,77 @@ class ServingProcesses:
             replica.waiting, replica.open, runs = replica.waiting - 1, replica.open + 1, True
             self._report(process, replica)
             await self._step(process, replica, 1_000 * len(text))
-            for given in range(request.given + 1, request.max_tokens + 1):
+            nonce = replica.stage.open(self._world.random) if replica.stage else b""
+            length = len(text) + request.max_tokens - request.given
+            while len(text) < length:
                 await self._step(process, replica, round(50_000 * process.speed))
-                if lost := self._lost_stage(replica):
-                    self.end(process, replica, f"{lost} with another pipeline stage of the model does not answer")
-                    raise Unavailable("the process that computed the answer has ended")
-                text.append(next_token(replica.model.name, text, request.sampling.seed))
-                last = given == request.max_tokens
+                tokens, proof = await self._decode(process, replica, request, text, nonce)
+                text += tokens
+                own = receipt(process, request, text[len(request.prompt) :])
+                if request.signed:
+                    own = replace(own, vocabulary=proof.vocabulary).with_stages(replica.model.pipeline, proof)
+                sealed, last = signed(own), len(text) == length
                 yield m.Answered(
-                    tokens=(text[-1],),
+                    tokens=tokens,
                     finish=LENGTH if last else "",
-                    receipt=(signed(receipt(process, request, text[len(request.prompt) :])),) if last else (),
+                    receipt=(sealed,) if last else (),
+                    signature=replace(proof, key=sealed.key, signature=sealed.signature) if request.signed else None,
                 )
         finally:
+            if replica.stage and nonce:
+                replica.stage.close(nonce)
             replica.open, replica.waiting = replica.open - runs, replica.waiting - (not runs)
             if replica.stopping and not replica.open + replica.waiting:
                 self.end(process, replica)
             elif process.servings.get(request.serving) is replica:
                 self._report(process, replica)
+
+    async def _decode(
+        self, process: Process, replica: ServingProcess, request: m.Ask, text: Sequence[int], nonce: bytes
+    ) -> tuple[tuple[int, ...], m.TokenSignature]:
+        """Compute the next tokens of a response, with the statements of its stages if they sign."""
+        if replica.stage is None:
+            if lost := self._lost_stage(replica):
+                self.end(process, replica, f"{lost} with another pipeline stage of the model does not answer")
+                raise Unavailable(_ENDED)
+            token = next_token(replica.model.name, text, request.sampling.seed)
+            return (token,), m.TokenSignature(vocabulary=VOCABULARY)
+        for step in replica.stage.schedule(nonce, request, text, self._world.random):
+            if replica.stalled or (output := self._run_stages(replica, step)) is None:
+                replica.stalled = True
+                await self._step(process, replica, round(1e6 * self._world.limits.stage_silence_s))
+                raise Unavailable(_ENDED)
+            _, sampled, statements = output
+        tokens = tuple(b"".join(sampled))
+        if tokens[0] != step.rows[-1][2]:  # A draft is rejected.
+            tokens = tokens[:1]
+        proof = m.TokenSignature(nonce=nonce, sample=len(tokens) - 1, statements=statements)
+        return tokens, replace(proof, vocabulary=replica.model.vocabulary)
+
+    def _run_stages(self, first: ServingProcess, step: Step) -> Output | None:
+        """Pass a batch through all stages and back to the first; ``None`` = it was lost or refused."""
+        world, serving = self._world, first.model.serving
+        hosts = [next(each for each in world.processes if each.peer == part.host.peer) for part in first.model.parts]
+        output: Output | None = step, [b""] * len(step.rows), ()
+        own = None
+        for sender, host in pairwise((hosts[0], *hosts, hosts[0])):
+            replica = host.servings.get(serving)
+            reached = self._network.reachable(sender.name, host.name) and not host.paused
+            if not (output and reached and replica and replica.stage):
+                break
+            try:
+                if own and replica is first:
+                    replica.stage.signer.receive_tokens(step, own, b"".join(output[1]), output[2])
+                    return output
+                output = replica.stage.run(*output)
+            except ProtocolError as error:
+                self.end(host, replica, f"{REFUSED}: {error}")
+                break
+            if output and not own:
+                own = output[2][0]
+        silent = partial(self.end, hosts[0], first, "a PNode with another pipeline stage of the model does not answer")
+        world.after(round(1e6 * world.limits.stage_silence_s), silent, hosts[0])
+        return None
 
     async def _step(self, process: Process, replica: ServingProcess, delay_us: int) -> None:
         """Wait for ``delay_us`` of the replica's compute time; forever if its machine has lost power."""

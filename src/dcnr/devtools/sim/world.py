@@ -56,7 +56,7 @@ class World(Driver):
         self.liveness = LivenessChecker(self, patience_us, move_us, community)
         self.checker = WorldChecker(self, self.store, self.liveness, oracles)
         self.data = DataService(self, self.store, self.network, columns, self.liveness.on_snapshot_held)
-        self.servings = ServingProcesses(self)
+        self.servings = ServingProcesses(self, self.network)
         self.store.on_created = self._created
         self.store.on_deleted = self.checker.deleted
         self.on_entry: Callable[[str, int, str], None] = lambda session, index, kind: None
