@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 from dcnr.ids import Sha256, VNodeId
+from dcnr.model.audit_memory import least_auditor_bytes
 from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
@@ -87,6 +88,13 @@ class ModelVersion:
             network=network.id,
             base=base_id(self.source.network, self.states),
         )
+
+    @cached_property
+    def auditor_bytes(self) -> int:
+        """The least memory of a streaming auditor."""
+        largest = max((state.size_bytes for state in self.manifest.states.values()), default=0)
+        least = least_auditor_bytes(self.network, self.precision, self.effects.limits, object_bytes=largest)
+        return least + adapter_bytes(self.source.network)
 
     @cached_property
     def layout(self) -> ModelLayout:

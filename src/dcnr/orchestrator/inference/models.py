@@ -18,7 +18,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
-from dcnr.orchestrator.community.rules import trusts, validates_responses
+from dcnr.orchestrator.community.rules import validates_responses
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -362,12 +362,13 @@ class ServedModels:
             open=0 if state is None else state.open,
             waiting=0 if state is None else state.waiting,
             latency_s=node.latency_s,
-            audited=not all(trusts(self._effects, self._effects.nodes[host]) for host in replica.hosts),
+            audited=not replica.trusted(self._effects),
             features=tuple(name for name in offered[0] if all(name in features for features in offered)),
             context=replica.context,
             prefill_per_s=0.0 if state is None else state.prefill_per_s,
             prefill_tokens=0 if state is None else state.prefill_tokens,
             later_stages=tuple(replica.hosts)[1:],
+            pipeline=replica.pipeline,
         )
 
 
@@ -375,4 +376,4 @@ def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change every subscriber must hear of. Loads change all the time, and only matter for routing."""
     progress = int(20 * replica.progress)
     abilities = replica.serving_class, replica.context, replica.audited
-    return replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0
+    return replica.serving, replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0

@@ -7,12 +7,11 @@ from itertools import product
 
 from dcnr.membership.roster import Node
 from dcnr.model.weight_formats import DEFAULT_FORMAT, FALLBACK_FORMAT
-from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica_placement import choose_pnode
 from dcnr.orchestrator.inference.replicas import ReplicaSet
-from dcnr.orchestrator.inference.splitting import divide
+from dcnr.orchestrator.inference.splitting import divide, stage_rooms
 
 
 def default_precision(weights: ModelVersion, current: Sequence[ReplicaSet], effects: Effects) -> str:
@@ -27,9 +26,9 @@ def default_precision(weights: ModelVersion, current: Sequence[ReplicaSet], effe
         sets = [each for each in current if each.weights.precision == precision]
         failed = {peer: why for each in sets for peer, why in each.recent_failures().items()}
         if (
-            any(not trusted or trusts(effects, effects.nodes[peer]) for each in sets for peer in each.replicas)
+            any(not trusted or one.trusted(effects) for each in sets for one in each.replicas.values())
             or isinstance(choose_pnode(version.need, effects, (), failed, trusted=trusted), Node)
-            or (trusted and divide(version.layout, version.need, effects, failed))
+            or (trusted and divide(version.layout, version.need, effects, stage_rooms(version.need, effects, failed)))
         ):
             return precision
     return DEFAULT_FORMAT.name

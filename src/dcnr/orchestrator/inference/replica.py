@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from itertools import accumulate
 
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
+from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.splitting import Split, states_of
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
+from dcnr.trust.stages import Pipeline, layout_digest
+
+_STALLED_S = 300.0
+"""Time within which a loading stage of a signing pipeline must gain one percent."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -23,6 +29,8 @@ class Replica:
     """Id under which the PNodes know this replica, as in :class:`~dcnr.protocol.messages.ServeModel`."""
     parts: tuple[m.ModelPart, ...] = ()
     """The pipeline stages, if the model is split. The first one receives the requests."""
+    pipeline: bytes = b""
+    """The serialized :class:`Pipeline` of a split that began with an untrusted stage, whose stages therefore sign their work."""
     hosts: dict[PeerId, Incarnation]
     """The PNodes of all stages, in order."""
     context: int
@@ -35,6 +43,8 @@ class Replica:
     """Time of the last ``ServeModel`` message, which renews the replica's lease."""
     state: m.ServingState | None = None
     """The replica's state from the newest heartbeat: that of the first stage, or of a stage that is not ready."""
+    _loaded: dict[PeerId, tuple[int, Instant]] = field(default_factory=dict)
+    """The percentage that each stage has loaded, and since when."""
 
     @property
     def ready(self) -> bool:
@@ -48,6 +58,28 @@ class Replica:
     def peer(self) -> PeerId:
         """The PNode that receives the requests."""
         return next(iter(self.hosts))
+
+    @property
+    def tokens_per_s(self) -> float:
+        return 0.0 if self.state is None else self.state.tokens_per_s
+
+    def trusted(self, effects: Effects) -> bool:
+        return all(trusts(effects, effects.nodes[host]) for host in self.hosts)
+
+    def why_barred(self, node: Node, effects: Effects) -> str:
+        """Why a PNode must not go on with its part of the replica, or ''."""
+        peer, state = node.descriptor.peer, self.state_on(node)
+        if node.quarantine or peer in effects.nodes.distrusted:
+            return "its results differ from those of others"
+        if self.parts and not self.pipeline and node.operator_known and not trusts(effects, node):
+            return "a PNode is no longer trusted, and its stage does not sign its work"
+        if self.pipeline and (state is None or state.state not in ("ready", "failed")):
+            percent, since = self._loaded.setdefault(peer, (0, effects.now))
+            if state is not None and percent + 1 <= 100 * state.progress <= 100:
+                self._loaded[peer] = int(100 * state.progress), effects.now
+            elif effects.now - since >= _STALLED_S:
+                return "a pipeline stage does not finish loading"
+        return ""
 
     def state_on(self, node: Node) -> m.ServingState | None:
         return next((state for state in node.servings if state.serving == self.serving), None)
@@ -87,6 +119,7 @@ class Replica:
                 tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
                 name=weights.name,
                 parts=self.parts,
+                pipeline=self.pipeline,
                 positions=self.positions,
                 context=self.context if self.parts else weights.need.memory.longest,
                 # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
@@ -109,10 +142,21 @@ def new_replica(weights: ModelVersion, candidate: Node | Split) -> Replica:
         parts, context = candidate.parts, candidate.context
         serving = weights.id[:FINGERPRINT_DIGITS] + effects.draw_key()[FINGERPRINT_DIGITS:]
         hosts = {part.host.peer: part.host.incarnation for part in parts}
-    peer = next(iter(hosts))
+    peer, serialized = next(iter(hosts)), b""
+    if parts and not all(trusts(effects, effects.nodes[host]) for host in hosts):
+        pipeline = Pipeline(
+            model=weights.id,
+            nonce=serving,
+            vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
+            hosts=tuple(hosts),
+            ends=tuple(accumulate(len(part.vnodes) for part in parts)),
+            layout=layout_digest(weights.layout.vnodes),
+        )
+        serving, serialized = pipeline.id, pipeline.to_bytes()
     replica = Replica(
         serving=serving,
         parts=parts,
+        pipeline=serialized,
         hosts=hosts,
         context=context,
         positions=candidate.positions if isinstance(candidate, Split) else 0,

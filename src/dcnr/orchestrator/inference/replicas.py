@@ -19,7 +19,8 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica, new_replica
 from dcnr.orchestrator.inference.replica_placement import choose_pnode, speeds
 from dcnr.orchestrator.inference.speed_split import SpeedSplit
-from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages
+from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
+from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 
 _YIELDED = "training or another model needs the memory"
@@ -60,6 +61,7 @@ class ReplicaSet:
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
     speed_split: SpeedSplit = field(init=False)
     """The split for speed, which is not among ``replicas``: it counts neither as capacity nor as a spare."""
+    _untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
     inherited_load: int = 0
@@ -81,7 +83,7 @@ class ReplicaSet:
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
-        self.speed_split = SpeedSplit(self.weights)
+        self.speed_split, self._untrusted = SpeedSplit(self.weights), UntrustedSplits(self.weights)
         if (session := self.weights.source.session) is not None:
             session.commits.held.append(self.weights.step)
         former = self.former.get(self.weights.need.model)
@@ -233,11 +235,13 @@ class ReplicaSet:
             node = effects.nodes.usable(host)
             if node is None or node.descriptor.incarnation != incarnation:
                 effects.emit("replica_lost", None, {"peer": host, "model": self.weights.name})
+                self._untrusted.failed(replica, host)
                 del replica.hosts[host]
                 self._end(self.replicas.pop(peer))
                 return
-            if node.quarantine or host in effects.nodes.distrusted:
-                self._dismiss(peer, "its results differ from those of others")
+            if reason := replica.why_barred(node, effects) or self._why_replaced(replica, host):
+                self._untrusted.failed(replica, host, reason if host in self._avoided else "")
+                self._dismiss(peer, reason)
                 return
             state = replica.state_on(node)
             if state is None and node.leaving:  # Clients and standbys would wait for it as for one that loads.
@@ -245,11 +249,14 @@ class ReplicaSet:
                 return
             if state is not None and state.state == "ending" and not node.leaving:
                 # It can only restart after its last requests, which may take minutes.
+                self._untrusted.failed(replica, host)
                 del replica.hosts[host]
                 self._dismiss(peer, state.reason or "it has ended by itself")
                 return
             if state is not None and state.state == "failed":
-                self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
+                self._untrusted.failed(replica, host, state.reason if replica.ready else "")
+                if not (replica.pipeline and replica.ready):
+                    self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
                 self._dismiss(peer, state.reason)
                 return
             states.append(state)
@@ -263,18 +270,30 @@ class ReplicaSet:
         if replica.update(states, effects) and not self._leaves(peer):
             replica.lease(self.weights, batch_job=self.batch_replicas > 0)
 
+    def _why_replaced(self, replica: Replica, host: PeerId) -> str:
+        """Why another PNode takes a stage that reports no failure, or ''. A client's word never ends a split that has no substitute."""
+        if not (replica.pipeline and replica.ready and host == replica.peer and host in self._avoided):
+            return ""
+        # The complaint may be about an earlier pipeline, which another stage has broken.
+        recent = self._avoided[host] - self.effects.limits.serving_retry_s > replica.begun_at
+        replaced = recent and self._untrusted.can_replace(replica, host, {*self.recent_failures(), *self._avoided})
+        return "a client does not reach it" if replaced else ""
+
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
         """Adds a replica on a much faster PNode, on one with a much longer context, or a spare on a second machine; or ends the slowest
         one if it is not needed any more."""
         effects, need = self.effects, self.weights.need
         speed = speeds(need, effects)
-        trusted = {peer for peer in ready if trusts(effects, effects.nodes[peer])}
+        trusted = {peer for peer in ready if ready[peer].trusted(effects)}
+        rivals, omitted = [ready[peer] for peer in trusted], self._omitted()
+        signing = next((one for one in self.replicas.values() if one.pipeline and not one.trusted(effects)), None)
+        fast = signing.peer if signing and signing.ready and self._untrusted.proves_faster(signing, rivals) else None
         order = sorted(ready, key=lambda peer: (peer not in trusted, -speed(effects.nodes[peer]), peer))
         beside = effects.nodes.beside(order[0])
         # Loading can take a minute, for which all requests would wait if the only machine with a replica were lost.
         spare = next((peer for peer in order if peer in trusted and peer not in beside), None)
         longest = min(order, key=lambda peer: (peer not in trusted, need.context_class(ready[peer].context)))
-        extra = [peer for peer in order[1:] if peer not in (spare, longest)]
+        extra = [peer for peer in order[1:] if peer not in (spare, longest, fast)]
         room = _capacity(replica for peer, replica in ready.items() if peer not in extra[-1:])
         if not extra or sum(replica.load for replica in ready.values()) > room:
             self._needed_at = effects.now
@@ -287,6 +306,10 @@ class ReplicaSet:
             self._add(candidate)
         elif longer := self._longer(ready[longest].context):
             self._add(longer)
+        elif not trusted:
+            self._add_trusted_split(signing)
+        elif not signing and (split := self._untrusted.faster(rivals, {*omitted, *self._avoided, *self._claimed})):
+            self._add(split)
         elif spare is None:
             # Half of its memory stays free for training.
             twice = replace(need, size_bytes=2 * need.size_bytes)
@@ -294,6 +317,20 @@ class ReplicaSet:
             candidate = choose_pnode(twice, effects, without, self.recent_failures(), longest=True)
             if isinstance(candidate, Node):
                 self._add(candidate)
+
+    def _add_trusted_split(self, signing: Replica | None) -> None:
+        """Splits a model that only untrusted PNodes serve between trusted ones. An idle ``signing`` split makes room for that."""
+        layout, need, effects = self.weights.layout, self.weights.need, self.effects
+        if split := divide(layout, need, effects, stage_rooms(need, effects, self._omitted())):
+            self._add(split)
+        elif signing and not signing.load and len(self.replicas) == 1:
+            free = stage_rooms(need, effects, self.recent_failures(), [signing.serving])
+            if divide(layout, need, effects, free):
+                self._dismiss(signing.peer, "trusted PNodes suffice now")
+
+    def _omitted(self) -> set[PeerId]:
+        """The PNodes that get no stage of a further split."""
+        return {*self.recent_failures(), *(host for replica in self.replicas.values() for host in replica.hosts)}
 
     def _longer(self, context: int) -> Node | None:
         """A trusted PNode without a replica that would serve the model's full context, or at least twice ``context``."""
@@ -318,8 +355,8 @@ class ReplicaSet:
         return isinstance(candidate, Node)
 
     def _best(self) -> Node | Split | str:
-        """Where to add a replica: a trusted PNode, else pipeline stages for the first replica or a batch job, else an untrusted PNode; or
-        why nowhere. The first replica goes where the context is longest, and further ones where they are fastest."""
+        """Where to add a replica: a trusted PNode, else pipeline stages for the first replica or a batch job, else the same with
+        untrusted PNodes; or why nowhere. The first replica goes where the context is longest, and further ones where they are fastest."""
         need, effects, failed = self.weights.need, self.effects, self.recent_failures()
         without = {*self.replicas, *self._avoided}
         candidate = choose_pnode(need, effects, without, failed, longest=not self.replicas)
@@ -327,31 +364,37 @@ class ReplicaSet:
             candidate = choose_pnode(need, effects, (), failed)  # Other clients may reach it.
         if isinstance(candidate, Node):
             return candidate
-        omitted = failed | {host: "" for replica in self.replicas.values() for host in replica.hosts}
-        if not self.replicas or self.batch_replicas:
-            split = (
-                self._split_like_others(omitted)
-                or self._split_as_before(omitted)
-                or divide(self.weights.layout, need, effects, omitted)
-            )
-            if split:
+        splits, omitted = not self.replicas or self.batch_replicas, self._omitted()
+        if splits:
+            free, layout = stage_rooms(need, effects, omitted), self.weights.layout
+            if (
+                split := self._split_like_others(free)
+                or self._split_as_before(free)
+                or divide(layout, need, effects, free)
+            ):
                 return split
-        return candidate if effects.community is None else choose_pnode(need, effects, without, failed, trusted=False)
+        if effects.community is None:
+            return candidate
+        candidate = choose_pnode(need, effects, without, failed, trusted=False)
+        if isinstance(candidate, Node) or not splits:
+            return candidate
+        former = self.former.get(need.model)
+        return self._untrusted.place(omitted, former.replica.parts if former else ()) or candidate
 
-    def _split_like_others(self, omitted: Mapping[PeerId, str]) -> Split | None:
+    def _split_like_others(self, free: Mapping[PeerId, int]) -> Split | None:
         """The stages of another replica of the same GGUF base, if this one fits beside them: equal stages map the same weights."""
         need = self.weights.need
         alike = (other for other in self.others if need.base and other.weights.need.base == need.base)
         replicas = (replica for other in alike for replica in other.replicas.values() if replica.parts)
-        splits = (beside_stages(each.parts, self.weights.layout, need, self.effects, omitted) for each in replicas)
+        splits = (beside_stages(each.parts, self.weights.layout, need, self.effects, free) for each in replicas)
         return next(filter(None, splits), None)
 
-    def _split_as_before(self, omitted: Mapping[PeerId, str]) -> Split | str | None:
+    def _split_as_before(self, free: Mapping[PeerId, int]) -> Split | str | None:
         """The stages of the split replica that has ended last, or the reason to wait while their memory is being freed."""
         need, effects = self.weights.need, self.effects
         if (former := self.former.get(need.model)) is None:
             return None
-        if split := same_stages(former.replica.parts, self.weights.layout, need, effects, omitted):
+        if split := same_stages(former.replica.parts, self.weights.layout, need, effects, free):
             return split
         ending = effects.now - former.left_at < effects.limits.stage_silence_s and former.stages(effects)
         return "the pipeline stages of the last replica are still ending" if ending else None

@@ -127,8 +127,8 @@ class SpeedSplit:
             state = None if node is None else replica.state_on(node)
             if node is None or node.descriptor.incarnation != incarnation:
                 problem = "it is lost"
-            elif node.quarantine or host in effects.nodes.distrusted:
-                problem = "its results differ from those of others"
+            elif barred := replica.why_barred(node, effects):
+                problem = barred
             elif state is not None and state.state == "failed":
                 problem = state.reason
                 if not replica.ready:  # Later, the first stage also fails for the silence of others.

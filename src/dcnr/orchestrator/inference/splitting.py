@@ -175,10 +175,9 @@ def _narrowest_cuts(
     return (*cuts, len(vnodes)), sum(4 * math.prod(shape[1:]) for shape in shapes)
 
 
-def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> Split | None:
-    """Splits a replica into stages: fewest PNodes first, then the earliest response; ``None`` = too little memory. ``failed``: PNodes to omit."""
+def divide(layout: ModelLayout, need: ReplicaNeeds, effects: Effects, free: Mapping[PeerId, int]) -> Split | None:
+    """Splits a replica into stages: fewest PNodes first, then the earliest response; ``None`` = too little memory. ``free``: from :func:`stage_rooms`."""
     speed, limits, nodes = speeds(need, effects), effects.limits, effects.nodes
-    free = _rooms(need, effects, failed)
     forecaster = Forecaster(need, effects, layout.row_bytes, layout.head_share)
     largest = sorted((peer for peer in free if free[peer] > 0), key=lambda p: (-free[p], -speed(nodes[p]), p))
 
@@ -247,10 +246,10 @@ def beside_stages(
     layout: ModelLayout,
     need: ReplicaNeeds,
     effects: Effects,
-    failed: Mapping[PeerId, str],
+    free: Mapping[PeerId, int],
 ) -> Split | None:
     """Splits a replica like the ``parts`` of another one with its GGUF base, whose weights it shares; ``None`` = the rest does not fit."""
-    free, rooms = _rooms(need, effects, failed), {}
+    rooms = {}
     ends = list(accumulate(len(part.vnodes) for part in parts))
     for part, (first, last) in zip(parts, pairwise((0, *ends)), strict=True):
         if (peer := part.host.peer) not in free:
@@ -267,11 +266,11 @@ def same_stages(
     layout: ModelLayout,
     need: ReplicaNeeds,
     effects: Effects,
-    failed: Mapping[PeerId, str],
+    free: Mapping[PeerId, int],
 ) -> Split | None:
     """Splits a replica like the ``parts`` of one that has ended, so that only the PNodes that replace lost ones download weights;
     ``None`` = no former host is left, or there is no room for a stage."""
-    free, speed, nodes = _rooms(need, effects, failed), speeds(need, effects), effects.nodes
+    speed, nodes = speeds(need, effects), effects.nodes
     if not (staying := [part.host.peer for part in parts if part.host.peer in free]):
         return None
     ends, rooms = list(accumulate(len(part.vnodes) for part in parts)), dict[PeerId, int]()
@@ -286,12 +285,21 @@ def same_stages(
     return split_at(layout, need, effects, rooms, ends)
 
 
-def _rooms(need: ReplicaNeeds, effects: Effects, failed: Mapping[PeerId, str]) -> dict[PeerId, int]:
-    """The memory that each suitable PNode has for a stage, without the overhead of its process."""
+def stage_rooms(
+    need: ReplicaNeeds,
+    effects: Effects,
+    omitted: Collection[PeerId],
+    ending: Collection[str] = (),
+    *,
+    trusted: bool = True,
+) -> dict[PeerId, int]:
+    """The memory that each suitable PNode has for a stage, without the overhead of its process, once the leases ``ending`` are over."""
     return {
-        peer: room_on(node, effects, need.serving) - effects.limits.serving_overhead_bytes
+        peer: room_on(node, effects, need.serving)
+        + sum(state.reserved_bytes for state in node.servings if state.serving in ending)
+        - effects.limits.serving_overhead_bytes
         for peer, node in effects.nodes.items()
-        if node.usable and peer not in failed and not unfit(need, effects, node)
+        if node.usable and peer not in omitted and not unfit(need, effects, node, trusted=trusted)
     }
 
 

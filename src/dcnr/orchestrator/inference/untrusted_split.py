@@ -1,0 +1,142 @@
+"""Places the pipeline stages of a model on untrusted PNodes too, and steers them away from those that break pipelines.
+
+A failed pipeline rarely proves who broke it, so it only leaves a group of suspects. The next split omits one of each group if it can,
+those in the most groups first. A saboteur is in all of them, so its victims return, and no PNode is omitted that the model needs.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import accumulate, combinations, pairwise
+from typing import Final
+
+from dcnr.ids import PeerId
+from dcnr.model.weight_formats import GGUF_FORMAT
+from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.inference.forecasts import Forecaster
+from dcnr.orchestrator.inference.model_version import ModelVersion
+from dcnr.orchestrator.inference.replica import Replica
+from dcnr.orchestrator.inference.splitting import Split, divide, same_stages, split_at, stage_ends, stage_rooms
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import auditor_id
+from dcnr.training.recipe import SIGNED_TOKENS, STREAMED_AUDITS
+from dcnr.trust.stages import REFUSED
+
+_FAILURES_MOST: Final = 32
+_MEMORY_S: Final = 3600.0
+"""Time for which a failed pipeline counts against its suspects, and a disappointing one against the forecasts."""
+_FEATURES: Final = frozenset({SIGNED_TOKENS, GGUF_FORMAT.feature})
+"""The features of a signing stage. Only the native kernels give an auditor's bits on every machine."""
+
+
+class UntrustedSplits:
+    """The placement of one model version's splits with untrusted stages."""
+
+    def __init__(self, weights: ModelVersion) -> None:
+        self._weights, self._effects = weights, weights.effects
+        self._failures: deque[tuple[float, tuple[PeerId, ...]]] = deque(maxlen=_FAILURES_MOST)
+        """The time and the suspects of each failed pipeline."""
+        self._boasted_until = 0.0
+
+    def failed(self, replica: Replica, host: PeerId, reason: str = "") -> None:
+        """Records that a pipeline has ended at ``host``. ``reason``: the failure of its stage, which others may have provoked."""
+        if not replica.pipeline:
+            return
+        hosts, suspects = [part.host.peer for part in replica.parts], [host]
+        if REFUSED in reason:
+            suspects.append(hosts[hosts.index(host) - 1])
+        elif reason:
+            suspects += (other for other in hosts if other != host)
+        self._failures.append((self._effects.now, tuple(suspects)))
+
+    def place(self, omitted: Collection[PeerId], before: Sequence[m.ModelPart] = ()) -> Split | str | None:
+        """The stages of a new replica, like those ``before`` if possible; or the reason to wait; ``None`` = too little memory."""
+        effects, (free, auditor) = self._effects, self._rooms(omitted)
+        if (split := self._split(free, before)) is None:
+            return None
+        groups = [group for at, group in self._failures if effects.now - at < _MEMORY_S]
+        counts = Counter(peer for group in groups for peer in group if peer in free)
+        for peer in sorted(counts, key=lambda peer: (trusts(effects, effects.nodes[peer]), -counts[peer])):
+            unresolved = any(peer in group and free.keys() >= set(group) for group in groups)
+            if unresolved and (other := self._split(_without(free, peer), before)):
+                split, free = other, _without(free, peer)
+        if auditor in free:  # Audits need its cores, too.
+            split = self._split(_without(free, auditor), before) or split
+        hosts = [part.host.peer for part in split.parts]
+        if not (repeated := [set(group) for group in groups if set(group) <= set(hosts)]):
+            return split
+        pause_s = min(len(repeated) * effects.limits.stage_silence_s, effects.limits.serving_retry_s)
+        if effects.now < self._failures[-1][0] + pause_s:
+            return "a pipeline with untrusted stages has failed, and its PNodes try again soon, as there are no others"
+        return self._parted(hosts, free, repeated) or split
+
+    def can_replace(self, replica: Replica, host: PeerId, omitted: Collection[PeerId]) -> bool:
+        """Whether a running split would still fit without ``host``."""
+        return self._split(self._rooms({*omitted, host}, replica.serving)[0], replica.parts) is not None
+
+    def faster(self, trusted: Iterable[Replica], omitted: Collection[PeerId]) -> Split | None:
+        """A split that can be audited, and that is predicted to answer much sooner than all ``trusted`` replicas."""
+        effects, layout = self._effects, self._weights.layout
+        if effects.why_no_splits or effects.now < self._boasted_until or not self._rooms(omitted)[1]:
+            return None
+        split = self.place({*omitted, *(peer for peer, node in effects.nodes.items() if trusts(effects, node))})
+        if not isinstance(split, Split):
+            return None
+        forecaster = Forecaster(self._weights.need, effects, layout.row_bytes, layout.head_share)
+
+        def response_s(hosts: Iterable[PeerId], parts: Sequence[m.ModelPart]) -> float:
+            ends = list(accumulate(len(part.vnodes) for part in parts)) or [len(layout.vnodes)]
+            return forecaster.forecast(list(hosts), layout.shares(ends)).response_s
+
+        split_s = response_s((part.host.peer for part in split.parts), split.parts)
+        least_s = max(effects.limits.serving_gain * split_s, split_s + effects.limits.split_saving_s)
+        return split if all(response_s(one.hosts, one.parts) > least_s for one in trusted) else None
+
+    def proves_faster(self, split: Replica, trusted: Iterable[Replica]) -> bool:
+        """Whether a running split decodes faster than all ``trusted`` replicas. If not, announced speeds are ignored for a while."""
+        if all(split.tokens_per_s > self._effects.limits.split_gain * one.tokens_per_s for one in trusted):
+            return True
+        self._boasted_until = self._effects.now + _MEMORY_S
+        return False
+
+    def _rooms(self, omitted: Collection[PeerId], *ending: str) -> tuple[dict[PeerId, int], PeerId]:
+        """The memory that each PNode has for a signing stage, and the trusted one that keeps enough to audit; '' = none can."""
+        weights, effects, nodes = self._weights, self._effects, self._effects.nodes
+        if effects.community is None or weights.need.torch:
+            return {}, PeerId("")
+        free, lease = stage_rooms(weights.need, effects, (), ending, trusted=False), auditor_id(weights.id)
+        spare = {}
+        for peer in free:
+            if trusts(effects, nodes[peer]) and STREAMED_AUDITS in nodes[peer].capabilities.features:
+                if any(state.serving == lease and state.reserved_bytes for state in nodes[peer].servings):
+                    spare = {peer: free[peer]}
+                    break
+                if free[peer] + effects.limits.serving_overhead_bytes >= weights.auditor_bytes:
+                    spare[peer] = free[peer] - weights.auditor_bytes
+        if auditor := min(spare, key=spare.__getitem__, default=PeerId("")):
+            free[auditor] = spare[auditor]
+        signing = (peer for peer in free if _FEATURES.issubset(nodes[peer].capabilities.features))
+        return {peer: free[peer] for peer in signing if peer not in omitted}, auditor
+
+    def _split(self, free: Mapping[PeerId, int], before: Sequence[m.ModelPart]) -> Split | None:
+        arguments = self._weights.layout, self._weights.need, self._effects, free
+        return same_stages(before, *arguments) or divide(*arguments)
+
+    def _parted(self, hosts: list[PeerId], free: Mapping[PeerId, int], groups: list[set[PeerId]]) -> Split | None:
+        """Swaps two of ``hosts`` if that parts all neighbors that have contradicted each other."""
+        layout = self._weights.layout
+
+        def adjacent(order: list[PeerId]) -> bool:
+            return any(set(pair) in groups for pair in pairwise((*order, order[0])))
+
+        for one, other in combinations(hosts, 2) if adjacent(hosts) else ():
+            order = [{one: other, other: one}.get(peer, peer) for peer in hosts]
+            rooms, cached = {peer: free[peer] for peer in order}, layout.cached(len(order), self._effects.limits)
+            if not adjacent(order) and (ends := stage_ends(layout, list(rooms.values()), cached)):
+                return split_at(layout, self._weights.need, self._effects, rooms, ends)
+        return None
+
+
+def _without(free: Mapping[PeerId, int], omitted: PeerId) -> dict[PeerId, int]:
+    return {peer: room for peer, room in free.items() if peer != omitted}
