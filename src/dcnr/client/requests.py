@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Self
@@ -25,6 +25,7 @@ from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.protocol.base import Signed
+from dcnr.protocol.inference import CHECKED
 from dcnr.session.record import Record, ambiguous
 from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
 from dcnr.training.dataset import tokenizer_key
@@ -282,15 +283,17 @@ class Requests:
         temperature: float = 0.8,
         top_p: float = 1.0,
         seed: int = 0,
+        on_unchecked: Callable[[str], None] | None = None,
     ) -> AsyncIterator[str]:
         """Streams the completion of ``prompt``, without the prompt, from a session's newest checkpoint or from a release.
 
         The prompt is tokenized as by ``transformers``, with the BOS token. The completion ends after ``max_tokens``, at an end token, or
         when the context is full; but a session that began without a release goes on with a sliding window.
         ``target``: a session, a model (then its newest session with a checkpoint) or a release, by id, prefix or name.
+        ``on_unchecked`` is called with an untrusted PNode's id for each of its chunks that is used without an audit.
         """
         info = await self.trained(target)
-        async for piece in self.generate_from(info, prompt, max_tokens, temperature, top_p, seed):
+        async for piece in self.generate_from(info, prompt, max_tokens, temperature, top_p, seed, on_unchecked):
             yield piece
 
     async def generate_from(
@@ -301,6 +304,7 @@ class Requests:
         temperature: float,
         top_p: float,
         seed: int,
+        on_unchecked: Callable[[str], None] | None = None,
     ) -> AsyncIterator[str]:
         """Streams a completion as :meth:`generate` does, from a session or release that was looked up already."""
         check_prompt(prompt)
@@ -322,7 +326,9 @@ class Requests:
         )
         ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
-        async with aclosing(self._tokens(request, own_sampling(generation), ends, info, release)) as generated:
+        async with aclosing(
+            self._tokens(request, own_sampling(generation), ends, info, release, on_unchecked)
+        ) as generated:
             async for token in generated:
                 if token in ends:
                     break
@@ -338,6 +344,7 @@ class Requests:
         ends: Sequence[int],
         info: m.SessionInfo | ReleaseInfo,
         release: Release | None,
+        on_unchecked: Callable[[str], None] | None,
     ) -> AsyncGenerator[int]:
         """Streams token ids from the generator that :func:`choose_generator` picks. The uncached one ignores the sampling ``defaults``."""
         whole, slides = len(request.prompt) + request.max_tokens, release is None
@@ -355,6 +362,8 @@ class Requests:
                 )
                 async with aclosing(pieces):
                     async for piece in pieces:
+                        if on_unchecked and piece.check and piece.check.result != CHECKED:
+                            on_unchecked(piece.peer)
                         for token in piece.tokens:
                             yield token
                 return

@@ -16,11 +16,12 @@ export const promptOf = (chat, messages) => [
 ];
 
 // Returns `answer` with what one `chunk` of the stream adds.
-function extended(answer, { choices, uncertified, sources, answer_type: type, setting, correction, citations }) {
+function extended(answer, { choices, uncertified, check, sources, answer_type: type, setting, correction, citations }) {
   const { content = "", reasoning = "" } = choices[0].delta;
   const next = { ...answer, content: answer.content + content };
   if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
   if (uncertified?.length) next.untrusted = true;
+  if (check) next.check = check;
   if (type) next.type = type;
   if (setting) next.setting = setting;
   if (correction) next.correction = { question: correction.question, date: correction.date };

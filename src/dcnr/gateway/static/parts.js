@@ -38,14 +38,6 @@ export const Facts = ({ rows, large }) => html`
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
-// Not a text in the template, whose line break would show in a card that preserves whitespace.
-const UNTRUSTED =
-  "An untrusted machine has computed this answer: " +
-  "no operator of the community vouches for it, and only some of its answers are checked.";
-
-// Says that an answer has the field `uncertified`.
-export const Untrusted = () => html`<p class="note untrusted">${UNTRUSTED}</p>`;
-
 export const Failure = ({ error }) => (error ? html`<p class="error" role="alert">${sentence(error)}</p>` : null);
 
 // Renders the data that `useAsked` has fetched, or else its error or a placeholder.

@@ -10,7 +10,7 @@ import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { count } from "../words.js";
 import { Chats } from "./chats.js";
 import { Composer } from "./messages.js";
-import { Serving, useServing } from "./serving.js";
+import { Serving, Unaudited, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
 import { Transcript } from "./transcript.js";
 
@@ -99,6 +99,7 @@ function Thread({ me, conversations, answering, serving, library, following, onR
         onRate=${onRate}
       />
       <div role="status">
+        <${Unaudited} reason=${serving.unaudited} />
         <${Serving} serving=${serving} waiting=${writing && !writing.content} />
         <${Failure} error=${storage.isFull() && STORAGE_FULL} />
       </div>

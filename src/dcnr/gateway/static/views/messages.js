@@ -1,8 +1,9 @@
 // The messages of a conversation on the chat page, and the field in which they are written.
 
+import { Untrusted } from "../checks.js";
 import { useDraft } from "../drafts.js";
 import { copy, Markdown } from "../markdown.js";
-import { Failure, Untrusted } from "../parts.js";
+import { Failure } from "../parts.js";
 import { isGenerated } from "../sharing.js";
 import { Sources, usePassages } from "../sources.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
@@ -126,6 +127,7 @@ export function Answer({ message, ...actions }) {
   const { sources, error } = usePassages(message);
   const basis = message.content && basisOf(message);
   const awaited = message.reasoning ? "Thinking…" : "Waiting for the answer…";
+  const again = html`<button disabled=${actions.busy} onClick=${() => actions.onRedo()}>Answer again</button>`;
   return html`
     <div class="message assistant">
       <${Origin} type=${message.type} correction=${message.correction} />
@@ -143,7 +145,7 @@ export function Answer({ message, ...actions }) {
       ${basis && html`<p class="muted note">${basis}</p>`}
       <${Sources} sources=${sources} answer=${message.content} />
       ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}
-      ${message.untrusted && html`<${Untrusted} />`}
+      ${message.untrusted && html`<${Untrusted} check=${message.check}>${again}<//>`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
     </div>`;

@@ -20,7 +20,7 @@ export function useServing(model, waiting) {
         .catch((error) => ({ reason: error.message }));
       if (stop.signal.aborted) return;
       setServing(state);
-      if (waiting || !state.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
+      if (waiting || !state.ready || state.unaudited || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
     }
     timer = setTimeout(poll, waiting ? POLL_MS / 2 : 0);
     return () => {
@@ -31,7 +31,10 @@ export function useServing(model, waiting) {
   return serving;
 }
 
-export function Serving({ serving: { ready, reason, progress = 0, queue, gate }, waiting }) {
+export const Unaudited = ({ reason }) =>
+  reason && html`<${Banner} tone="warning" title="Answers cannot be checked.">${sentence(reason)}<//>`;
+
+export function Serving({ serving: { ready, reason, progress = 0, queue, gate, validates }, waiting }) {
   if (reason) return html`<${Banner} tone="warning" title="The model cannot answer now.">${sentence(reason)}<//>`;
   if (!ready)
     return html`
@@ -41,5 +44,6 @@ export function Serving({ serving: { ready, reason, progress = 0, queue, gate },
       </p>`;
   if (waiting && queue > 0)
     return html`<p class="muted">The machines are busy: ${count(queue, "request")} in the queue.</p>`;
+  if (waiting && validates) return html`<p class="muted">The answer is checked before it is shown.</p>`;
   return gate === "calibrating" && html`<p class="muted">${CALIBRATING}</p>`;
 }

@@ -1,7 +1,8 @@
 // A chat with a model through the gateway's API. A model without a chat template continues a text instead.
 
+import { Untrusted, useChecks } from "../checks.js";
 import { ask, events } from "../live.js";
-import { Card, Empty, Untrusted } from "../parts.js";
+import { Card, Empty } from "../parts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 
 const TURNS = 20;
@@ -30,6 +31,7 @@ function useTurns() {
   const [turns, setTurns] = useState([]);
   const [asking, setAsking] = useState(null);
   useEffect(() => () => asking?.abort(), [asking]);
+  useChecks(asking ? [] : turns, (updated) => setTurns(turns.map(updated)));
 
   async function add(model, text) {
     const before = turns.slice(1 - TURNS);
@@ -43,13 +45,15 @@ function useTurns() {
     setAsking(stop);
     show({});
     try {
-      for await (const { choices, error, uncertified } of events(await ask(path, { body, signal: stop.signal }))) {
+      const reply = await ask(path, { body, signal: stop.signal });
+      for await (const { choices, error, uncertified, check } of events(reply)) {
         if (error) throw error;
         const { content = choices[0]?.text ?? "", reasoning = "" } = choices[0]?.delta ?? {};
         show({
           answer: turn.answer + content,
           reasoning: turn.reasoning + reasoning,
           untrusted: turn.untrusted || uncertified?.length > 0,
+          check,
         });
       }
     } catch (error) {
@@ -67,7 +71,7 @@ const Turn = ({ turn }) => html`
     <b>${turn.text}</b>
     ${turn.reasoning && html`<p class="muted note">${turn.reasoning}</p>`}
     <span class="answer">${turn.answer}</span>
-    ${turn.untrusted && html`<${Untrusted} />`}
+    ${turn.untrusted && html`<${Untrusted} check=${turn.check} />`}
     ${turn.error && html`<p class="error">${turn.error}</p>`}
   </div>`;
 
