@@ -162,4 +162,4 @@ def test_an_idle_mixed_split_makes_room_for_a_trusted_one() -> None:
     club.wait(LIMITS.rebalance_every_s)
     assert club.hosts() == [["laptop", "a", "b"]]
     club.wait(2 * LIMITS.rebalance_every_s, club.load)
-    assert club.hosts() == [["laptop", "x"]]
+    assert club.hosts() == [["x", "laptop"]]

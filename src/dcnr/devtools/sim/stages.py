@@ -76,7 +76,10 @@ class SigningStage:
         """Checks, computes and signs a batch; ``None`` = the stage stays silent. Raises :class:`ProtocolError` to refuse it."""
         self.signer.receive(step, activations, statements)
         sent = self.compute(step, activations)
-        return step, sent, self.signer.send_tokens(step, b"".join(sent)) if self.last else self.signer.send(step, sent)
+        return step, sent, self.sign(step, sent)
+
+    def sign(self, step: Step, sent: list[bytes]) -> tuple[m.Signed, ...]:
+        return self.signer.send_tokens(step, b"".join(sent)) if self.last else self.signer.send(step, sent)
 
     def compute(self, step: Step, activations: list[bytes]) -> list[bytes]:
         for source, target, length, state_slot in step.copies:

@@ -271,12 +271,11 @@ class ReplicaSet:
             replica.lease(self.weights, batch_job=self.batch_replicas > 0)
 
     def _why_replaced(self, replica: Replica, host: PeerId) -> str:
-        """Why another PNode takes a stage that reports no failure, or ''. A client's word never ends a split that has no substitute."""
+        """Why another PNode takes a stage that reports no failure, or ''."""
         if not (replica.pipeline and replica.ready and host == replica.peer and host in self._avoided):
             return ""
-        # The complaint may be about an earlier pipeline, which another stage has broken.
-        recent = self._avoided[host] - self.effects.limits.serving_retry_s > replica.begun_at
-        replaced = recent and self._untrusted.can_replace(replica, host, {*self.recent_failures(), *self._avoided})
+        reported_at = self._avoided[host] - self.effects.limits.serving_retry_s
+        replaced = self._untrusted.heeds(replica, reported_at, self.recent_failures())
         return "a client does not reach it" if replaced else ""
 
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:

@@ -55,7 +55,7 @@ class UntrustedSplits:
         effects, (free, auditor) = self._effects, self._rooms(omitted)
         if (split := self._split(free, before)) is None:
             return None
-        groups = [group for at, group in self._failures if effects.now - at < _MEMORY_S]
+        groups = self._groups()
         counts = Counter(peer for group in groups for peer in group if peer in free)
         for peer in sorted(counts, key=lambda peer: (trusts(effects, effects.nodes[peer]), -counts[peer])):
             unresolved = any(peer in group and free.keys() >= set(group) for group in groups)
@@ -71,9 +71,12 @@ class UntrustedSplits:
             return "a pipeline with untrusted stages has failed, and its PNodes try again soon, as there are no others"
         return self._parted(hosts, free, repeated) or split
 
-    def can_replace(self, replica: Replica, host: PeerId, omitted: Collection[PeerId]) -> bool:
-        """Whether a running split would still fit without ``host``."""
-        return self._split(self._rooms({*omitted, host}, replica.serving)[0], replica.parts) is not None
+    def heeds(self, replica: Replica, reported_at: float, omitted: Collection[PeerId]) -> bool:
+        """Whether a split ends because a client gets no valid responses. The client may be at fault, so that needs a substitute for the
+        first stage, and a longer life after each failure."""
+        if reported_at - replica.begun_at <= len(self._groups()) * self._effects.limits.stage_silence_s:
+            return False
+        return self._split(self._rooms({*omitted, replica.peer}, replica.serving)[0], replica.parts) is not None
 
     def faster(self, trusted: Iterable[Replica], omitted: Collection[PeerId]) -> Split | None:
         """A split that can be audited, and that is predicted to answer much sooner than all ``trusted`` replicas."""
@@ -99,6 +102,9 @@ class UntrustedSplits:
             return True
         self._boasted_until = self._effects.now + _MEMORY_S
         return False
+
+    def _groups(self) -> list[tuple[PeerId, ...]]:
+        return [group for at, group in self._failures if self._effects.now - at < _MEMORY_S]
 
     def _rooms(self, omitted: Collection[PeerId], *ending: str) -> tuple[dict[PeerId, int], PeerId]:
         """The memory that each PNode has for a signing stage, and the trusted one that keeps enough to audit; '' = none can."""
