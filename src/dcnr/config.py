@@ -431,6 +431,8 @@ class Limits:
     whole or not at all, so a PNode that always lies is found after ten responses on average."""
     max_response_audits: int = 16
     """Most inference responses that wait for an audit, each with its text in memory. Further ones are not audited."""
+    audit_yield_s: float = 20.0
+    """Time for which an audit in a whole replica's engine gives way to people's requests. Then it runs beside them."""
     response_finish_s: float = 600.0
     """Time that running requests get to finish when their model is unloaded: 16,000 tokens with GPT-2 on one core."""
     prefill_token_budget: int = 128

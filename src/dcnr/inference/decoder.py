@@ -18,7 +18,7 @@ from dcnr.inference.kv_cache import KVCache, Row
 from dcnr.inference.layers import add_layer, is_view
 from dcnr.kernels.attention import PAGE
 from dcnr.kernels.binding import NDArray, aligned
-from dcnr.kernels.matrix import Parameter
+from dcnr.kernels.matrix import Matrix, Parameter
 from dcnr.kernels.packing import CacheFile, load_matrices
 from dcnr.kernels.program import Operation, programs
 from dcnr.kernels.target import find_target
@@ -71,12 +71,14 @@ class Decoder:
         slots: int = 16,
         kv_tokens: int | None = None,
         packed: CacheFile | None = None,
+        matrices: Mapping[str, Matrix] | None = None,
         on_progress: Callable[[float], None] = lambda share: None,
     ) -> None:
         """``network``: the serving form (:data:`dcnr.model.rewrite.SERVING`) of a model that supports a KV cache. ``weights``: by ``<node
         id>.<name>``; they are read in parts and not kept. ``vnodes``: those of this pipeline stage; ``None`` = all. ``backend``: by default
         this CPU's kernels in one thread. ``kv_tokens``: the KV cache's capacity; by default all slots may be full. ``packed``: the file in
-        which the packed matrices are cached. Raises :class:`ComputeError` if weights are not finite."""
+        which the packed matrices are cached. ``matrices``: those, if the caller has packed them.
+        Raises :class:`ComputeError` if weights are not finite."""
         assert not why_no_kv_cache(network), "the caller has checked this"
         self.backend = backend or Backend(target=find_target())
         self.context = max_context(network)
@@ -96,7 +98,7 @@ class Decoder:
             backend=self.backend,
             format=WEIGHT_FORMATS[precision],
             weights=found,
-            matrices=load_matrices(found.matrices(infos), precision, packed, on_progress),
+            matrices=matrices or load_matrices(found.matrices(infos), precision, packed, on_progress),
             kv_cache=self.kv_cache,
             context=self.context,
             locations=np.zeros((self.max_tokens, 2), np.int64),

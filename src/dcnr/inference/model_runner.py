@@ -21,12 +21,12 @@ from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
 from dcnr.inference.serving_class import backend_for, serving_class
-from dcnr.inference.stored_weights import StoredWeights, packed_file
+from dcnr.inference.stored_weights import StoredWeights, WeightFile, packed_file
 from dcnr.installation import require_torch
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.packing import CacheFile
 from dcnr.model.inference_memory import KV_SLOTS, cache_cost, state_slots
-from dcnr.model.network import Network
+from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
 
@@ -119,26 +119,17 @@ def load(
 ) -> ModelRunner:
     """Loads the model ``written`` (as in its file) with the PNode's ``settings``. ``on_progress`` gets the share of packed weights."""
     network, precision = rewritten(written, SERVING), settings["precision"]
-    given, backend = backend, backend_for(network, backend)
-    if written.gguf and backend.target is None:
-        raise ComputeError(f"GGUF weights need the native kernels, which cannot be used here: {backend.fallback}")
-    if backend != given:
-        logger.warning("the native kernels are not used for this model: %s", backend.fallback)
     stages, stage = settings["parts"], settings["part"]
     infos = served_vnodes(network, stages[stage] if stages else None)
-    vnodes, numeric_class = [info.node.id for info in infos], ""
-    if backend.target is None or any(runs_in_torch(info, backend) for info in infos):
-        numeric_class = _load_torch(backend)
+    vnodes, shared = [info.node.id for info in infos], settings.get("shared", False)
+    backend, own_class = prepared_backend(network, infos, precision, backend)
     kv_tokens = settings["positions"] or cache_cost(network, precision, vnodes).tokens(settings["cache_bytes"])
     stateful = cache_cost(network, precision).sequence > 0
     slots = state_slots(kv_tokens) if stateful else KV_SLOTS
-    trained, files, shared = rewritten(written, settings["rewrites"]), settings["files"], settings.get("shared", False)
-    if written.gguf:  # Merging would round the weights again.
-        files = {vnode: path for vnode, path in files.items() if vnode not in trained.adapter_vnodes}
-        trained = replace(trained, adapters={})
+    weights, files = stored_base(written, settings)
     decoder = Decoder(
         network,
-        StoredWeights(trained, files),
+        weights,
         vnodes=vnodes,
         precision=precision,
         backend=backend,
@@ -150,14 +141,12 @@ def load(
     )
     if written.gguf and not shared:
         decoder.add_adapter(0, stored_adapter(written, settings, network.vnodes.keys() - vnodes))
-    result = network.results[0]
-    logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
-    embedded = min(integer(node.config, "vocab_size") for node in written.definition.nodes if node.type == "embedder")
+    vocabulary, embedded = vocabulary_sizes(network, 0 if shared else settings["vocabulary"])
     return ModelRunner(
         decoder=decoder,
-        serving_class=serving_class(network, precision, backend, numeric_class),
+        serving_class=own_class,
         kv_tokens=kv_tokens,
-        vocabulary=min(logits if shared else settings["vocabulary"] or logits, logits, embedded),
+        vocabulary=vocabulary,
         prompt_vocabulary=embedded,
         stages=max(len(stages), 1),
         stage=stage,
@@ -167,6 +156,37 @@ def load(
         stateful=stateful,
         shared_base=written if shared else None,
     )
+
+
+def prepared_backend(
+    network: Network, infos: Sequence[VNodeInfo], precision: str, given: Backend
+) -> tuple[Backend, str]:
+    """Returns the tested backend for the served VNodes ``infos``, and its serving class. Loads torch if they need it."""
+    backend, numeric_class = backend_for(network, given), ""
+    if network.gguf and backend.target is None:
+        raise ComputeError(f"GGUF weights need the native kernels, which cannot be used here: {backend.fallback}")
+    if backend != given:
+        logger.warning("the native kernels are not used for this model: %s", backend.fallback)
+    if backend.target is None or any(runs_in_torch(info, backend) for info in infos):
+        numeric_class = _load_torch(backend)
+    return backend, serving_class(network, precision, backend, numeric_class)
+
+
+def stored_base(written: Network, settings: dict[str, Any]) -> tuple[StoredWeights, Mapping[VNodeId, WeightFile]]:
+    """Returns the weights to pack, and their files. An adapter is merged into them, unless they are GGUF weights."""
+    trained, files = rewritten(written, settings["rewrites"]), settings["files"]
+    if written.gguf:  # Merging would round the weights again.
+        files = {vnode: path for vnode, path in files.items() if vnode not in trained.adapter_vnodes}
+        trained = replace(trained, adapters={})
+    return StoredWeights(trained, files), files
+
+
+def vocabulary_sizes(network: Network, tokenizer_size: int) -> tuple[int, int]:
+    """The numbers of token ids that may be sampled, and that a prompt may contain. ``tokenizer_size``: 0 = unknown."""
+    result = network.results[0]
+    logits = network.vnodes[result.node_id].outputs[result.slot_id].shape[-1]
+    embedded = min(integer(node.config, "vocab_size") for node in network.definition.nodes if node.type == "embedder")
+    return min(tokenizer_size or logits, logits, embedded), embedded
 
 
 def _crossing(network: Network, stages: Sequence[Sequence[VNodeId]], cut: int) -> frozenset[Value]:

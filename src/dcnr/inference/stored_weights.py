@@ -6,7 +6,7 @@ import hashlib
 import json
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -56,8 +56,8 @@ class StoredWeights(Mapping[str, Parameter]):
         self._network, self._files = trained, files
         self._parameters: dict[str, Parameter] = {}
         self._located: dict[VNodeId, state_format.Located] = {}
-        self._merged: tuple[VNodeId | None, Mapping[str, Array]] = None, {}
-        """The adapted matrices of the layer that was read last."""
+        self._factors: tuple[VNodeId | None, Mapping[str, Array]] = None, {}
+        """The LoRA matrices of the layer that was read last."""
         adapters = trained.adapter_vnodes
         for vnode, info in trained.vnodes.items():
             adapted = trained.adapters[vnode].adapted if vnode in trained.adapters else ()
@@ -81,18 +81,19 @@ class StoredWeights(Mapping[str, Parameter]):
         return len(self._parameters)
 
     def _read_merged(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
-        if self._merged[0] != vnode:
-            self._merged = None, {}
-            adapter = self._network.adapters[vnode]
-            layer, own = (
-                {
-                    each.name: self._read(owner, each, 0, each.shape[0])
-                    for each in self._network.vnodes[owner].parameters
-                }
-                for owner in (vnode, adapter.vnode)
-            )
-            self._merged = vnode, adapter.merged(layer, own)
-        return self._merged[1][spec.name][first:end]
+        """Merges only these rows, because a whole layer in float32 takes several times the memory of its packed form."""
+        adapter = self._network.adapters[vnode]
+        if self._factors[0] != vnode:
+            specs = self._network.vnodes[adapter.vnode].parameters
+            self._factors = vnode, {each.name: self._read(adapter.vnode, each, 0, each.shape[0]) for each in specs}
+        layer, factors, parts = {spec.name: self._read(vnode, spec, first, end)}, dict(self._factors[1]), []
+        for part in adapter.parts:
+            low, high = max(first, part.first), min(end, part.first + part.rows)
+            if part.matrix == spec.name and low < high:
+                factors[part.b] = factors[part.b][:, low - part.first : high - part.first]
+                parts.append(replace(part, first=low - first, rows=high - low))
+        layer |= replace(adapter, parts=tuple(parts)).merged(layer, factors)
+        return layer[spec.name]
 
     def _read(self, vnode: VNodeId, spec: ParameterSpec, first: int, end: int) -> Array:
         rows = self._read_stored(vnode, spec, first, end)
@@ -127,10 +128,10 @@ def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:
 
 
 def packed_file(
-    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, WeightFile], vnodes: Sequence[VNodeId], precision: str, folder: Path,
+    written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, WeightFile], vnodes: Sequence[str], precision: str, folder: Path,
     most_bytes: float,
 ) -> CacheFile:  # fmt: skip
-    """The cache file of the packed weights of ``vnodes``, whose name is a hash of all that they depend on. ``files`` belong to the VNodes of
+    """The cache file of the packed weights of ``vnodes`` or of one matrix, named by a hash of all that they depend on. ``files`` belong to
     the model ``written`` after ``rewrites``. Paths are named by their content; without paths, ``folder`` must be for these weights alone."""
     names = sorted((vnode, Path(path).name) for vnode, path in files.items() if isinstance(path, str))
     facts = [

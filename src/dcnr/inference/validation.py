@@ -36,6 +36,11 @@ def too_long(prompt_tokens: int, context: int, argument: str = "prompt") -> Usag
     )
 
 
+def embeddable(tokens: Sequence[int], vocabulary: int) -> tuple[int, ...]:
+    """An audited response's tokens, with 0 for those outside the ``vocabulary``. So the audit contradicts them, instead of failing."""
+    return tuple(token if 0 <= token < vocabulary else 0 for token in tokens)
+
+
 def check(ask: Ask, context: int, vocabulary: int, limits: Limits) -> None:
     """Raises :class:`UsageError` for an invalid request. ``context``: maximum sequence length. ``vocabulary``: number of valid token ids."""
     length = len(ask.prompt) - ask.given + ask.max_tokens - only_scores(ask.max_tokens, ask.prompt_logprobs)

@@ -51,6 +51,7 @@ class DrawAgain(Effect):
     """The orchestrator that requested the audit."""
     receipt: bytes
     """Signed receipt of the audited completion, as in the ``AuditAnswer`` message."""
+    urgent: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

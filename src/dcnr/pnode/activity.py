@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from dcnr.errors import DISK_LIMIT
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
 from dcnr.model.memory import mb
+from dcnr.protocol.inference import AUDITOR_PREFIX
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 
 ADVICE = (
@@ -32,7 +33,7 @@ class Activity:
     contributes: Mapping[SessionId, str] = field(default_factory=dict)
     """Model name of each data-parallel session to which this PNode contributes."""
     servings: tuple[ServingState, ...] = ()
-    """States of the inference replicas on this PNode."""
+    """States of the inference replicas and streaming auditors on this PNode."""
     quarantine: Quarantined | None = None
     """The quarantine during which the community gives this PNode no work, if there is one."""
     distrust: Quarantined | None = None
@@ -98,8 +99,13 @@ def _purpose(session: SessionId) -> str:
 
 
 def describe_replica(serving: ServingState) -> str:
-    """Describes the state of one inference replica."""
+    """Describes the state of one inference replica or streaming auditor."""
     name = repr(serving.name or serving.serving[:12])
+    if serving.serving.startswith(AUDITOR_PREFIX):
+        if serving.state == "failed":
+            return f"unable to audit {name}: {serving.reason}"
+        idle = "preparing to audit" if serving.state == "loading" else "ready to audit"
+        return f"{'auditing' if serving.open else idle} the responses of {name}"
     match serving.state:
         case "ready":
             doing = "serving" if serving.open else "ready for"

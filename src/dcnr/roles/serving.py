@@ -63,10 +63,12 @@ def main() -> int:
 
 def _serve(pipes: Pipes) -> None:
     from dcnr.inference.model_runner import load
+    from dcnr.inference.streamed_model import StreamedModel
     from dcnr.kernels.target import cache_in
     from dcnr.model.analysis import analyse
     from dcnr.model.graph import from_canonical_json
     from dcnr.model.io import node_packages
+    from dcnr.workers.serving.audit_loop import AuditLoop
     from dcnr.workers.serving.loop import EngineLoop, run_later_stage
 
     if folder := os.environ.get(KERNEL_CACHE):
@@ -80,6 +82,9 @@ def _serve(pipes: Pipes) -> None:
     backend = serving_backend(written, settings["precision"], min(most, settings.get("threads") or most))
     if backend.fallback:
         logger.warning("the native kernels are not used: %s; %s", backend.fallback, FALLBACK)
+    if settings.get("audits"):
+        AuditLoop(StreamedModel(written, settings, backend), pipes, settings, load_vocabulary).run()
+        return
     runner = load(written, settings, backend, lambda share: pipes.report({"prepared": share}))
     allocator.return_freed_memory()
     stage = _stage_of(runner, settings)

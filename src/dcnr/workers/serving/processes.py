@@ -16,6 +16,7 @@ from collections import ChainMap
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -25,11 +26,11 @@ from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
-from dcnr.inference.validation import check
+from dcnr.inference.validation import check, embeddable
 from dcnr.inference_types import TokenSignature
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children
-from dcnr.protocol.inference import NOT_SERVING
+from dcnr.protocol.inference import NOT_SERVING, auditor_id
 from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
@@ -129,6 +130,9 @@ class ServingProcesses:
         """The newest process of each GGUF base."""
         self._numbers = count(1)
         """The numbers of requests, and of replicas in shared processes."""
+        self._requests = 0
+        """The number of people's open requests, to which audits yield."""
+        self._busy, self._quiet = asyncio.Event(), asyncio.Event()
         self._backoff = Backoff()
         self._grammars = GrammarSandbox(limits, limits.replica_grammar_cpu_s)
 
@@ -145,6 +149,7 @@ class ServingProcesses:
             return
         if replica.model.parts[message.part - 1].host.peer == peer:
             replica.send(frames.PART, message.part, message.data)
+            self._slow_auditors()
 
     def stop(self, serving: str, patience_s: float) -> None:
         if (replica := self._running.get(serving)) is None:
@@ -212,6 +217,7 @@ class ServingProcesses:
             **self._settings,
             "serving": model.serving,
             "definition": model.definition.decode(),
+            "audits": bool(model.audits),
             "rewrites": model.rewrites,
             "files": files,
             "precision": model.precision,
@@ -254,6 +260,7 @@ class ServingProcesses:
             if path is None:
                 data = await self._download(replica, state)
                 path = await asyncio.to_thread(self._home.weights.keep, state.sha256, data)
+                del data  # The next download needs the memory.
             replica.files[state.sha256] = path
             done += state.size_bytes
             replica.update(progress=FETCHED * done / whole)
@@ -279,11 +286,30 @@ class ServingProcesses:
 
     async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
         replica = self._ready(ask.serving)
+        if replica.model.audits:
+            raise Unavailable(f"{NOT_SERVING}: it only audits")
         if not any(hmac.compare_digest(ask.token.encode(), token.encode()) for token in replica.tokens):
             raise Refused("the permission to ask this PNode is wrong or too old: ask the orchestrator for another one")
-        async with aclosing(self._stream(replica, ask, frames.DATA, data)) as chunks:
-            async for chunk in chunks:
-                yield chunk
+        self._count_requests(1)
+        try:
+            async with aclosing(self._stream(replica, ask, frames.DATA, data)) as chunks:
+                async for chunk in chunks:
+                    self._slow_auditors()
+                    yield chunk
+        finally:
+            self._count_requests(-1)
+
+    def _count_requests(self, change: int) -> None:
+        self._requests += change
+        begun, ended = (self._busy, self._quiet) if self._requests else (self._quiet, self._busy)
+        begun.set()
+        ended.clear()
+        self._slow_auditors()
+
+    def _slow_auditors(self) -> None:
+        for replica in self._running.values():
+            if replica.model.audits and replica.responses:
+                replica.send(frames.BUSY, 0)
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
         replica = self._running.get(ask.serving)
@@ -307,22 +333,56 @@ class ServingProcesses:
         """Audits another PNode's response by resampling each token after the response's own earlier ones, in one prefill."""
         response = Sha256(hashlib.sha256(effect.receipt).hexdigest())
         try:
-            message = AnswerAudited(answer=response, receipt=(await self._drawn_again(effect.receipt),))
+            message = AnswerAudited(answer=response, receipt=(await self._drawn_again(effect),))
         except DCNRError as error:
             message = AnswerAudited(answer=response, reason=str(error) or type(error).__name__)
         post(DrawnAgain(peer=effect.peer, message=message))
 
-    async def _drawn_again(self, data: bytes) -> Signed:
-        response = ResponseReceipt.from_bytes(data)
-        replica = self._ready(response.serving)
+    async def _drawn_again(self, effect: DrawAgain) -> Signed:
+        response = ResponseReceipt.from_bytes(effect.receipt)
+        try:
+            replica = self._ready(auditor_id(response.model))
+        except Unavailable:
+            if response.stages:
+                raise
+            replica = self._ready(response.serving)
         if not response.tokens or self._sign is None:
             raise Refused("there is nothing to draw, or this PNode has no key")
-        tokens: list[int] = []
-        async with aclosing(self._stream(replica, response.question, frames.AGAIN, data)) as chunks:
-            async for chunk in chunks:
-                tokens += json.loads(chunk or b"[]")
-        receipt = response.audited(self._home.peer, replica.status.serving_class, replica.model.vocabulary, tokens)
+        forced = replace(response, tokens=embeddable(response.tokens, replica.vocabulary))
+
+        async def recompute(kind: int, data: bytes) -> list[Any]:
+            if self._ready(replica.model.serving) is not replica:
+                raise Unavailable("the replica has been restarted while the audit waited")
+            async with aclosing(self._stream(replica, forced.question, kind, data)) as chunks:
+                return [each async for chunk in chunks for each in json.loads(chunk or b"[]")]
+
+        if replica.model.audits:
+            results = await recompute(frames.URGENT if effect.urgent else frames.AGAIN, effect.receipt)
+        else:
+            audit = partial(recompute, frames.AGAIN, forced.to_bytes())
+            results = await (audit() if effect.urgent else self._yielding(audit))
+        tokens, cuts = results[: len(response.tokens)], results[len(response.tokens) :]
+        receipt = response.audited(
+            self._home.peer, replica.status.serving_class, replica.model.vocabulary, tokens, cuts
+        )
         return self._sign(ANSWER, receipt.to_bytes())
+
+    async def _yielding(self, audit: Callable[[], Coroutine[Any, Any, list[Any]]]) -> list[Any]:
+        """Runs an audit in a replica's engine. For ``audit_yield_s``, it waits for people's requests, and starts again after a new one."""
+        loop = asyncio.get_running_loop()
+        until = loop.time() + self._limits.audit_yield_s
+        while True:
+            with suppress(TimeoutError):
+                while self._requests:
+                    await asyncio.wait_for(self._quiet.wait(), until - loop.time())
+            work, request = asyncio.create_task(audit()), asyncio.create_task(self._busy.wait())
+            try:
+                await asyncio.wait((work, request), return_when=asyncio.FIRST_COMPLETED)
+                if work.done() or loop.time() >= until:
+                    return await work
+            finally:
+                work.cancel()
+                request.cancel()
 
     def _ready(self, serving: str) -> _Replica:
         replica = self._running.get(serving)

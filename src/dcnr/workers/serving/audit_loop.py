@@ -1,0 +1,120 @@
+"""The main loop of a streaming auditor's process: batches the waiting audits, urgent ones first, and yields to people's requests."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty
+from typing import Any, Final
+
+from dcnr.config import LIMITS
+from dcnr.errors import DCNRError, UsageError
+from dcnr.inference.constraints.matcher import Vocabulary
+from dcnr.inference.streamed_model import StreamedModel
+from dcnr.platform.allocator import return_freed_memory
+from dcnr.runtime import frames
+from dcnr.trust.responses import ResponseReceipt
+from dcnr.workers.serving.auditor import Audit, Auditor
+
+_BUSY_S: Final = 2 * LIMITS.response_keepalive_s
+"""Time after a sign of a person's request for which the PNode counts as busy."""
+_PAUSE_FACTOR: Final = 9
+"""Pause after a step on a busy PNode, as a multiple of its CPU time. Without a bound, steady requests would prevent all audits."""
+
+
+class _Preempted(Exception):
+    """Abandons a batch for an urgent audit. There is no memory for both."""
+
+
+class AuditLoop:
+    """The loop of a process whose lease audits ``model``. ``load_vocabulary``: as in :class:`~dcnr.workers.serving.loop.Codec`."""
+
+    def __init__(
+        self,
+        model: StreamedModel,
+        pipes: frames.Pipes,
+        settings: dict[str, Any],
+        load_vocabulary: Callable[[bytes, int], Vocabulary],
+    ) -> None:
+        self._model, self._pipes, self._load_vocabulary = model, pipes, load_vocabulary
+        self._auditor = Auditor(model, settings["parser_bytes"], self._between_steps)
+        self._batch_bytes: int = settings["cache_bytes"]
+        self._open: dict[int, Audit] = {}
+        """The running and waiting audits by request. Requests for the same response share one."""
+        self._urgent: set[Audit] = set()
+        self._batch: list[Audit] = []
+        self._tokenizer = b""
+        """The tokenizer's file until it is loaded, for which there is memory between batches."""
+        self._busy_until = self._cpu_s = 0.0
+
+    def run(self) -> None:
+        model, pipes = self._model, self._pipes
+        model.pack(lambda share: pipes.report({"prepared": share}))
+        ready = {"serving_class": model.serving_class, "vocabulary": model.prompt_vocabulary}
+        while True:
+            return_freed_memory()
+            if not self._open:
+                pipes.report(ready | {"slots": LIMITS.max_num_seqs, "open": 0, "waiting": 0})
+            while not self._open or not pipes.inbox.empty():
+                self._handle(*pipes.inbox.get())
+            if self._tokenizer:
+                with suppress(DCNRError):  # Only the audits with grammars fail.
+                    self._auditor.vocabulary = self._load_vocabulary(self._tokenizer, model.vocabulary)
+                self._tokenizer = b""
+            with suppress(_Preempted):
+                self._run_batch()
+
+    def _handle(self, kind: int, id: int, data: bytes) -> None:
+        if kind == frames.ALIVE:
+            self._pipes.send(frames.ALIVE, flush=True)
+        elif kind == frames.BUSY:
+            self._busy_until = time.monotonic() + _BUSY_S
+        elif kind == frames.TOKENIZER:
+            self._tokenizer = data
+        elif kind == frames.END:
+            self._open.pop(id, None)
+            self._urgent.intersection_update(self._open.values())
+        else:
+            try:
+                self._open[id] = self._accept(ResponseReceipt.from_bytes(data))
+            except DCNRError as error:
+                self._pipes.send(frames.END, id, str(error).encode(), flush=True)
+                return
+            if kind == frames.URGENT:
+                self._urgent.add(self._open[id])
+
+    def _accept(self, response: ResponseReceipt) -> Audit:
+        equal = (audit for audit in self._open.values() if audit.response == response)
+        known = (audit for audit in equal if audit.response.id == response.id)  # A seed of 1.0 equals one of 1.
+        audit = next(known, None) or self._auditor.accept(response)
+        if self._auditor.batch_bytes([audit]) > self._batch_bytes:
+            raise UsageError(f"the auditor has too little memory for {len(audit.ask.prompt)} tokens")
+        return audit
+
+    def _run_batch(self) -> None:
+        batch = self._batch = []
+        for audit in dict.fromkeys(self._open.values()):
+            eligible = len(batch) < LIMITS.max_num_seqs and (audit in self._urgent or not self._urgent)
+            if eligible and self._auditor.batch_bytes([*batch, audit]) <= self._batch_bytes:
+                batch.append(audit)
+        self._pipes.report({"open": len(batch), "waiting": len(self._open) - len(batch)})
+        self._cpu_s = time.thread_time()
+        self._auditor.run(batch)
+        self._urgent.difference_update(batch)
+        for id in [id for id, audit in self._open.items() if audit in batch]:
+            audit = self._open.pop(id)
+            self._pipes.send(frames.AGAIN, id, json.dumps([*audit.tokens, *audit.cuts]).encode())
+            self._pipes.send(frames.END, id, audit.failure.encode(), flush=True)
+
+    def _between_steps(self) -> None:
+        """Handles the frames that have arrived, among them the watchdog's, and pauses unless a person waits for an audit."""
+        resume_at = time.monotonic() + _PAUSE_FACTOR * (time.thread_time() - self._cpu_s)
+        with suppress(Empty):
+            while True:
+                pause_s = 0.0 if self._urgent else min(resume_at, self._busy_until) - time.monotonic()
+                self._handle(*self._pipes.inbox.get(timeout=max(pause_s, 0.0)))
+        self._cpu_s = time.thread_time()
+        if self._urgent and self._urgent.isdisjoint(self._batch):
+            raise _Preempted
