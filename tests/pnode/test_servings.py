@@ -12,7 +12,7 @@ from dcnr.machine import HUNG, DrawAgain, DrawnAgain, Pause, Permit, Serve, Serv
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.model.templates import gpt, mlp
+from dcnr.model.templates import gpt, llama, mlp
 from dcnr.pnode.activity import describe_replica, sentence
 from dcnr.protocol import messages as m
 from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab
@@ -226,3 +226,16 @@ def test_orchestrators_alone_may_ask_for_the_tokens_of_others(lab):
     drawn = m.AnswerAudited(answer=Sha256("a" * 64), reason="it is busy")
     lab.do(DrawnAgain(peer=ORCHESTRATOR, message=drawn))
     assert lab.sent(m.AnswerAudited) == [drawn]
+
+
+def test_an_auditor_fits_where_a_replica_does_not_and_leaves_a_large_pnode_its_memory():
+    definition = canonical_json(llama(layers=24, dim=2048, heads=32, vocab=49152, context=131072).definition())
+    replica = replace(MODEL, definition=definition, precision="int8")
+    lease = replace(replica, serving="audit-one", audits="one")
+    small, large = Lab(memory_bytes=700 << 20).link(), Lab(memory_bytes=8 << 30).link()
+    for lab, message in ((small, replica), (small, lease), (large, lease)):
+        lab.deliver(message)
+    assert states(small)["one"].state == "failed"
+    assert 8192 <= states(small)["audit-one"].context < states(large)["audit-one"].context
+    assert large.heartbeat().memory_free_bytes > 5 << 30
+    assert describe_replica(states(large)["audit-one"]) == "preparing to audit the responses of 'tiny'"

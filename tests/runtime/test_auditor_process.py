@@ -1,0 +1,66 @@
+"""Audits in real serving processes: a streaming auditor's, and a whole replica's."""
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from dcnr.config import LIMITS
+from dcnr.errors import Unavailable
+from dcnr.machine import DrawAgain
+from dcnr.membership.identity import sign
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import auditor_id
+from dcnr.trust.responses import ResponseReceipt
+from dcnr.workers.serving.processes import ServingProcesses
+from tests.runtime.test_serving_processes import DIGITS, answer, home, start  # noqa: F401
+from tests.runtime.test_shared_serving import PNode
+
+ASK = m.Ask(
+    serving="base",
+    token="for base",
+    prompt=(5, 6),
+    max_tokens=12,
+    sampling=m.Sampling(seed=1),
+    stop=(0,),
+    constraint=DIGITS,
+)
+
+
+@pytest.mark.trial
+async def test_a_replica_and_a_streaming_auditor_audit_beside_requests(home, start):  # noqa: F811
+    pnode, limits = PNode(home, start), replace(LIMITS, audit_yield_s=3600.0)
+    servings = pnode.servings = ServingProcesses(home, limits, start, sign=partial(sign, home.key))
+    await pnode.serve("base", vocabulary=256).until("ready")
+    honest = ResponseReceipt.from_bytes(servings.receipt(ASK, await answer(servings, ASK)).body)
+    lie = replace(honest, tokens=(10**6, *honest.tokens[1:]))
+
+    async def audit(response, urgent=False):
+        events = []
+        await servings.draw_again(DrawAgain(peer="o", receipt=response.to_bytes(), urgent=urgent), events.append)
+        if events[0].message.reason:
+            return events[0].message.reason
+        receipt = ResponseReceipt.from_bytes(events[0].message.receipt[0].body)
+        assert receipt.is_audit_of(response)
+        return receipt.tokens
+
+    yielding = asyncio.create_task(audit(honest))
+    await asyncio.sleep(0)  # The audit has begun when the request arrives.
+    async with pnode.stream("base") as chunks:
+        await anext(chunks)
+        assert (await audit(lie, urgent=True))[0] == honest.tokens[0]
+        assert await audit(honest, urgent=True) == honest.tokens
+        assert not yielding.done()
+    assert await yielding == honest.tokens
+    await pnode.stop("base")
+
+    lease = auditor_id("base")
+    await pnode.serve(lease, base="", audits="base", vocabulary=256).until("ready")
+    broken = replace(honest, constraint=replace(DIGITS, grammar="start: x"))
+    refusal, contradiction, tokens = await asyncio.gather(audit(broken), audit(lie), audit(honest))
+    assert "unknown name" in refusal
+    assert (contradiction[0], tokens) == (honest.tokens[0], honest.tokens)
+    with pytest.raises(Unavailable, match="only audits"):
+        await pnode.answer(lease)
+    await pnode.stop(lease)
