@@ -89,3 +89,9 @@ def test_a_split_and_its_spares_count_each_others_load():
 @pytest.mark.parametrize("speed", [-1.0, math.nan])
 def test_an_invalid_prefill_speed_counts_as_unknown(speed):
     assert route(Router(), request(1, 500), [replica("odd", prefill_per_s=speed), A]) == "a"
+
+
+@pytest.mark.parametrize(("pipeline", "speedup", "expected"), [(b"p", 2.0, "b"), (b"p", 1.2, "a"), (b"", 2.0, "a")])
+def test_only_a_much_faster_split_of_untrusted_pnodes_is_preferred_to_a_trusted_replica(pipeline, speedup, expected):
+    speeds = {"prefill_per_s": speedup * A.prefill_per_s, "tokens_per_s": speedup * A.tokens_per_s}
+    assert route(Router(), request(1, 500), (A, replace(B, audited=True, pipeline=pipeline, **speeds))) == expected

@@ -290,7 +290,8 @@ class Answers:
                     if replica.audited and chunk.finish:
                         response.accept_finish(chunk)
                 except ProtocolError:
-                    self._replicas.reject(replica)
+                    if not replica.pipeline:  # A split may have no substitute, so it only gets the usual backoff.
+                        self._replicas.reject(replica)
                     if len(response.tokens) > accepted:  # Only the finish is refused.
                         yield replace(chunk, finish="")
                     raise

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import UNTRUSTED_SPLIT_GAIN
 
 _TYPICAL_TOKENS = 100
 """Assumed length of a completion whose ``max_tokens`` is larger."""
@@ -120,6 +121,8 @@ class Router:
             seconds = max(loads[host].finish_s(replica, ask, cached) for host in _hosts(replica))
             if continues and cached == longest:
                 seconds /= _MUCH_BUSIER
+            if replica.audited and replica.pipeline:  # Beside a trusted replica, it only exists for its speed.
+                return replica.waiting > 0, False, UNTRUSTED_SPLIT_GAIN * seconds
             return replica.waiting > 0, replica.audited, seconds
 
         return min(replicas, key=rank)

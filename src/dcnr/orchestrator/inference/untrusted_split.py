@@ -19,7 +19,7 @@ from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.splitting import Split, divide, same_stages, split_at, stage_ends, stage_rooms
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import auditor_id
+from dcnr.protocol.inference import UNTRUSTED_SPLIT_GAIN, auditor_id
 from dcnr.training.recipe import SIGNED_TOKENS, STREAMED_AUDITS
 from dcnr.trust.stages import REFUSED
 
@@ -98,7 +98,7 @@ class UntrustedSplits:
 
     def proves_faster(self, split: Replica, trusted: Iterable[Replica]) -> bool:
         """Whether a running split decodes faster than all ``trusted`` replicas. If not, announced speeds are ignored for a while."""
-        if all(split.tokens_per_s > self._effects.limits.split_gain * one.tokens_per_s for one in trusted):
+        if all(split.tokens_per_s > UNTRUSTED_SPLIT_GAIN * one.tokens_per_s for one in trusted):
             return True
         self._boasted_until = self._effects.now + _MEMORY_S
         return False
