@@ -56,6 +56,7 @@ def test_untrusted_pnodes_sign_their_stages_and_a_spare_takes_exactly_the_exclud
     pipeline = Pipeline.from_bytes(order.pipeline)
     assert (replica.audited, replica.pipeline, replica.serving) == (True, order.pipeline, pipeline.id)
     assert pipeline.hosts == ("a", "b", "c")
+    assert "signed stages on a, b, c" in club.models.comparisons()[0].reason
     assert pipeline.ends == tuple(accumulate(len(part.vnodes) for part in order.parts))
     assert pipeline.layout == layout_digest(vnode for part in order.parts for vnode in part.vnodes)
     club.effects.nodes[PeerId("b")].quarantine = "it has lied"

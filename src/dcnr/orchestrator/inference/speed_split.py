@@ -48,6 +48,8 @@ class SpeedSplit:
         self._filled = False
         """Whether the split is computing a long prefill."""
         self._reason = "the first comparison is still to come"
+        self._signing = ""
+        """The PNodes of the model's split with untrusted stages, for the explanation."""
         self._forecasts: list[m.ReplicaForecast] = []
         self._lengths = self._compared_lengths = ASSUMED_LENGTHS
         self._reported: dict[str, RequestLengths] = {}
@@ -72,9 +74,14 @@ class SpeedSplit:
 
     def comparison(self, name: str) -> m.SplitComparison:
         """The newest decision, for clients that follow the model as ``name``."""
+        reason = self._reason if self._replica is None or self._replica.ready else "its stages are loading"
+        if reason and self._signing:
+            reason += (
+                f". It runs in signed stages on {self._signing}, because the trusted PNodes were too small or too slow"
+            )
         return m.SplitComparison(
             names=(self._weights.name, name),
-            reason=self._reason if self._replica is None or self._replica.ready else "its stages are loading",
+            reason=reason,
             prompt_tokens=self._compared_lengths.prompt,
             completion_tokens=self._compared_lengths.completion,
             forecasts=tuple(self._forecasts),
@@ -87,6 +94,7 @@ class SpeedSplit:
         if self._replica and (problem := self._refresh(self._replica) or self._unfit(self._replica, spares, excluded)):
             self.undo(problem)
         self._observe([*spares, *self.offered()])
+        self._signing = next((", ".join(host[:12] for host in one.hosts) for one in others if one.pipeline), "")
         if obstacle := self._obstacle(spares, batch_job=batch_job):
             self.undo(obstacle)
             self._reason, self._confirmed_at, self._forecasts = obstacle, effects.now, []
