@@ -427,10 +427,10 @@ class Limits:
     stage_silence_s: float = 10.0
     """Deadline for a step of another inference pipeline stage. Then its PNode counts as lost, and all stages restart elsewhere."""
     response_audit_share: float = 0.1
-    """Share of the inference responses of untrusted PNodes that is audited. An audit costs about a prefill, and a response is wrong as a
+    """Least share of the inference responses of untrusted PNodes that is audited. An audit costs about a prefill, and a response is wrong as a
     whole or not at all, so a PNode that always lies is found after ten responses on average."""
-    max_response_audits: int = 16
-    """Most inference responses that wait for an audit, each with its text in memory. Further ones are not audited."""
+    max_response_audits: int = 64
+    """Most inference responses of each priority that wait for an audit, each with its text in memory. Further ones are not audited."""
     audit_yield_s: float = 20.0
     """Time for which an audit in a whole replica's engine gives way to people's requests. Then it runs beside them."""
     response_finish_s: float = 600.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
@@ -114,6 +115,9 @@ class Roster(dict[PeerId, Node]):
         """FLOP that each PNode has computed in completed steps, for display. It outlasts restarts of the PNode."""
         self.computed_for: dict[SessionId, set[PeerId]] = {}
         """The PNodes that have computed in completed steps of each session, for the provenance of its releases."""
+        self.responses_reported, self.responses_checked = Counter[PeerId](), Counter[PeerId]()
+        self.responses_passed = Counter[PeerId]()
+        """Number of each PNode's responses to other members that have passed an audit since its last wrong one."""
         self.parted: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes of which one is wrong, but an audit could not say which, with the time until which placement keeps them apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}
@@ -167,7 +171,8 @@ class Roster(dict[PeerId, Node]):
 
     def forget(self, peer: PeerId) -> None:
         """Drop a PNode that has long been gone. It stays in :attr:`computed_for`."""
-        for by_peer in (self, self.computed, self._lost_at, self._doubted):
+        responses = self.responses_reported, self.responses_checked, self.responses_passed
+        for by_peer in (self, self.computed, *responses, self._lost_at, self._doubted):
             by_peer.pop(peer, None)
 
     def doubt(self, peer: PeerId) -> None:

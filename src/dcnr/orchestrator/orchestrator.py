@@ -179,7 +179,7 @@ class OrchestratorMachine:
             self._response_audits = ResponseAudits(
                 self._effects,
                 self._auditors,
-                self._models,
+                self._models.audits,
                 self._admissions,
                 self._distrust,
                 self._role.response_contradicted,
@@ -235,6 +235,7 @@ class OrchestratorMachine:
             models=self._models,
             draws=self._draws,
             distrust=self._distrust,
+            ledger=self._ledger,
             admissions=self._admissions,
             operators=self._operators,
             response_audits=self._response_audits,
@@ -392,8 +393,7 @@ class OrchestratorMachine:
                     self._admissions.heard(peer, message)
                 return
             case m.AnswerAudited():
-                if self._response_audits is not None:
-                    self._response_audits.heard(peer, message)
+                self._models.audits.heard(peer, message)
                 return
             case _:
                 pass
@@ -496,5 +496,6 @@ class OrchestratorMachine:
             idle=self._pnodes.idle(peer),
             group_idle=self._pnodes.idle(peer, group=True),
             features=tuple(FEATURES),
+            unaudited=self._models.unaudited(),
             splits=self._models.comparisons(),
         )

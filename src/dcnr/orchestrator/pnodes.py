@@ -458,6 +458,8 @@ class PNodes:
             quarantine_s=self.ledger.left_s(peer) if self.ledger is not None else 0.0,
             distrust=distrust.REASON if distrust_s else "",
             distrust_s=distrust_s,
+            responses_reported=self.effects.nodes.responses_reported[peer],
+            responses_checked=self.effects.nodes.responses_checked[peer],
             operator=node.operator,
             untrusted=excluded or not trusts(self.effects, node),
             excluded=excluded,

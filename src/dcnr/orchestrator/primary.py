@@ -12,7 +12,8 @@ from dcnr.orchestrator.community.charter_log import CharterLog, StoredCharters
 from dcnr.orchestrator.community.distrust import LEDGER_PREFIX
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.homes import Homes
-from dcnr.orchestrator.inference.audits import Contradiction
+from dcnr.orchestrator.inference.findings import Finding
+from dcnr.orchestrator.inference.withheld import WithheldFindings
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.role import DefaultAnswer, Parts
 from dcnr.protocol import messages as m
@@ -35,6 +36,10 @@ class PrimaryRole:
     def attach(self, parts: Parts) -> None:
         self._parts = parts
         self._homes = Homes(parts.effects, parts.sessions, parts.clients.releases)
+        if (audits := parts.response_audits) is not None and parts.ledger is not None:
+            votes = parts.clients.people.voting.votes
+            audits.withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, votes, audits.publish)
+            parts.ledger.on_read = audits.withheld.ledger_read
 
     def begin(self) -> None:
         parts = self._parts
@@ -64,9 +69,7 @@ class PrimaryRole:
         """A replica that only standbys use gives way to those of the store's orchestrators."""
         return replica.preemptible
 
-    def response_contradicted(self, contradiction: Contradiction) -> Sha256:
+    async def response_contradicted(self, finding: Finding) -> Sha256:
         """Quarantines the PNode if the audit has proven it wrong."""
-        if not contradiction.proven:
-            return Sha256("")
         assert self._parts.response_audits is not None
-        return self._parts.response_audits.accuse(contradiction)
+        return await self._parts.response_audits.accuse(finding)

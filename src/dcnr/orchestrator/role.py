@@ -18,9 +18,11 @@ from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.charter_log import CharterLog
 from dcnr.orchestrator.community.distrust import Distrust
+from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.audits import Contradiction, ResponseAudits
+from dcnr.orchestrator.inference.audits import ResponseAudits
+from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -45,6 +47,7 @@ class Parts:
     models: ServedModels
     draws: AuditDraws
     distrust: Distrust
+    ledger: StoredLedger | None
     admissions: Admissions | None
     operators: Operators | None
     response_audits: ResponseAudits | None
@@ -84,5 +87,5 @@ class Role(HostingReports, Protocol):
     def may_preempt(self, replica: m.ServingState) -> bool:
         """Whether a PNode would end this replica to make room for one that this orchestrator places."""
 
-    def response_contradicted(self, contradiction: Contradiction) -> Sha256:
+    async def response_contradicted(self, finding: Finding) -> Sha256:
         """Acts on an audit that has contradicted an inference response. Returns the id of the evidence; '' = nobody was accused."""

@@ -55,7 +55,9 @@ class ReportAnswer(Message):
     required: bool = False
     """Whether the completion is always audited, and before others, because a person waits for that."""
     ballot: str = ""
-    """Id of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
+    """Number of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
+    reporter: str = ""
+    """The calling member, which the server fills in. Members take turns in the queue of audits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

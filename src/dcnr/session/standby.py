@@ -3,7 +3,7 @@
 ::
 
     standby/queue/finding/<id>.<peer>
-                                   an audit that has contradicted an untrusted PNode: release, precision, receipts
+                                   an audit that has contradicted an untrusted PNode: release, precision, ballot, receipts
     standby/queue/retract/<id>     a withdrawal: person, id
     standby/queue/submit/<id>      a submission: person, id, example, unix_s
     standby/blocked/<sha256>       a personal key that the standby's operator has blocked

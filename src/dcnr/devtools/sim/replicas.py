@@ -33,7 +33,7 @@ _SLOTS: Final = 2
 
 def receipt(process: Process, request: m.Ask, tokens: Sequence[int]) -> ResponseReceipt:
     """Return the unsigned receipt of a PNode's response."""
-    return ResponseReceipt.of(request, process.peer, SERVING_CLASS, VOCABULARY, tokens)
+    return ResponseReceipt.of(request, process.peer, SERVING_CLASS, 0, tokens)
 
 
 def signed(receipt: ResponseReceipt) -> m.Signed:
@@ -185,7 +185,7 @@ class ServingProcesses:
                 self.end(process, replica, f"{lost} with another pipeline stage of the model does not answer")
                 raise Unavailable(_ENDED)
             token = next_token(replica.model.name, text, request.sampling.seed)
-            return (token,), m.TokenSignature(vocabulary=VOCABULARY)
+            return (token,), m.TokenSignature()
         for step in replica.stage.schedule(nonce, request, text, self._world.random):
             if replica.stalled or (output := self._run_stages(replica, step)) is None:
                 replica.stalled = True

@@ -1,60 +1,57 @@
-"""Audits of inference: other PNodes resample a random share of the responses of untrusted PNodes.
+"""Audits of inference: other PNodes resample the responses of untrusted PNodes, a random share always and the others while they are idle.
 
-Clients report the signed receipts, and only then are responses drawn for an audit, so no PNode can predict it. The rule is that of training
-(:func:`dcnr.trust.verdict.decided`), and so are the consequences: quarantine, and evidence that everybody can check.
+Clients report the signed receipts, and only then are responses drawn for an audit, so no PNode can predict it. The consequences are those of
+training: distrust, quarantine, and evidence that everybody can check.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 
-from dcnr.errors import ProtocolError
+from dcnr.errors import ProtocolError, UsageError
 from dcnr.flow import Asked, Flow
-from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256, sha256_of
-from dcnr.machine import Instant
+from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
 from dcnr.membership.identity import peer_of
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.audit_queue import AuditQueue, Priority, QueuedAudit
+from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
+from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
-from dcnr.orchestrator.inference.models import ServedModels
-from dcnr.orchestrator.inference.replicas import ReplicaSet
+from dcnr.orchestrator.inference.withheld import WithheldFindings
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import FINGERPRINT_DIGITS
-from dcnr.training.recipe import MIN_TOKENS
+from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, VERDICT_POLL_S, WRONG
 from dcnr.trust.ledger import SettledWork
-from dcnr.trust.responses import ResponseReceipt, WrongResponse, first_wrong
-from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED, decided
+from dcnr.trust.responses import ResponseReceipt, WrongResponse
+from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
 
 AUDITORS_MOST = 4
 """Number of auditors after whose disagreement an audit ends without a result."""
+NEWCOMER_RESPONSES = 10
+"""Number of responses that must have passed their audits before a PNode's further ones are only sampled."""
+VOTE_NUMBER = re.compile("[0-9]{0,9}")
+_ATTEMPTS = 3
+"""Number of times that one auditor is asked for a response. Its process may have restarted."""
+_VERDICT_TTL_S = 30.0
+"""Time for which the verdict of a finished audit is kept for the client's next poll."""
 _SESSION_ID_DIGITS = 32
 """Digits of a response's id that stand for a session's id in the ledger."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Resampled:
-    """An auditor's signed receipt, with the tokens that it has resampled."""
+@dataclass(slots=True, kw_only=True)
+class _Audit:
+    """A running audit, with the long polls that wait for its verdict."""
 
-    receipt: ResponseReceipt
-    signed: m.Signed
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Contradiction:
-    """An inference response for which at least one auditor has resampled other tokens."""
-
-    response: ResponseReceipt
-    signed: m.Signed
-    """The receipt of the response, as its PNode has signed it."""
-    results: tuple[Resampled, ...]
-    """The results of all auditors, including those that agree with the response."""
-    weights: ModelVersion
-    proven: bool
-    """Whether the results suffice to accuse the PNode."""
+    finding: Finding
+    queued: QueuedAudit
+    distrust_keys: dict[PeerId, str] = field(default_factory=dict)
+    polls: list[Callable[[None], None]] = field(default_factory=list)
 
 
 class ResponseAudits:
@@ -65,243 +62,244 @@ class ResponseAudits:
         self,
         effects: Effects,
         auditors: Auditors,
-        models: ServedModels,
+        queue: AuditQueue,
         admissions: Admissions,
         distrust: Distrust,
-        contradicted: Callable[[Contradiction], Sha256],
+        contradicted: Callable[[Finding], Flow[Sha256]],
     ) -> None:
-        self._effects, self._auditors, self._models = effects, auditors, models
+        self._effects, self._auditors, self._queue = effects, auditors, queue
         self._admissions, self._distrust = admissions, distrust
         self._contradicted = contradicted
-        self._audited: set[Sha256] = set()
-        """Ids of the responses whose audits are in progress."""
-        self._asked: dict[PeerId, tuple[Sha256, Callable[[m.AnswerAudited | None], None]]] = {}
-        """Per busy auditor, the hash of the receipt that it resamples, and the callback for its reply."""
+        self.withheld: WithheldFindings | None = None
+        """The findings about ballots; ``None`` = this is a standby, which leaves them to the store."""
+        self._running: dict[Sha256, _Audit] = {}
+        self._verdicts: dict[Sha256, m.AnswerReported] = {}
+
+    # --- clients --------------------------------------------------------------------------------------------
 
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
-        """Takes a client's report of a receipt, and may start an audit. Raises :class:`ProtocolError` if the PNode has not signed it."""
-        effects, signed = self._effects, message.receipt
-        response = await self._verified(signed)
-        served, limits = self._models.served(response.serving), effects.limits
-        drawn = int(effects.draw_key(), 16) < limits.response_audit_share * 2**128
-        if (
-            drawn
-            and served is not None
-            and response.tokens
-            and not response.audit
-            and response.id not in self._audited
-            and len(self._audited) < limits.max_response_audits
-            and response.peer in effects.nodes
-            and response.peer not in effects.nodes.distrusted
-            and not effects.nodes[response.peer].quarantine
-            and not self._auditors.is_trusted(response.peer)
-        ):
-            self._audited.add(response.id)
-            effects.flows.start(self._audit(response, signed, served))
-        return m.AnswerReported()
+        """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong."""
+        if not VOTE_NUMBER.fullmatch(message.ballot):
+            raise UsageError(f"ballot: expected the number of a vote, found {message.ballot!r:.40}")
+        response = await self._verified(message.receipt)
+        verdict = self._take(response, message)
+        if not message.wait:
+            return m.AnswerReported()
+        return verdict or await self._poll(response.id)
+
+    def _take(self, response: ResponseReceipt, message: m.ReportAnswer) -> m.AnswerReported | None:
+        """Starts the audit of a response, unless it has one. Returns the verdict if that is known."""
+        id, model = response.id, self._queue.models.get(response.model)
+        if (audit := self._running.get(id)) is not None:
+            audit.finding.ballot = audit.finding.ballot or message.ballot
+            if message.required and audit.queued.priority is not Priority.REQUIRED and id not in self._verdicts:
+                self._queue.prioritize(audit.queued, Priority.REQUIRED)
+        elif id not in self._verdicts:
+            if model is None or response.audit or not response.tokens:
+                return m.AnswerReported(result=UNCHECKED, reason="it is no response of a model that is served here")
+            if all(map(self._auditors.is_trusted, response.hosts)):
+                return m.AnswerReported(result=CHECKED)
+            self._start(response, message, model)
+        return self._verdicts.get(id)
+
+    def _start(self, response: ResponseReceipt, message: m.ReportAnswer, model: AuditorSet) -> None:
+        effects, nodes = self._effects, self._effects.nodes
+        nodes.responses_reported.update(host for host in response.hosts if host in nodes)
+        drawn = int(effects.draw_key(), 16) < effects.limits.response_audit_share * 2**128
+        untrusted = [host for host in response.hosts if not self._auditors.is_trusted(host)]
+        new = any(nodes.responses_passed[host] < NEWCOMER_RESPONSES for host in untrusted)
+        priority = Priority.DRAWN if drawn or new else Priority.OPTIONAL
+        queued = QueuedAudit(
+            id=response.id,
+            receipt=message.receipt.body,
+            model=model,
+            needs=AuditNeeds.of(response),
+            priority=Priority.REQUIRED if message.required else priority,
+            reporter=message.reporter,
+        )
+        finding = Finding(response=response, signed=message.receipt, weights=model.weights, ballot=message.ballot)
+        audit = self._running[queued.id] = _Audit(finding=finding, queued=queued)
+        effects.flows.start(self._audit(audit))
+
+    async def _poll(self, id: Sha256) -> m.AnswerReported:
+        audit = self._running[id]
+
+        def wait(then: Callable[[None], None]) -> None:
+            audit.polls.append(then)
+            self._effects.after(VERDICT_POLL_S, lambda: audit.polls.pop(0)(None))
+
+        await Asked(wait)
+        # The audit goes on waiting for an auditor, but no person should.
+        obstacle = audit.queued.obstacle
+        return self._verdicts.get(id) or m.AnswerReported(result=UNCHECKED if obstacle else PENDING, reason=obstacle)
+
+    def _announce(self, audit: _Audit, result: str, reason: str = "") -> None:
+        """Gives clients the verdict on a response. The first one stays."""
+        self._verdicts.setdefault(audit.queued.id, m.AnswerReported(result=result, reason=reason))
+        for resume in audit.polls:
+            resume(None)
 
     async def _verified(self, signed: m.Signed) -> ResponseReceipt:
-        """Parses a receipt. Raises :class:`ProtocolError` unless its PNode has signed it."""
+        """Parses a receipt. Raises :class:`ProtocolError` unless its PNode and all stages have signed it."""
         response = ResponseReceipt.from_bytes(signed.body)
         response.check(signed, self._effects.verify)
-        if peer_of(signed.key) != response.peer:  # Ids of the first release do not follow from the key.
-            key, _ = await self._admissions.member(response.peer)
-            if key != signed.key.hex():
-                raise ProtocolError(f"PNode {response.peer[:12]} has another key")
+        stages = zip(response.hosts, response.stages.statements, strict=True) if response.stages else ()
+        for peer, statement in ((response.peer, signed), *stages):
+            if peer_of(statement.key) != peer:  # Ids of the first release do not follow from the key.
+                key, _ = await self._admissions.member(peer)
+                if key != statement.key.hex():
+                    raise ProtocolError(f"PNode {peer[:12]} has another key")
         return response
 
-    async def accept_finding(
-        self, receipts: Sequence[m.Signed], weights: ModelVersion, certifies: Callable[[PeerId], Flow[bool]]
-    ) -> None:
-        """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: its own, and then the auditors'.
-        Distrusts it if they decide nothing, but a trusted auditor contradicts it. Otherwise raises :class:`ProtocolError`."""
-        response, results = await self._verified(receipts[0]), dict[PeerId, Resampled]()
-        for signed in receipts[1 : 1 + AUDITORS_MOST]:
-            auditor = (await self._verified(signed)).peer
-            if auditor == response.peer:
-                continue
-            reply = m.AnswerAudited(answer=response.id, receipt=(signed,))
-            if (result := self._check_reply(response, auditor, reply)) is not None:
-                results[auditor] = result
-        trusted = [auditor for auditor in results if await certifies(auditor)]
-        same_model = weights.id[:FINGERPRINT_DIGITS] == response.serving[:FINGERPRINT_DIGITS]
-        verdict = _verdict(response, list(results.values()), trusted.__contains__)
-        if not same_model or verdict == PASSED or not _differing(response, (results[peer] for peer in trusted)):
-            raise ProtocolError(f"the receipts do not prove that PNode {response.peer[:12]} was wrong")
-        if verdict != FAILED:
-            self._auditors.suspect(response.peer)
-            await self._distrust.begin(response.peer, response.id)
-        elif not self._auditors.has_failed(response.peer, _session_of(response)):
-            contradiction = Contradiction(
-                response=response, signed=receipts[0], results=tuple(results.values()), weights=weights, proven=True
-            )
-            self.accuse(contradiction)
+    # --- one audit ------------------------------------------------------------------------------------------
 
-    def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
-        """Passes an auditor's result, or refusal, to the audit that waits for it."""
-        if peer in self._asked and self._asked[peer][0] == message.answer:
-            self._asked[peer][1](message)
+    async def _audit(self, audit: _Audit) -> None:
+        finding, weights = audit.finding, audit.finding.weights
+        if evader := finding.evader:
+            reason = "has signed another vocabulary than that of the model"
+            await self._exclude(audit, evader, reason)
+            reason = f"it {reason}"
+        else:
+            pinned = [] if weights.source.session is None else weights.source.session.commits.held
+            pinned.append(weights.step)
+            reason = await self._ask_auditors(audit)
+            pinned.remove(weights.step)
+        self._announce(audit, CHECKED if finding.verdict == PASSED else UNCHECKED, reason)
+        await self._conclude(audit, reason)
+        del self._running[audit.queued.id]
+        self._effects.after(_VERDICT_TTL_S, partial(self._verdicts.__delitem__, audit.queued.id))
 
-    async def _audit(self, response: ResponseReceipt, signed: m.Signed, served: ReplicaSet) -> None:
-        is_trusted, results = self._auditors.is_trusted, list[Resampled]()
-        asked, distrust_key = [response.peer], ""
-        while not (result := _verdict(response, results, is_trusted)):
-            auditor = await self._find_auditor(response, served, asked, disputed=bool(distrust_key))
-            if auditor is None:
-                break
-            asked.append(auditor)
-            if (computed := self._check_reply(response, auditor, await self._resample(auditor, signed.body))) is None:
+    async def _ask_auditors(self, audit: _Audit) -> str:
+        """Asks one auditor after another until they decide. Returns why the last one has given no result, or ''."""
+        finding, queued, nodes = audit.finding, audit.queued, self._effects.nodes
+        failures = Counter[PeerId]()
+        while not finding.verdict and len(finding.results) < AUDITORS_MOST:
+            if failures.total() >= _ATTEMPTS * AUDITORS_MOST or any(map(self._is_quarantined, finding.contradicted)):
+                return queued.refusal
+            if isinstance(outcome := await self._queue.ask(queued), str):
+                return outcome
+            auditor, reply = outcome
+            trusted = self._auditors.is_trusted(auditor)
+            counts = reply.receipt and (trusted or queued.disputed)
+            if (result := finding.add(auditor, reply.receipt[0], trusted=trusted) if counts else None) is None:
+                queued.refusal = (
+                    f"PNode {auditor[:12]} has not audited it: {reply.reason or 'its receipt is invalid':.200}"
+                )
+                failures[auditor] += 1
+                if failures[auditor] == _ATTEMPTS:
+                    queued.excluded.add(auditor)
+                await self._effects.pause(self._effects.limits.resend_after_s)
                 continue
-            results.append(computed)
-            if not distrust_key and first_wrong(response, computed.receipt) >= 0:
-                # The PNode gets no requests until this is decided.
-                distrust_key = await self._distrust.begin(response.peer, response.id)
-        self._audited.discard(response.id)
-        evidence, reason = Sha256(""), ""
-        if distrust_key and result != PASSED:
-            contradiction = Contradiction(
-                response=response,
-                signed=signed,
-                results=tuple(results),
-                weights=served.weights,
-                proven=result == FAILED,
-            )
-            evidence = self._contradicted(contradiction)
-        if result == PASSED and distrust_key:
-            await self._distrust.clear(distrust_key)
-            self._auditors.suspect(*(each.receipt.peer for each in results if first_wrong(response, each.receipt) >= 0))
-        elif distrust_key and not result:
-            self._auditors.suspect(response.peer)
-            reason = "a trusted PNode has drawn other tokens, and nobody else could decide, so nobody was accused"
-        elif not result:
-            reason = "no trusted PNode of its serving class could compute it"
+            if not queued.disputed:
+                self._count(audit, passed=not result.wrong)
+            queued.excluded |= {auditor, nodes[auditor].operator} if trusted and result.wrong != auditor else {auditor}
+            if trusted and result.wrong and result.wrong not in audit.distrust_keys:
+                queued.disputed, queued.priority = True, Priority.DRAWN
+                await self._exclude(audit, result.wrong, "has computed something else than a trusted auditor")
+        return ""
+
+    def _count(self, audit: _Audit, *, passed: bool) -> None:
+        nodes = self._effects.nodes
+        hosts = [host for host in audit.finding.response.hosts if host in nodes]
+        nodes.responses_checked.update(hosts)
+        if passed and audit.queued.reporter not in hosts:  # No newcomer proves itself with its own requests.
+            nodes.responses_passed.update(hosts)
+
+    def _is_quarantined(self, peer: PeerId) -> bool:
+        return peer in self._effects.nodes and bool(self._effects.nodes[peer].quarantine)
+
+    async def _exclude(self, audit: _Audit, peer: PeerId, fault: str) -> None:
+        """Distrusts a PNode, and then tells clients that its response is wrong."""
+        audit.queued.excluded.add(peer)
+        audit.distrust_keys[peer] = await self._begin_distrust(audit.finding, peer)
+        self._announce(audit, WRONG, f"PNode {peer[:12]} {fault}")
+
+    async def _begin_distrust(self, finding: Finding, peer: PeerId) -> str:
+        self._effects.nodes.responses_passed.pop(peer, None)
+        key = await self._distrust.begin(peer, finding.response.id)
+        if finding.ballot and self.withheld is not None:
+            await self.withheld.exclude(finding.ballot, peer, finding.response.id)
+        return key
+
+    async def _conclude(self, audit: _Audit, reason: str) -> None:
+        finding, verdict, evidence = audit.finding, audit.finding.verdict, Sha256("")
+        accused = proof.accused if verdict == FAILED and (proof := finding.evidence) else ""
+        if finding.contradicted and verdict != PASSED:
+            evidence = await self._contradicted(finding)
+        if verdict:
+            for peer, key in audit.distrust_keys.items():
+                if peer != accused:
+                    if finding.ballot and self.withheld is not None:
+                        self.withheld.readmit(finding.ballot, peer, audit.queued.id)
+                    await self._distrust.clear(key)
+            self._auditors.suspect(*(auditor for auditor, each in finding.results.items() if each.wrong != accused))
+        elif finding.contradicted:
+            self._auditors.suspect(*finding.contradicted)
+            reason = "a trusted PNode has got another result, and nobody else has decided, so nobody was accused"
+        if finding.ballot or (audit.queued.priority is Priority.OPTIONAL and not audit.distrust_keys):
+            return  # The order of a ballot's audits could tell its answers apart, and optional audits would flood the event log.
         data = {
-            "peer": response.peer,
-            "model": served.weights.name,
-            "result": result or UNAUDITED,
-            "auditors": [each.receipt.peer for each in results],
+            "peer": accused or next(iter(audit.distrust_keys), finding.response.peer),
+            "model": finding.weights.name,
+            "result": verdict or UNAUDITED,
+            "auditors": list(finding.results),
             "reason": reason,
             "evidence": evidence,
         }
         self._effects.emit("answer_audited", None, data)
 
-    def accuse(self, contradiction: Contradiction) -> Sha256:
-        """Quarantines the PNode whose response is proven wrong. Returns the id of the evidence."""
-        response, weights = contradiction.response, contradiction.weights
-        others = _differing(response, contradiction.results)
-        states = weights.manifest.states
-        wrong = WrongResponse(
-            receipt=contradiction.signed,
-            auditors=others,
-            definition=weights.definition,
-            rewrites=weights.source.record.rewrites,
-            precision=weights.precision,
-            source=weights.source.id,
-            states=weights.states,
-        )
-        size_bytes = sum(state.size_bytes for state in states.values())
-        evidence = self._auditors.archive.keep_answer(wrong, weights.source.id, size_bytes)
+    # --- accusations ----------------------------------------------------------------------------------------
+
+    async def accept_finding(
+        self,
+        receipts: Sequence[m.Signed],
+        weights: ModelVersion,
+        ballot: str,
+        certifies: Callable[[PeerId], Flow[bool]],
+    ) -> None:
+        """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: the response's, and then the auditors'.
+        Distrusts it if they decide nothing, but a trusted auditor contradicts it. Otherwise raises :class:`ProtocolError`."""
+        response = await self._verified(receipts[0])
+        finding = Finding(response=response, signed=receipts[0], weights=weights, ballot=ballot)
+        for signed in receipts[1 : 1 + AUDITORS_MOST]:
+            auditor = (await self._verified(signed)).peer
+            finding.add(auditor, signed, trusted=await certifies(auditor))
+        valid = response.model == weights.id and not response.audit and VOTE_NUMBER.fullmatch(ballot)
+        if not valid or finding.verdict == PASSED or not finding.contradicted:
+            raise ProtocolError(f"the receipts do not prove that PNode {response.peer[:12]} was wrong")
+        if finding.verdict == FAILED:
+            await self.accuse(finding)
+            return
+        for peer in finding.contradicted:
+            self._auditors.suspect(peer)
+            await self._begin_distrust(finding, peer)
+
+    async def accuse(self, finding: Finding) -> Sha256:
+        """Quarantines the PNode that a finding proves wrong, for a ballot after its vote. Returns the id of the published evidence, or ''."""
+        if (evidence := finding.evidence) is None:
+            return Sha256("")
+        size_bytes = sum(state.size_bytes for state in finding.weights.manifest.states.values())
+        if not finding.ballot:
+            return self.publish(evidence, size_bytes)
+        assert self.withheld is not None
+        await self.withheld.keep(finding.ballot, evidence, size_bytes)
+        return Sha256("")
+
+    def publish(self, evidence: WrongResponse, size_bytes: int) -> Sha256:
+        """Quarantines the accused PNode, and returns the id of the evidence; '' = it is quarantined, or has been for this response."""
+        session = SessionId(f"{SERVING}{evidence.answer.id[:_SESSION_ID_DIGITS]}")
+        if self._is_quarantined(evidence.accused) or self._auditors.has_failed(evidence.accused, session):
+            return Sha256("")
         work = SettledWork(
-            peer=response.peer,
-            session=_session_of(response),
+            peer=evidence.accused,
+            session=session,
             instance=Instance(0),
             first=1,
             last=1,
             flops=0,
             result=FAILED,
-            auditors=tuple(ResponseReceipt.from_bytes(other.body).peer for other in others),
-            evidence=evidence,
+            auditors=tuple(other.peer for other in evidence.others),
+            evidence=self._auditors.archive.keep_answer(evidence, SessionId(evidence.source), size_bytes),
         )
         self._auditors.settle([work])
-        return evidence
-
-    # --- auditors -------------------------------------------------------------------------------------------
-
-    async def _find_auditor(
-        self, response: ResponseReceipt, served: ReplicaSet, asked: Sequence[PeerId], *, disputed: bool
-    ) -> PeerId | None:
-        """Waits for an idle auditor with the model. The first must be trusted; in a dispute any PNode of a further operator, or of none,
-        will do."""
-        effects, nodes = self._effects, self._effects.nodes
-        if len(asked) > AUDITORS_MOST:
-            return None
-        operators = {nodes[peer].operator for peer in asked if peer in nodes} - {""}
-        needed = {MIN_TOKENS} if response.min_tokens else set()
-        needed |= {response.constraint.feature} if response.constraint else set()
-
-        def suits(peer: PeerId, node: Node) -> bool:
-            trusted = node.operator not in operators if node.operator else disputed
-            able = needed.issubset(node.capabilities.features)
-            if not (trusted and able and node.available) or peer in asked or peer in nodes.distrusted:
-                return False
-            return served.weights.need.context_on(node, effects) >= len(response.prompt) + len(response.tokens)
-
-        end, loading = Instant(effects.awake + effects.limits.auditor_patience_s), False
-        while True:
-            suitable = [peer for peer, node in nodes.items() if suits(peer, node)]
-            having = [peer for peer in suitable if _serves(nodes[peer], response)]
-            if free := [peer for peer in having if peer not in self._asked]:
-                return min(free, key=lambda peer: (not nodes[peer].operator, peer))
-            if effects.reached(end):
-                return None
-            if not having and not loading and self._models.served(response.serving) is served:
-                loading = served.load_another(suitable)
-            await effects.pause(effects.limits.heartbeat_interval_s)
-
-    def _resample(self, auditor: PeerId, receipt: bytes) -> Asked[m.AnswerAudited | None]:
-        """Sends a receipt to an auditor, and waits for the reply; ``None`` = the deadline has passed."""
-
-        def ask(then: Callable[[m.AnswerAudited | None], None]) -> None:
-            def over(reply: m.AnswerAudited | None) -> None:
-                if self._asked.get(auditor) == running:
-                    del self._asked[auditor]
-                    then(reply)
-
-            running = self._asked[auditor] = sha256_of(receipt), over
-            self._effects.send(auditor, m.AuditAnswer(receipt=receipt))
-            self._effects.after(self._effects.limits.audit_silence_s, lambda: over(None))
-
-        return Asked(ask)
-
-    def _check_reply(
-        self, response: ResponseReceipt, auditor: PeerId, reply: m.AnswerAudited | None
-    ) -> Resampled | None:
-        """Verifies an auditor's reply; ``None`` = it is not a valid resampling of this response."""
-        if reply is None or not reply.receipt:
-            return None
-        signed = reply.receipt[0]
-        try:
-            receipt = ResponseReceipt.from_bytes(signed.body)
-            receipt.check(signed, self._effects.verify)
-        except ProtocolError:
-            return None
-        same = receipt.serving_class == response.serving_class and len(receipt.tokens) == len(response.tokens)
-        belongs = (receipt.peer, receipt.audit, receipt.vocabulary) == (auditor, response.id, response.vocabulary)
-        return Resampled(receipt=receipt, signed=signed) if same and belongs else None
-
-
-def _verdict(response: ResponseReceipt, results: Sequence[Resampled], is_trusted: Callable[[PeerId], bool]) -> str:
-    return decided(
-        results,
-        lambda each: first_wrong(response, each.receipt) >= 0,
-        lambda each, other: each.receipt.tokens == other.receipt.tokens,
-        lambda each: is_trusted(each.receipt.peer),
-    )
-
-
-def _differing(response: ResponseReceipt, results: Iterable[Resampled]) -> tuple[m.Signed, ...]:
-    """Returns the receipts of the auditors that have sampled other tokens than the response has."""
-    return tuple(each.signed for each in results if first_wrong(response, each.receipt) >= 0)
-
-
-def _session_of(response: ResponseReceipt) -> SessionId:
-    """Returns the id under which the ledger records the audit of a response."""
-    return SessionId(f"{SERVING}{response.id[:_SESSION_ID_DIGITS]}")
-
-
-def _serves(node: Node, response: ResponseReceipt) -> bool:
-    """Whether a PNode has a ready replica of the response's model, in the same serving class."""
-    return any(
-        (state.serving, state.serving_class, state.state) == (response.serving, response.serving_class, "ready")
-        for state in node.servings
-    )
+        return work.evidence

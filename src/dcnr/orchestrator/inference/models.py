@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -20,6 +20,7 @@ from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.rules import validates_responses
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.audit_queue import AuditQueue
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.precision import default_precision
@@ -54,6 +55,8 @@ class _Subscription:
     """The request ids of the subscribers that are batch jobs, each with the number of replicas that it has asked for."""
     preemptible: set[int] = field(default_factory=set)
     """The request ids of the subscribers that only keep the model loaded."""
+    older: set[int] = field(default_factory=set)
+    """The request ids of the subscribers that neither ask for signed tokens nor wait for verdicts."""
 
     @property
     def sets(self) -> list[ReplicaSet]:
@@ -69,6 +72,7 @@ class ServedModels:
         self._subscriptions: dict[tuple[str, str], _Subscription] = {}
         self._served: dict[str, ReplicaSet] = {}
         """Replica sets by the id of their model version. Several names may mean the same release or checkpoint."""
+        self.audits = AuditQueue(effects, self._served)
         self._former: dict[str, FormerSplit] = {}
         self._timer_set = False
         """Whether the next regular :meth:`reconcile` is scheduled."""
@@ -106,6 +110,8 @@ class ServedModels:
                 self._effects.flows.start(self._renew(subscription, find))
         subscription = self._subscriptions[key]
         subscription.followers[request] = None
+        if not message.validates:
+            subscription.older.add(request)
         if message.replicas > 0:
             subscription.batch_jobs[request] = message.replicas
         if message.preemptible:
@@ -137,6 +143,7 @@ class ServedModels:
         self._resolving.discard(request)
         for key, subscription in list(self._subscriptions.items()):
             subscription.preemptible.discard(request)
+            subscription.older.discard(request)
             batch_job = subscription.batch_jobs.pop(request, 0)
             if subscription.followers.pop(request, self) is not self and not subscription.followers:
                 del self._subscriptions[key]
@@ -157,9 +164,10 @@ class ServedModels:
         """The decision on a split for speed, for each name that clients follow."""
         return tuple(each.served.speed_split.comparison(each.name) for each in self._subscriptions.values())
 
-    def served(self, id: str) -> ReplicaSet | None:
-        """The replica set of the model version with this id."""
-        return self._served.get(id)
+    def unaudited(self) -> tuple[m.UnauditedModel, ...]:
+        """The models with untrusted replicas that nothing can audit."""
+        reasons = {served.weights.name: served.unaudited for served in self._served.values() if served.unaudited}
+        return tuple(m.UnauditedModel(name=name, reason=reason) for name, reason in reasons.items())
 
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
@@ -290,6 +298,8 @@ class ServedModels:
                 subscription.next.inherited_load = subscription.served.load
         for served in list(self._served.values()):
             served.reconcile()
+        if self._effects.community is not None:
+            self.audits.reconcile()
         for subscription in self._subscriptions.values():
             newer = subscription.next
             # Without memory for both, the old weights have to go first, when they have no requests. They stay if the new ones cannot be
@@ -318,7 +328,7 @@ class ServedModels:
         nodes = self._effects.nodes
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         validate = validates_responses(self._effects)
-        coarse = weights.id, reason, tuple(map(_coarse, replicas)), distrusted, validate
+        coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted, validate
         loads = tuple((one.open, one.prefill_tokens, one.tokens_per_s, one.prefill_per_s) for one in replicas)
         for request, sent in subscription.followers.items():
             routes = len(replicas) > 1 and not (
@@ -343,9 +353,12 @@ class ServedModels:
                 replicas=replicas,
                 reason=reason,
                 distrusted=distrusted,
+                unaudited=served.unaudited,
                 validate=validate,
             )
-            self._effects.respond(request, update, last=False)
+            self._effects.respond(
+                request, _for_older_client(update) if request in subscription.older else update, last=False
+            )
 
     def _replica(self, peer: PeerId, replica: Replica) -> m.Replica:
         node, state = self._effects.nodes[peer], replica.state
@@ -370,6 +383,15 @@ class ServedModels:
             later_stages=tuple(replica.hosts)[1:],
             pipeline=replica.pipeline,
         )
+
+
+def _for_older_client(update: m.Replicas) -> m.Replicas:
+    """Hides the replicas whose responses an older client could not have audited, or would release before their audit."""
+    usable = tuple(one for one in update.replicas if not one.pipeline and not (one.audited and update.validate))
+    if usable or not update.replicas:
+        return replace(update, replicas=usable)
+    reason = "only untrusted PNodes serve this model, and this client or gateway is too old to have their responses checked: upgrade it"
+    return replace(update, replicas=(), reason=reason)
 
 
 def _coarse(replica: m.Replica) -> _View:

@@ -94,8 +94,10 @@ class Replica:
         pause_s = effects.limits.resend_after_s if None in states else effects.limits.serving_ttl_s / 3
         return effects.now - self.asked_at >= pause_s
 
-    def lease(self, weights: ModelVersion, *, batch_job: bool = False, preemptible: bool = False) -> None:
-        """Orders the PNodes to start the replica, or renews its lease."""
+    def lease(
+        self, weights: ModelVersion, *, batch_job: bool = False, preemptible: bool = False, audits: str = ""
+    ) -> None:
+        """Orders the PNodes to start the replica, or renews its lease. With ``audits``, it is a streaming auditor of that model."""
         effects = weights.effects
         self.asked_at = effects.now
         token = effects.token(f"objects/{weights.source.id}/read")
@@ -125,6 +127,7 @@ class Replica:
                 # In a batch job all PNodes of a machine compute at once, and threads that wait for a core are many times slower.
                 threads=effects.nodes[host].capabilities.threads if batch_job else 0,
                 preemptible=preemptible,
+                audits=audits,
             )
             effects.send(host, message)
 

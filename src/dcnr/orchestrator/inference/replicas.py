@@ -64,6 +64,8 @@ class ReplicaSet:
     _untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
+    unaudited: str = ""
+    """Why nothing can audit one of the untrusted replicas, and what would help."""
     inherited_load: int = 0
     """Number of requests on the previous model version. This set needs capacity for as many before it takes over."""
     batch_replicas: int = 0
@@ -137,6 +139,12 @@ class ReplicaSet:
         for peer in peers:
             if peer in self.effects.nodes:
                 self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
+
+    def reject(self, host: PeerId, reason: str, for_s: float) -> None:
+        """Ends the replicas on a PNode, and places none there for some time."""
+        self._failed[host] = Instant(self.effects.now + for_s), reason
+        for peer in [peer for peer, replica in self.replicas.items() if host in replica.hosts]:
+            self._dismiss(peer, reason)
 
     def yield_memory(self, peers: Collection[PeerId], *, idle: bool) -> None:
         """Keeps the split for speed off these PNodes until the next call, and all replicas if the model is ``idle``."""

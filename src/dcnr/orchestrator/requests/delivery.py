@@ -36,7 +36,7 @@ async def deliver(
                 weights = await clients.targets.for_replicas(
                     clients.releases.find(entry["release"]).id, entry["precision"]
                 )
-                await audits.accept_finding(entry["receipts"], weights, operators.certifies)
+                await audits.accept_finding(entry["receipts"], weights, entry["ballot"], operators.certifies)
         except (ProtocolError, UnknownName) as error:
             effects.emit("queued_entry_refused", None, {"reason": str(error)})
     await clients.people.deliver(entries)
@@ -53,7 +53,7 @@ def _parse(data: bytes) -> dict[str, Any]:
         if entry["do"] == FINDING:
             first, *others = map(signed_from_json, entry["receipts"])
             model = {name: str(entry[name]) for name in ("release", "precision")}
-            return {"do": FINDING, "receipts": (first, *others), **model}
+            return {"do": FINDING, "receipts": (first, *others), "ballot": str(entry.get("ballot", "")), **model}
         own = {name: str(entry[name]) for name in ("person", "id")}
         if entry["do"] == RETRACT:
             return {"do": RETRACT, **own}

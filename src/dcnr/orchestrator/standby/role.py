@@ -14,7 +14,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.orchestrator.community.charter_log import CharterLog, MirroredCharters
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.audits import Contradiction
+from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.people.queued_submissions import QueuedSubmissions
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -196,14 +196,15 @@ class StandbyRole:
     def may_preempt(self, replica: m.ServingState) -> bool:
         return False
 
-    def response_contradicted(self, contradiction: Contradiction) -> Sha256:
+    async def response_contradicted(self, finding: Finding) -> Sha256:
         """Queues the receipts as a finding for the store's orchestrator, which alone can quarantine a PNode."""
-        response, weights = contradiction.response, contradiction.weights
+        response, weights, evidence = finding.response, finding.weights, finding.evidence
+        peer = finding.contradicted[0] if evidence is None else evidence.accused
         assert weights.release is not None
-        receipts = (contradiction.signed, *(result.signed for result in contradiction.results))
-        entry = {"do": FINDING, "release": weights.release.id, "precision": weights.precision}
+        receipts = (finding.signed, *(result.signed for result in finding.results.values()))
+        entry = {"do": FINDING, "release": weights.release.id, "precision": weights.precision, "ballot": finding.ballot}
         data = json_bytes(entry | {"receipts": [signed_to_json(receipt) for receipt in receipts]})
-        self._effects.flows.start(self._effects.write(queue_key(FINDING, f"{response.id}.{response.peer}"), data))
+        await self._effects.write(queue_key(FINDING, f"{response.id}.{peer}"), data)
         return Sha256("")
 
     async def _keep_distrusting(self) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, StoreUnavailable, Unavailable
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import UNCHECKED
 from dcnr.runtime.ports import ClientCalls
 from dcnr.session.standby import BLOCKED
 from dcnr.store.standby import queue
@@ -63,7 +64,9 @@ class StandbyCalls:
                     return piece
             case m.ReportAnswer() if follower.link is not None:
                 # Both this standby and the store get the report, because only the one that has placed the replica audits it.
-                await self.machine.call(message)
+                verdict = await self.machine.call(message)
+                if isinstance(verdict, m.AnswerReported) and verdict.result not in ("", UNCHECKED):
+                    return verdict
         if not isinstance(message, m.PeopleRequest):
             return await self._routed(message, local)
         blocked = {key.removeprefix(BLOCKED) for key in await follower.mirror.list(BLOCKED)}

@@ -33,6 +33,7 @@ from dcnr.protocol.messages import (
     ModerateSubmission,
     Refusal,
     Register,
+    ReportAnswer,
     ReportStandby,
     SetDocumentDate,
     SetEncoder,
@@ -366,6 +367,8 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         message = from_proto(request)
         if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
             message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
+        if isinstance(message, ReportAnswer) and security is not None:
+            message = replace(message, reporter=security.caller(context).peer)
         # The log names whose key the caller has proven.
         if isinstance(message, AddDocument | KeepAddressing | ModerateSubmission | SetDocumentDate | SetEncoder):
             message = replace(message, by="" if security is None else security.caller(context).key.hex())

@@ -1,0 +1,251 @@
+"""Schedules the audits of responses: their order, the bounds of their queue, and the auditors that are loaded and asked for them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import IntEnum
+from functools import partial
+
+from dcnr.flow import Asked
+from dcnr.ids import PeerId, Sha256
+from dcnr.machine import Instant
+from dcnr.membership.roster import Node
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
+from dcnr.orchestrator.inference.replicas import ReplicaSet
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import AUDITOR_PREFIX
+
+BATCH_AUDITS = 16
+BATCH_TOKENS = 2048
+"""A streaming auditor that has this many tokens in flight, or :data:`BATCH_AUDITS` responses, only gets more important audits."""
+_SLOWEST_TOKENS_PER_S = 2.0
+"""Prefill speed that deadlines assume: that of a large model on one throttled core."""
+_QUEUED_S = 10.0
+"""Wait of an audit after which one more PNode loads the model."""
+OVERDUE_S = 60.0
+"""Wait after which a drawn audit ranks with the required ones, so that these cannot suppress the audit rate."""
+_LONGEST_WAIT_S = 3600.0
+"""Longest wait for auditors that are busy, or still download the weights."""
+FULL = "too many responses wait for an audit"
+
+Reply = tuple[PeerId, m.AnswerAudited] | str
+"""An auditor with its result or refusal, or the reason why no auditor was found."""
+
+
+class Priority(IntEnum):
+    REQUIRED = 0
+    """A person waits for the verdict."""
+    DRAWN = 1
+    """The response is in the audited share, is a newcomer's, or is disputed."""
+    OPTIONAL = 2
+    """Only an idle PNode audits the response."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class QueuedAudit:
+    """The scheduling state of one response's audit, which asks one auditor at a time."""
+
+    id: Sha256
+    receipt: bytes
+    model: AuditorSet
+    needs: AuditNeeds
+    priority: Priority
+    reporter: str
+    excluded: set[str] = field(default_factory=set)
+    """The PNodes and operators that are not asked any more."""
+    disputed: bool = False
+    """Whether a trusted auditor has contradicted the response. Untrusted PNodes may then audit it too."""
+    turn: int = 0
+    """The audit's round in the round robin of the members who report."""
+    queued_at: Instant = Instant(0.0)
+    deadline: Instant = Instant(0.0)
+    obstacle: str = ""
+    """Why no PNode can audit the response at the moment."""
+    refusal: str = ""
+    """Why the last auditor that failed has given no result."""
+    auditor: PeerId = PeerId("")
+    """The PNode that is recomputing the response; '' = the audit waits."""
+    linked_at: Instant = Instant(0.0)
+    """The start of the link on which the auditor was asked. The reply may be lost with it."""
+
+
+class AuditQueue:
+    """The audits that wait for an auditor or its reply. ``served`` is a live view of the replica sets, by the id of their model version."""
+
+    def __init__(self, effects: Effects, served: Mapping[str, ReplicaSet]) -> None:
+        self._effects, self._served = effects, served
+        self.models: dict[str, AuditorSet] = {}
+        self._audits: dict[QueuedAudit, Callable[[Reply], None]] = {}
+        self._timer_set = False
+
+    def ask(self, audit: QueuedAudit) -> Asked[Reply]:
+        """Has one more auditor recompute a response."""
+        return Asked(partial(self._add, audit))
+
+    def _add(self, audit: QueuedAudit, then: Callable[[Reply], None]) -> None:
+        effects, optional = self._effects, audit.priority is Priority.OPTIONAL
+        rivals = [each for each in self._audits if (each.priority is Priority.OPTIONAL) == optional]
+        own = (each.turn + 1 for each in rivals if each.reporter == audit.reporter)
+        audit.turn = max(own, default=min((each.turn for each in rivals), default=0))
+        audit.auditor, audit.queued_at = PeerId(""), effects.awake
+        audit.deadline = Instant(effects.awake + effects.limits.auditor_patience_s)
+        self._audits[audit] = then
+        self.prioritize(audit, audit.priority)
+
+    def prioritize(self, audit: QueuedAudit, priority: Priority) -> None:
+        """Sets an audit's priority. If too many of that priority wait, drops the newest one of the member who has most."""
+        audit.priority = priority
+        waiting = [each for each in reversed(self._audits) if each.priority is priority and not each.auditor]
+        if len(waiting) > self._effects.limits.max_response_audits:
+            counts = Counter(each.reporter for each in waiting)
+            self._finish(max(waiting, key=lambda each: (bool(each.obstacle), counts[each.reporter])), FULL)
+        self.reconcile()
+
+    def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
+        """Passes an auditor's result, or refusal, to the audit that waits for it."""
+        if audit := next((each for each in self._audits if (each.auditor, each.id) == (peer, message.answer)), None):
+            self._finish(audit, (peer, message))
+            self.reconcile()
+
+    def _finish(self, audit: QueuedAudit, reply: Reply) -> None:
+        # Not at once, because a verdict may reconcile the replicas, and with them this queue.
+        self._effects.after(0.0, partial(self._audits.pop(audit), reply))
+
+    # --- decisions ------------------------------------------------------------------------------------------
+
+    def reconcile(self) -> None:
+        """Sends waiting audits to auditors, loads and ends auditors, and tells each replica set whether it can be audited."""
+        effects = self._effects
+        self._refresh_models()
+        for audit in [each for each in self._audits if each.auditor]:
+            self._watch(audit)
+        usable = [node for node in effects.nodes.values() if node.usable]
+        trusted, claimed = [node for node in usable if node.operator], set[PeerId]()
+        for audit in sorted((each for each in self._audits if not each.auditor), key=self._rank):
+            self._schedule(audit, usable if audit.disputed else trusted, claimed)
+        for id, served in self._served.items():
+            served.unaudited = self._prepare(self.models[id], served, trusted, claimed)
+        if not self._timer_set and (self._audits or any(model.leases for model in self.models.values())):
+            self._timer_set = True
+            effects.after(effects.limits.heartbeat_interval_s, self._tick)
+
+    def _tick(self) -> None:
+        self._timer_set = False
+        self.reconcile()
+
+    def _refresh_models(self) -> None:
+        effects, audited = self._effects, {audit.model for audit in self._audits}
+        for id, served in self._served.items():
+            self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
+        for id, model in list(self.models.items()):
+            model.served = self._served.get(id)
+            model.refresh()
+            if model.served is not None or model in audited:
+                model.needed_at = effects.now
+            elif effects.now - model.needed_at > effects.limits.response_finish_s and not model.leases:
+                del self.models[id]
+
+    def _rank(self, audit: QueuedAudit) -> tuple[Priority, int]:
+        overdue = audit.priority is Priority.DRAWN and self._effects.awake - audit.queued_at > OVERDUE_S
+        return Priority.REQUIRED if overdue else audit.priority, audit.turn
+
+    def _watch(self, audit: QueuedAudit) -> None:
+        """Gives up on an auditor that is lost, or has missed its deadline."""
+        node = self._effects.nodes.usable(audit.auditor)
+        audit.model.keep(audit.auditor)
+        lost = node is None or node.linked_at != audit.linked_at or audit.model.state_on(node, audit.needs) is None
+        if lost or self._effects.reached(audit.deadline):
+            self._finish(audit, (audit.auditor, m.AnswerAudited(answer=audit.id, reason="it has not replied")))
+
+    def _schedule(self, audit: QueuedAudit, nodes: Sequence[Node], claimed: set[PeerId]) -> None:
+        """Sends a waiting audit to one of ``nodes``, or loads an auditor for it. ``claimed``: PNodes that make room for earlier audits."""
+        effects, model, optional = self._effects, audit.model, audit.priority is Priority.OPTIONAL
+        nodes = [node for node in nodes if audit.excluded.isdisjoint((node.descriptor.peer, node.operator))]
+        able = self._able(model, nodes, audit.needs)
+        audit.obstacle = "" if able else audit.refusal or model.why_not(nodes, audit.needs)
+        waited_s = effects.awake - audit.queued_at
+        if not optional and any(model.state_on(node, audit.needs) for node in able):
+            audit.deadline = Instant(effects.awake + effects.limits.auditor_patience_s)
+        if effects.reached(audit.deadline) or waited_s > _LONGEST_WAIT_S:
+            self._finish(audit, audit.obstacle or "the trusted PNodes were busy")
+            return
+        able = [node for node in able if node.descriptor.peer not in claimed and not (optional and self._is_busy(node))]
+        others = []
+        for node in able:
+            model.keep(node.descriptor.peer)
+            if (state := model.state_on(node, audit.needs)) is None:
+                others.append(node)
+            elif state.state == "ready" and self._has_room(node, audit):
+                self._send(audit, node)
+                return
+        if len(others) < len(able):
+            queued = waited_s > _QUEUED_S and effects.now - model.grown_at > effects.limits.serving_retry_s
+            others = [node for node in others if queued and not self._is_busy(node)]
+        if others and not self._load(model, others, audit.needs):
+            claimed.add(others[0].descriptor.peer)
+            self._make_room(others[0].descriptor.peer, audit)
+
+    def _load(self, model: AuditorSet, nodes: Iterable[Node], needs: AuditNeeds) -> bool:
+        """Loads a model on the first of ``nodes`` that can. The free memory of one that has not reported all its auditors is unknown."""
+        leases = (lease for other in self.models.values() for lease in other.leases.values())
+        starting = {lease.peer for lease in leases if lease.state is None}
+        return any(model.load(node, needs) for node in nodes if node.descriptor.peer not in starting)
+
+    def _make_room(self, peer: PeerId, audit: QueuedAudit) -> None:
+        """Ends a PNode's streaming auditors, except those that an earlier audit needs, or a running one that is not optional."""
+        ranked = sorted(self._audits, key=self._rank)
+        earlier = (each for each in ranked[: ranked.index(audit)] if not each.obstacle and peer not in each.excluded)
+        running = (each for each in ranked if each.auditor == peer and each.priority is not Priority.OPTIONAL)
+        needed = {each.model for each in (*earlier, *running)}
+        for model in self.models.values():
+            if model not in needed:
+                model.end(peer)
+
+    def _able(self, model: AuditorSet, nodes: Sequence[Node], needs: AuditNeeds) -> list[Node]:
+        """The PNodes that can audit, the best first: trusted, idle and fast."""
+        able = (node for node in nodes if not model.obstacle(node, needs))
+        return sorted(able, key=lambda node: (not node.operator, self._is_busy(node), -node.capabilities.gflops))
+
+    def _is_busy(self, node: Node) -> bool:
+        """Whether a PNode trains, or has people's requests. Those of a split replica are only reported by its first stage."""
+        own = (state.open + state.waiting for state in node.servings if not state.serving.startswith(AUDITOR_PREFIX))
+        replicas = (replica for served in self._served.values() for replica in served.offered)
+        return node.trains or any(own) or any(each.load and node.descriptor.peer in each.hosts for each in replicas)
+
+    def _has_room(self, node: Node, audit: QueuedAudit) -> bool:
+        running = (each for each in self._audits if each.auditor == node.descriptor.peer)
+        tokens = [each.needs.tokens for each in running if each.priority <= audit.priority]
+        most = BATCH_AUDITS if node.descriptor.peer in audit.model.leases else 1
+        return len(tokens) < most and sum(tokens) < BATCH_TOKENS
+
+    def _send(self, audit: QueuedAudit, node: Node) -> None:
+        effects = self._effects
+        audit.auditor, audit.linked_at = node.descriptor.peer, node.linked_at
+        # Audits that are sent later may join this one's batch.
+        tokens = BATCH_TOKENS + sum(each.needs.tokens for each in self._audits if each.auditor == audit.auditor)
+        computing_s = tokens / _SLOWEST_TOKENS_PER_S if audit.auditor in audit.model.leases else 0.0
+        audit.deadline = Instant(effects.awake + effects.limits.audit_silence_s + computing_s)
+        effects.send(audit.auditor, m.AuditAnswer(receipt=audit.receipt, urgent=audit.priority is Priority.REQUIRED))
+
+    def _prepare(
+        self, model: AuditorSet, served: ReplicaSet, trusted: Sequence[Node], claimed: Collection[PeerId]
+    ) -> str:
+        """Keeps an auditor loaded for each untrusted replica. Returns why one of them has none, or ''."""
+        reason = ""
+        for replica in served.offered:
+            if all(self._effects.nodes[host].operator for host in replica.hosts):
+                continue
+            serving_class = replica.state.serving_class if replica.state and replica.ready else None
+            needs = AuditNeeds(split=bool(replica.parts), serving_class=serving_class)
+            able = self._able(model, trusted, needs)
+            if not able:
+                reason = model.why_not(trusted, needs)
+                model.replace_other_classes(replica, trusted, needs)
+            elif loaded := [node for node in able if model.state_on(node, needs)]:
+                model.keep(loaded[0].descriptor.peer)
+            else:
+                self._load(model, (node for node in able if node.descriptor.peer not in claimed), needs)
+        return reason

@@ -1,0 +1,231 @@
+"""The PNodes that can audit the responses of one model version: whole replicas, and the streaming auditors that are leased here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+from dcnr.ids import PeerId
+from dcnr.machine import Instant
+from dcnr.membership.roster import Node
+from dcnr.model.audit_memory import auditor_memory
+from dcnr.model.inference_memory import InferenceMemory, kv_capacity
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.model_version import ModelVersion
+from dcnr.orchestrator.inference.replica import Replica
+from dcnr.orchestrator.inference.replica_placement import choose_pnode, room_on, unfit
+from dcnr.orchestrator.inference.replicas import ReplicaSet
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import AUDITOR_PREFIX, auditor_id
+from dcnr.training.recipe import MIN_TOKENS, STREAMED_AUDITS
+from dcnr.trust.responses import ResponseReceipt
+
+_FREE_PER_BATCH_BYTE = 4
+"""Beyond its minimum, an auditor takes a quarter of its PNode's free memory."""
+_REJECTED_S = 600.0
+"""Time for which a model is not served by a PNode that was replaced because of its serving class."""
+_MIB = 2**20
+_OBSTACLES_SHOWN = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditNeeds:
+    """The requirements for the auditor of a response, or of the future responses of a replica."""
+
+    split: bool
+    serving_class: str | None
+    """The serving class of the audited PNodes; ``None`` = it is not known yet."""
+    tokens: int = 1
+    features: frozenset[str] = frozenset()
+
+    @staticmethod
+    def of(response: ResponseReceipt) -> AuditNeeds:
+        features = {MIN_TOKENS} if response.min_tokens else set()
+        features |= {response.constraint.feature} if response.constraint else set()
+        return AuditNeeds(
+            split=response.stages is not None,
+            serving_class=response.serving_class,
+            tokens=len(response.prompt) + len(response.tokens),
+            features=frozenset(features),
+        )
+
+
+@dataclass(slots=True, kw_only=True)
+class _Lease(Replica):
+    """The lease of a streaming auditor, which is ordered like a replica."""
+
+    needed_at: Instant
+
+
+@dataclass(kw_only=True, eq=False)
+class AuditorSet:
+    """The auditors of one model version. The set outlives the version's replicas, whose responses may still be reported."""
+
+    effects: Effects
+    weights: ModelVersion
+    served: ReplicaSet | None = None
+    needed_at: Instant = Instant(0.0)
+    """The last time at which the model version was served, or had an audit."""
+    grown_at: Instant = Instant(0.0)
+    """The last time at which a PNode began to load the model version for audits."""
+    leases: dict[PeerId, _Lease] = field(default_factory=dict)
+    _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
+    """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
+
+    def state_on(self, node: Node, needs: AuditNeeds) -> m.ServingState | None:
+        """The state of the process with which a PNode would audit: its streaming auditor, or else its whole replica; ``None`` = neither."""
+        peer, whole, streaming = node.descriptor.peer, self.weights.id, auditor_id(self.weights.id)
+        states = {state.serving: state for state in node.servings if state.state in ("loading", "ready")}
+        if peer in self.leases:
+            return states.get(streaming) or m.ServingState(serving=streaming, state="loading")
+        if needs.split or self.weights.need.context_on(node, self.effects) < needs.tokens:
+            return None
+        if self.served is not None and peer in self.served.replicas and not self.served.replicas[peer].parts:
+            return states.get(whole) or m.ServingState(serving=whole, state="loading")
+        return states.get(whole)
+
+    def obstacle(self, node: Node, needs: AuditNeeds) -> str:
+        """Why a PNode cannot audit, even after loading the model, and what would help; '' = it can."""
+        peer, state = node.descriptor.peer, self.state_on(node, needs)
+        if reason := unfit(self.weights.need, self.effects, node, trusted=False):
+            return f"is {reason}"
+        if not needs.features.issubset(node.capabilities.features):
+            return "does not support the options of this request, upgrade it"
+        if state is not None:
+            if state.serving_class and needs.serving_class not in (None, state.serving_class):
+                return (
+                    f"has the serving class {state.serving_class}, not {needs.serving_class:.40}: "
+                    "install the same version on all PNodes, or certify one of that class"
+                )
+            return self._memory_advice(node, needs) if 0 < state.context < needs.tokens else ""
+        if self._fits_replica(node, needs):
+            return ""
+        if STREAMED_AUDITS not in node.capabilities.features:
+            return "is too old to audit a model that it does not serve, upgrade it"
+        if peer in self._failed:
+            return f"could not load its auditor: {self._failed[peer][1]}"
+        auditors_bytes = sum(one.reserved_bytes for one in node.servings if one.serving.startswith(AUDITOR_PREFIX))
+        return self._memory_advice(node, needs) if self.missing_bytes(node, needs) > auditors_bytes else ""
+
+    def why_not(self, nodes: Iterable[Node], needs: AuditNeeds) -> str:
+        """Why none of these trusted PNodes can audit, and what would help; '' = one can."""
+        largest_first = sorted(nodes, key=lambda node: -node.capabilities.memory_bytes)
+        obstacles = [(node.descriptor.peer, self.obstacle(node, needs)) for node in largest_first]
+        if not obstacles:
+            return f"no trusted PNode is connected: certify one with at least {_option(self._least_bytes(needs))}"
+        if not all(obstacle for _, obstacle in obstacles):
+            return ""
+        return "; ".join(f"trusted PNode {peer[:12]} {obstacle}" for peer, obstacle in obstacles[:_OBSTACLES_SHOWN])
+
+    def replace_other_classes(self, replica: Replica, trusted: Iterable[Node], needs: AuditNeeds) -> None:
+        """Ends a replica with an untrusted host whose serving class no trusted auditor has, if another PNode can take that host's place.
+        The class is only the host's claim, with which a liar would avoid all audits."""
+        effects, need, served, classes = self.effects, self.weights.need, self.served, set()
+        assert served is not None
+        for node in trusted:
+            if (state := self.state_on(node, needs)) is not None and state.serving_class:
+                classes.add(state.serving_class)
+                self.keep(node.descriptor.peer)
+        for host in replica.hosts:
+            state = replica.state_on(effects.nodes[host])
+            if (
+                not classes
+                or effects.nodes[host].operator
+                or not state
+                or state.state != "ready"
+                or state.serving_class in classes
+            ):
+                continue
+            taken = {*replica.hosts, *served.recent_failures()}
+            smaller = replace(need, size_bytes=min(need.size_bytes, state.reserved_bytes))
+            if isinstance(choose_pnode(smaller, effects, taken, {}, trusted=False), Node):
+                served.reject(host, "no trusted PNode has its serving class", _REJECTED_S)
+                return
+
+    # --- memory ---------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _memory(self) -> InferenceMemory:
+        weights = self.weights
+        largest = max((state.size_bytes for state in weights.manifest.states.values()), default=0)
+        return auditor_memory(weights.network, weights.precision, self.effects.limits, object_bytes=largest)
+
+    def _least_bytes(self, needs: AuditNeeds) -> int:
+        memory = self._memory
+        further = max(0, memory.cache.bytes(kv_capacity(needs.tokens)) - memory.least)
+        return memory.fixed + memory.least + _FREE_PER_BATCH_BYTE * further
+
+    def missing_bytes(self, node: Node, needs: AuditNeeds) -> int:
+        """The memory that a PNode lacks for a streaming auditor; not positive = it has enough."""
+        serving = auditor_id(self.weights.id)
+        held = sum(state.reserved_bytes for state in node.servings if state.serving == serving)
+        return self._least_bytes(needs) - room_on(node, self.effects, serving) - held
+
+    def _memory_advice(self, node: Node, needs: AuditNeeds) -> str:
+        size_bytes = node.capabilities.memory_bytes + max(self.missing_bytes(node, needs), 0)
+        return f"has too little free memory, restart it with at least {_option(size_bytes)}"
+
+    def _fits_replica(self, node: Node, needs: AuditNeeds) -> bool:
+        """Whether a PNode can load a whole replica, which audits without reading its disk, and serves too."""
+        need, served, peer = self.weights.need, self.served, node.descriptor.peer
+        if needs.split or served is None or peer in served.replicas or peer in served.recent_failures():
+            return False
+        return (
+            need.free_on(node, self.effects) >= need.size_bytes and need.context_on(node, self.effects) >= needs.tokens
+        )
+
+    # --- leases ---------------------------------------------------------------------------------------------
+
+    def load(self, node: Node, needs: AuditNeeds) -> bool:
+        """Has a PNode without an :meth:`obstacle` load the model. ``False`` = it cannot yet, because other processes have the memory."""
+        peer, now = node.descriptor.peer, self.effects.now
+        if self.served is not None and self._fits_replica(node, needs):
+            loads = self.served.load_another([peer])
+        elif loads := self.missing_bytes(node, needs) <= 0:
+            self.leases[peer] = _Lease(
+                serving=auditor_id(self.weights.id),
+                hosts={peer: node.descriptor.incarnation},
+                context=0,
+                token=self.effects.draw_key(),
+                begun_at=now,
+                asked_at=now,
+                needed_at=now,
+            )
+            self._renew(node)
+        if loads:
+            self.grown_at = now
+        return loads
+
+    def keep(self, peer: PeerId) -> None:
+        """Records that the streaming auditor on a PNode, if it has one, is still needed."""
+        if peer in self.leases:
+            self.leases[peer].needed_at = self.effects.now
+
+    def end(self, peer: PeerId) -> None:
+        if self.leases.pop(peer, None) is not None:
+            self.effects.send(peer, m.EndServing(serving=auditor_id(self.weights.id)))
+
+    def refresh(self) -> None:
+        """Renews the leases, and ends those that are lost, have failed or have not been needed for a while."""
+        now, limits = self.effects.now, self.effects.limits
+        self._failed = {peer: failure for peer, failure in self._failed.items() if failure[0] > now}
+        for peer, lease in list(self.leases.items()):
+            node = self.effects.nodes.usable(peer)
+            if node is None or not node.available or now - lease.needed_at > limits.serving_ttl_s:
+                self.end(peer)
+                continue
+            state = lease.state_on(node)
+            if state is not None and state.state == "failed":
+                self._failed[peer] = Instant(now + limits.serving_retry_s), state.reason
+                self.end(peer)
+            elif lease.update([state], self.effects):
+                self._renew(node)
+
+    def _renew(self, node: Node) -> None:
+        # An untrusted PNode only audits in a dispute, when it may also have to replace the distrusted one.
+        self.leases[node.descriptor.peer].lease(self.weights, audits=self.weights.id, preemptible=not node.operator)
+
+
+def _option(size_bytes: int) -> str:
+    return f"`--memory {-(-size_bytes // _MIB)}MiB`"

@@ -1,0 +1,101 @@
+"""Withholds the findings about a ballot's responses until its vote has ended, because evidence tells which model gives which answer.
+
+::
+
+    community/ledger/withheld/<vote>.<peer>.<response>.distrust    the PNode stays distrusted while the vote runs
+    community/ledger/withheld/<vote>.<peer>.<response>.evidence    the evidence, with the size of its weights
+
+Every orchestrator lists the keys with the ledger, and no request reads them. Older versions ignore and mirror them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Mapping
+
+from dcnr.errors import ProtocolError, Unavailable
+from dcnr.ids import PeerId
+from dcnr.json_documents import parsing
+from dcnr.machine import StoreDelete
+from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.community.distrust import Distrust
+from dcnr.orchestrator.community.ledger import StoredLedger
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.people.votes import Votes
+from dcnr.trust.responses import WrongResponse
+
+PREFIX = "community/ledger/withheld/"
+_KEY = re.compile(PREFIX + r"(?P<vote>\d+)\.(?P<peer>[^.]+)\.(?P<response>\w+)\.(?P<kind>distrust|evidence)")
+
+
+def _key(vote: str, peer: PeerId, response: str, kind: str) -> str:
+    return f"{PREFIX}{vote}.{peer}.{response:.32}.{kind}"
+
+
+class WithheldFindings:
+    """The withheld findings in the store. ``publish`` quarantines a PNode, given the evidence and the size of its weights."""
+
+    def __init__(
+        self,
+        effects: Effects,
+        distrust: Distrust,
+        ledger: StoredLedger,
+        votes: StoredLog[Votes],
+        publish: Callable[[WrongResponse, int], object],
+    ) -> None:
+        self._effects, self._distrust, self._ledger = effects, distrust, ledger
+        self._votes, self._publish = votes, publish
+        self._releasing = False
+
+    async def exclude(self, vote: str, peer: PeerId, response: str) -> None:
+        await self._effects.write(_key(vote, peer, response, "distrust"), b"{}")
+
+    def readmit(self, vote: str, peer: PeerId, response: str) -> None:
+        self._effects.out.append(StoreDelete(keys=(_key(vote, peer, response, "distrust"),)))
+
+    async def keep(self, vote: str, evidence: WrongResponse, size_bytes: int) -> None:
+        data = json_bytes([json.loads(evidence.to_bytes()), size_bytes])
+        await self._effects.write(_key(vote, evidence.accused, evidence.answer.id, "evidence"), data)
+
+    def ledger_read(self, keys: Iterable[str]) -> None:
+        """Renews the distrust of the PNodes with findings, before it lets replicas be placed, and releases the findings of ended votes."""
+        effects, keys = self._effects, list(keys)
+        findings = {key: match for key in keys if (match := _KEY.fullmatch(key))}
+        if findings:
+            self._distrust.take(keys)
+        for finding in findings.values():
+            if effects.nodes.distrusted_s(peer := PeerId(finding["peer"])) < effects.limits.quarantine_first_s / 2:
+                effects.flows.start(self._distrust.begin(peer, finding["response"]))
+        self._distrust.ledger_read(keys)
+        if findings and not self._releasing:
+            effects.flows.start(self._release(findings))
+
+    async def _release(self, findings: Mapping[str, re.Match[str]]) -> None:
+        self._releasing = True
+        try:
+            running = (await self._votes.fresh()).running
+            for key, finding in findings.items():
+                if running is None or running.number != int(finding["vote"]):
+                    if finding["kind"] == "evidence":
+                        await self._publish_stored(key)
+                    self._effects.out.append(StoreDelete(keys=(key,)))
+        except Unavailable:
+            pass  # The keys are listed again with the ledger.
+        self._releasing = False
+
+    async def _publish_stored(self, key: str) -> None:
+        if (data := await self._effects.read(key)) is None:
+            return
+        try:
+            with parsing("withheld evidence"):
+                value, size = json.loads(data)
+                evidence, size_bytes = WrongResponse.from_json(value), int(size)
+            evidence.check(self._effects.verify)
+        except ProtocolError as error:
+            self._effects.emit("evidence_refused", None, {"peer": key.split(".")[1], "reason": str(error)})
+            return
+        self._publish(evidence, size_bytes)
+        while self._ledger.has_unwritten_failure:
+            await self._effects.pause(self._effects.limits.store_retry_s)

@@ -1,0 +1,373 @@
+"""An orchestrator's streaming auditors, its queue of audits, and its verdicts, among the state machines of a community."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+from dataclasses import replace
+from itertools import count
+from typing import Any
+
+import pytest
+
+from dcnr.config import Limits
+from dcnr.devtools.sim import community, releases, replicas
+from dcnr.devtools.sim.process import Process, StartArguments
+from dcnr.devtools.sim.stages import SERVING_CLASS, SigningStage, audited_cuts
+from dcnr.model.analysis import analyse
+from dcnr.model.audit_memory import least_auditor_bytes
+from dcnr.model.graph import canonical_json, json_bytes
+from dcnr.model.inference_memory import memory
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.templates import gpt
+from dcnr.orchestrator.inference import audit_queue, models
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
+from dcnr.people.votes import Votes
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import VERDICT_POLL_S
+from dcnr.session.log import signed_to_json
+from dcnr.session.release import weights_key
+from dcnr.training.recipe import FEATURES, STREAMED_AUDITS, Recipe
+from dcnr.trust import stages
+from dcnr.trust.evidence import open_sealed
+from dcnr.trust.responses import ResponseReceipt
+from dcnr.trust.signatures import sign
+from tests.scenarios.stage import Stage
+
+NETWORK = analyse(gpt(layers=3, dim=1024, heads=2, vocab=90, context=40).definition())
+STATES = {vnode: vnode.encode() for vnode, info in rewritten(NETWORK, TRAINING).vnodes.items() if info.parameters}
+RELEASE = releases.a_release("words", NETWORK, STATES)
+LIMITS = Limits(
+    response_audit_share=0.0,
+    auditor_patience_s=12.0,
+    quarantine_first_s=30.0,
+    serving_retry_s=10.0,
+    max_response_audits=12,
+)
+SERVED = rewritten(NETWORK, SERVING)
+MIB = 2**20
+SMALL = least_auditor_bytes(SERVED, "int8", LIMITS) + MIB
+"""Memory for an auditor."""
+STAGE = memory(SERVED, "int8", LIMITS).fixed - MIB
+WHOLE = 4096 * MIB
+PROMPT = (4, 5, 6)
+
+
+class Village(Stage):
+    """Trusted and untrusted PNodes with these memories, and a client that follows a release."""
+
+    def __init__(self, trusted: list[int], untrusted: list[int], **limits: Any) -> None:
+        sizes = [*trusted, *untrusted]
+        super().__init__(
+            pnodes=len(sizes),
+            certified=len(trusted),
+            limits=replace(LIMITS, **limits),
+            recipe=Recipe(steps=1),
+            client_at_s=999.0,
+        )
+        for pnode, size in zip(self.pnodes, sizes, strict=True):
+            pnode.capabilities = replace(pnode.capabilities, memory_bytes=size)
+        self.by_id, self._seeds = {pnode.peer: pnode for pnode in self.pnodes}, count()
+        self.run_for(1.0)
+        self.ask(m.CreateNetwork(definition=canonical_json(NETWORK.definition)), for_s=0.1)
+        self.world.store.objects.update({weights_key(one.sha256): STATES[v] for v, one in RELEASE.weights.items()})
+        self.ask(m.CreateRelease(description=RELEASE.to_bytes()))
+        self.told = self.follow("words")
+        self.replica = self.told[-1].replicas[0]
+        self.hosts = [self.by_id[peer] for peer in (self.replica.peer, *self.replica.later_stages)]
+
+    def _orchestrator(self, start: StartArguments) -> OrchestratorMachine:
+        machine = super()._orchestrator(start)
+        machine._effects._wall_clock = lambda now: 1e9 - start.clock_s + now
+        return machine
+
+    def follow(self, name: str) -> list[m.Replicas]:
+        told = self.ask(m.FollowReplicas(target=name, validates=True), for_s=0.2)
+        self.run_till(lambda: any(one.state == "ready" for one in told[-1].replicas))
+        return told
+
+    def restart(self, process: Process, **capabilities: Any) -> None:
+        self.kill(process)
+        process.capabilities = replace(process.capabilities, **capabilities)
+        self.start(process)
+        self.run_for(3.0)
+
+    def response(self, liar: Process | None = None, name: str = "words") -> ResponseReceipt:
+        """A new response of one token from the first replica, in which ``liar`` changes its output."""
+        seed, draw = next(self._seeds), random.Random(0)
+        ask = m.Ask(serving=self.replica.serving, token="", prompt=PROMPT, max_tokens=1, sampling=m.Sampling(seed=seed))
+        if liar is not None:
+            liar.misbehave = "answers"  # The checkers allow its quarantine.
+        if not self.replica.pipeline:
+            return replicas.receipt(self.hosts[0], ask, [replicas.next_token(name, PROMPT, seed) + (liar is not None)])
+        model = self.hosts[0].servings[ask.serving].model
+        stages = [
+            SigningStage(model, host.peer, community.signer_of(host.peer), community.verify) for host in self.hosts
+        ]
+        if liar is not None:
+            stage = stages[self.hosts.index(liar)]
+            honest = stage.compute
+            stage.compute = lambda *batch: [bytes([row[0] ^ 1]) + row[1:] for row in honest(*batch)]
+        nonce = stages[0].open(draw)
+        for step in stages[0].schedule(nonce, ask, PROMPT, draw):
+            output = step, [b""] * len(step.rows), ()
+            for stage in stages:
+                output = stage.run(*output)
+        proof = m.TokenSignature(nonce=nonce, statements=output[2])
+        return replicas.receipt(self.hosts[0], ask, b"".join(output[1])).with_stages(model.pipeline, proof)
+
+    def report(self, response: ResponseReceipt, **fields: Any) -> list[Any]:
+        return self.ask(m.ReportAnswer(receipt=replicas.signed(response), **fields), for_s=0.05)
+
+    def verdict(self, response: ResponseReceipt, **fields: Any) -> m.AnswerReported:
+        replies = self.report(response, wait=True, **fields)
+        self.run_till(lambda: bool(replies))
+        return self.verdict(response, **fields) if replies[0].result == "pending" else replies[0]
+
+    def hold_audits(self) -> list[Any]:
+        """Collects the audits that PNodes get from now on. Only ``self.compute(*audit)`` answers them."""
+        held: list[Any] = []
+        self.compute, self.world.servings.draw_again = self.world.servings.draw_again, lambda *audit: held.append(audit)
+        return held
+
+    def change_heartbeats(self, pnode: Process, change: Any) -> None:
+        send = self.world.network.send
+
+        def changed(process: Process, peer: Any, message: Any) -> None:
+            if process is pnode and isinstance(message, m.Heartbeat):
+                message = replace(message, servings=tuple(change(message.servings)))
+            send(process, peer, message)
+
+        self.world.network.send = changed
+        self.run_for(1.0)
+
+    def auditors(self) -> list[Process]:
+        return [pnode for pnode in self.pnodes if any(one.model.audits for one in pnode.servings.values())]
+
+    def nodes(self) -> dict[str, m.NodeInfo]:
+        return {info.descriptor.peer: info for info in self.ask(m.ListNodes(), for_s=0.01)[0].nodes}
+
+    def excluded(self) -> dict[str, str]:
+        infos = self.nodes().items()
+        return {
+            peer: "quarantined" if one.quarantine else "distrusted"
+            for peer, one in infos
+            if one.quarantine or one.distrust
+        }
+
+    def evidence(self) -> list[Any]:
+        objects = self.world.store.objects
+        keys = (key for key in objects if key.startswith("community/evidence/") and key.endswith(".json"))
+        return [open_sealed(objects[key], community.verify).evidence for key in keys]
+
+
+def test_a_small_trusted_pnode_loads_early_and_its_verdicts_outlive_the_replica_and_the_subscription() -> None:
+    village = Village([SMALL], [WHOLE])
+    trusted, liar = village.pnodes
+    assert (village.auditors(), {news.unaudited for news in village.told}) == ([trusted], {""})
+    assert village.verdict(village.response(liar)).result == "wrong"
+    assert (village.told[-1].distrusted, village.told[-1].replicas) == ((liar.peer,), ())
+    village.kill(liar)
+    served = village.orchestrator.machine._models
+    served.gone(*served._subscriptions["words", ""].followers)
+    right = village.response()
+    assert [village.verdict(each).result for each in (right, right, village.response(liar))] == [
+        "checked",
+        "checked",
+        "wrong",
+    ]
+    info = village.nodes()[liar.peer]
+    assert (info.responses_reported, info.responses_checked, info.quarantine) == (3, 3, "")
+
+
+@pytest.mark.parametrize("stage", [pytest.param(0, marks=pytest.mark.trial), 1])
+def test_only_the_wrong_stage_is_excluded_and_a_second_auditor_convicts_it(stage: int) -> None:
+    village = Village([SMALL], [STAGE, STAGE])
+    liar = village.hosts[stage]
+    assert village.verdict(village.response()).result == "checked"
+    assert village.verdict(village.response(liar)).result == "wrong"
+    assert village.excluded() == {liar.peer: "distrusted"}
+    village.run_till(lambda: bool(village.evidence()))
+    assert (village.excluded(), village.evidence()[0].accused) == ({liar.peer: "quarantined"}, liar.peer)
+
+
+def test_a_standbys_finding_accuses_the_wrong_stage_and_a_plain_receipt_nobody() -> None:
+    village = Village([SMALL], [STAGE, STAGE, MIB])
+    liar = village.hosts[1]
+    lie = village.response(liar)
+
+    def deliver(response: ResponseReceipt) -> None:
+        right = [replicas.next_token("words", PROMPT, response.sampling.seed)], audited_cuts(response)
+        audits = (response.audited(village.pnodes[n].peer, SERVING_CLASS, 0, *right) for n in (0, 3))
+        receipts = [signed_to_json(replicas.signed(each)) for each in (response, *audits)]
+        entry = {"do": "finding", "release": RELEASE.id, "precision": "int8", "receipts": receipts}
+        village.ask(m.DeliverQueue(entries=(json_bytes(entry),)))
+
+    plain = replace(lie, stages=None)
+    deliver(plain)
+    assert (village.verdict(plain).result, village.excluded()) == ("unchecked", {})
+    statement = lie.stages.statements[1]
+    forged = sign(community.signer_of(lie.peer), stages.STAGE, statement.body)
+    (refusal,) = village.report(replace(lie, stages=replace(lie.stages, statements=(lie.stages.statements[0], forged))))
+    assert refusal.kind == "ProtocolError"
+    deliver(lie)
+    assert village.excluded() == {liar.peer: "quarantined"}
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("wrong", [0, 1])
+def test_a_trusted_stage_audits_its_own_pipeline(wrong: int) -> None:
+    village = Village([SMALL], [STAGE, STAGE])
+    model, village.hosts[1] = village.hosts[0].servings[village.replica.serving], village.pnodes[0]
+    pipeline = replace(
+        stages.Pipeline.from_bytes(model.model.pipeline), hosts=tuple(host.peer for host in village.hosts)
+    )
+    model.model = replace(model.model, pipeline=pipeline.to_bytes())
+    assert village.verdict(replace(village.response(village.hosts[wrong]), serving=pipeline.id)).result == "wrong"
+    assert village.excluded() == {village.hosts[wrong].peer: "distrusted"}
+
+
+@pytest.mark.parametrize("change", [{"vocabulary": 89}, pytest.param({"tokens": (90,)}, marks=pytest.mark.trial)])
+def test_a_receipt_that_no_auditor_would_recompute_is_wrong(change: dict[str, Any]) -> None:
+    village = Village([], [WHOLE])
+    assert "no trusted PNode is connected" in village.told[0].unaudited
+    assert village.verdict(replace(village.response(), **change)).result == "wrong"
+    assert village.excluded() == {village.replica.peer: "distrusted"}
+
+
+@pytest.mark.trial
+def test_a_pnode_of_another_serving_class_is_shown_as_unaudited_until_another_can_replace_it() -> None:
+    village = Village([SMALL], [WHOLE, MIB])
+    village.change_heartbeats(village.hosts[0], lambda states: (replace(one, serving_class="own") for one in states))
+    verdict = village.verdict(replace(village.response(), serving_class="own"))
+    assert (verdict.result, verdict.reason) == ("unchecked", village.told[-1].unaudited)
+    assert "has the serving class simulated, not own" in verdict.reason
+    village.restart(village.pnodes[2], memory_bytes=WHOLE)
+    assert ([one.peer for one in village.told[-1].replicas], village.told[-1].unaudited) == (
+        [village.pnodes[2].peer],
+        "",
+    )
+
+
+def test_the_advice_for_an_unaudited_model_helps() -> None:
+    village = Village([MIB], [WHOLE])
+    trusted, advice = village.pnodes[0], village.told[0].unaudited
+    assert village.ask(m.GetStatus())[0].unaudited == (m.UnauditedModel(name="words", reason=advice),)
+    assert village.verdict(response := village.response(), required=True) == m.AnswerReported(
+        result="unchecked", reason=advice
+    )
+    village.restart(trusted, features=tuple(name for name in FEATURES if name != STREAMED_AUDITS))
+    assert "upgrade it" in village.told[-1].unaudited
+    village.restart(
+        trusted, features=tuple(FEATURES), memory_bytes=MIB * int(re.findall(r"--memory (\d+)MiB", advice)[0])
+    )
+    assert (village.told[-1].unaudited, village.verdict(response).result) == ("", "checked")
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("untrusted", [[WHOLE], [STAGE, STAGE]])
+def test_older_clients_get_a_reason_instead_of_unchecked_answers(
+    untrusted: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    village = Village([SMALL], untrusted)
+    told = village.ask(m.FollowReplicas(target="words"))
+    assert bool(told[-1].replicas) == (untrusted == [WHOLE])
+    monkeypatch.setattr(models, "validates_responses", lambda effects: True)
+    village.run_for(1.0)
+    assert (told[-1].replicas, len(village.told[-1].replicas)) == ((), 1)
+    assert "upgrade it" in told[-1].reason
+
+
+@pytest.mark.parametrize(("share", "while_busy"), [(0.0, 10), pytest.param(1.0, 13, marks=pytest.mark.trial)])
+def test_a_busy_auditor_checks_newcomers_and_the_share_and_an_idle_one_everything(
+    share: float, while_busy: int
+) -> None:
+    village = Village([SMALL], [WHOLE], response_audit_share=share)
+    chat = [m.ServingState(serving="another model", state="ready", open=1)]
+    village.change_heartbeats(village.pnodes[0], lambda states: (*states, *chat))
+    assert {village.verdict(village.response()).result for _ in range(10)} == {"checked"}
+    for _ in range(3):
+        village.report(village.response())
+    village.run_for(1.0)
+    assert village.nodes()[village.replica.peer].responses_checked == while_busy
+    chat.clear()
+    village.run_for(2.0)
+    assert village.nodes()[village.replica.peer].responses_checked == 13
+
+
+def test_required_audits_come_first_but_no_member_starves_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_queue, "BATCH_AUDITS", 2)
+    monkeypatch.setattr(audit_queue, "OVERDUE_S", VERDICT_POLL_S)
+    village = Village([SMALL], [WHOLE])
+    village.verdict(village.response())
+    held = village.hold_audits()
+
+    def audited_next(count: int) -> list[bytes]:
+        for _ in range(count):
+            village.compute(*held.pop(0))
+        village.run_for(0.2)
+        return [effect.receipt for _, effect in held]
+
+    flood = [village.report(village.response(), required=True, wait=True, reporter="greedy") for _ in range(15)]
+    village.report(drawn := village.response(), reporter="modest")
+    village.report(awaited := village.response(), required=True, reporter="patient")
+    assert [reply.reason for replies in flood for reply in replies] == [audit_queue.FULL] * 2
+    assert awaited.to_bytes() in audited_next(2)
+    assert drawn.to_bytes() not in audited_next(2)
+    village.run_for(VERDICT_POLL_S)
+    assert flood[10] == [m.AnswerReported(result="pending")]
+    assert drawn.to_bytes() in audited_next(2)
+    assert sum(not one.urgent for _, _, one in village.sent if isinstance(one, m.AuditAnswer)) == 2
+
+
+@pytest.mark.trial
+def test_a_queue_gets_another_auditor_which_takes_over_from_a_lost_one() -> None:
+    village = Village([SMALL, SMALL], [WHOLE], audit_silence_s=1.0)
+    village.verdict(village.response())
+    (first,), held = village.auditors(), village.hold_audits()
+    responses = [village.response() for _ in range(audit_queue.BATCH_AUDITS + 1)]
+    for response in responses:
+        village.report(response)
+    village.run_till(lambda: len(held) == len(responses))
+    assert [pnode is first for pnode, _ in held] == [True] * audit_queue.BATCH_AUDITS + [False]
+    village.world.servings.draw_again = village.compute
+    village.compute(*held[-1])
+    village.kill(first)
+    assert {village.verdict(response).result for response in responses} == {"checked"}
+
+
+@pytest.mark.trial
+def test_two_models_take_turns_on_an_auditor_with_memory_for_one() -> None:
+    village = Village([SMALL], [WHOLE])
+    village.ask(m.CreateRelease(description=replace(RELEASE, name="other").to_bytes()))
+    first, village.replica = village.response(), village.follow("other")[-1].replicas[0]
+    responses = village.response(name="other"), first
+    for response in responses:
+        village.report(response, required=True)
+    assert [village.verdict(response).result for response in responses] == ["checked"] * 2
+
+
+@pytest.mark.trial
+def test_the_evidence_of_a_ballot_waits_for_the_end_of_its_vote_across_a_restart() -> None:
+    village = Village([SMALL, SMALL], [WHOLE])
+    (liar,) = village.hosts
+    candidate = releases.a_release("next", NETWORK, dict.fromkeys(STATES, b"next"))
+    village.world.store.objects[Votes().key(1)] = json_bytes(
+        Votes().open(candidate, RELEASE, list("abcdefgh"), 20, 0.0)
+    )
+    assert village.report(village.response(), ballot="../1")[0].kind == "UsageError"
+    assert village.verdict(village.response(liar), required=True, ballot="1").result == "wrong"
+    village.run_for(LIMITS.quarantine_first_s + 5)
+    village.kill(village.orchestrator)
+    village.run_for(LIMITS.quarantine_first_s)
+    village.start(village.orchestrator)
+    village.run_for(10.0)
+    assert (village.excluded(), village.evidence()) == ({liar.peer: "distrusted"}, [])
+    assert not {"orchestrator tells: answer_audited", "orchestrator tells: distrust_ended"} & set(village.lines)
+    assert json.loads(village.ask(m.CloseVote())[0].json)
+    village.run_till(lambda: not any("withheld/" in key for key in village.world.store.objects))
+    assert (village.excluded(), [each.accused for each in village.evidence()]) == (
+        {liar.peer: "quarantined"},
+        [liar.peer],
+    )
