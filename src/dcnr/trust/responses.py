@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, Sha256, VNodeId, is_sha256, sha256_of
 from dcnr.inference_types import Ask, Constraint, Sampling, TokenSignature
-from dcnr.json_documents import parsing
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import Replica
@@ -112,13 +112,11 @@ class ResponseReceipt:
 
     def to_bytes(self) -> bytes:
         # ``asdict`` would copy each token, for each streamed signature.
-        values = {field.name: getattr(self, field.name) for field in fields(self)}
-        values["sampling"] = asdict(self.sampling)
-        values["constraint"] = self.constraint and asdict(self.constraint)
-        values["stages"] = self.stages and self.stages.to_json()
-        for name in ("stages", "cuts"):
-            if not values[name]:
-                del values[name]
+        values = field_values(self, optional=("stages", "cuts"))
+        values["sampling"] = field_values(self.sampling)
+        values["constraint"] = self.constraint and field_values(self.constraint)
+        if self.stages is not None:
+            values["stages"] = self.stages.to_json()
         if self.constraint is None:  # Then older versions read it, too.
             del values["constraint"]
             if not self.min_tokens:
@@ -228,7 +226,7 @@ def _as_float(number: float) -> float:
 
 def _as_sent(sampling: Sampling) -> Sampling:
     """Gives sampling parameters the types that protobuf does, so that a client and a PNode serialize a receipt to the same bytes."""
-    floats: dict[str, Any] = {name: _as_float(value) for name, value in asdict(sampling).items()}
+    floats: dict[str, Any] = {name: _as_float(value) for name, value in field_values(sampling).items()}
     return Sampling(**floats | {"top_k": int(sampling.top_k), "seed": int(sampling.seed)})
 
 

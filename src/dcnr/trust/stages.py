@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass
-from functools import cached_property
+from dataclasses import dataclass
+from functools import cached_property, lru_cache
 from itertools import pairwise
 from typing import Any
 
 from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId, VNodeId, sha256_of
-from dcnr.json_documents import parsing
+from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
@@ -26,6 +26,8 @@ STAGE = "pipeline stage"
 """Signature purpose (domain separator) of a :class:`StageStatement`."""
 REFUSED = "the previous pipeline stage has sent data that is invalid, or not what it has signed"
 """Start of the reason with which a stage fails when it refuses a batch. Either of the two PNodes may be at fault."""
+_CACHED = 16
+"""Number of pipelines, and of verified batches, that are remembered: a gateway gets the same ones with the tokens of many responses."""
 
 
 def layout_digest(vnodes: Iterable[VNodeId]) -> str:
@@ -55,9 +57,10 @@ class Pipeline:
         return self.model[:FINGERPRINT_DIGITS] + sha256_of(self.to_bytes())[FINGERPRINT_DIGITS:]
 
     def to_bytes(self) -> bytes:
-        return json_bytes(asdict(self))
+        return json_bytes(field_values(self))
 
     @staticmethod
+    @lru_cache(_CACHED)
     def from_bytes(data: bytes) -> Pipeline:
         """Parses a pipeline. Raises :class:`ProtocolError` if it is malformed."""
         with parsing("pipeline"):
@@ -121,6 +124,9 @@ def _verified(pipeline: Pipeline, statements: Sequence[Signed], stages: int, ver
     if any(earlier.sent != later.received for earlier, later in pairwise(parsed)):
         raise ProtocolError("a pipeline stage has not received what the previous one has sent")
     return parsed
+
+
+_verified_once = lru_cache(_CACHED)(_verified)
 
 
 class StageSigner:
@@ -197,7 +203,7 @@ class StageProof:
 
     def check(self, tokens: Sequence[int], verify: Verify) -> None:
         """Raises :class:`ProtocolError` unless the signed chains lead from the first stage to these sampled ``tokens`` without a gap."""
-        sent = _verified(self.pipeline, self.statements, len(self.pipeline.hosts), verify)[-1].sent
+        sent = _verified_once(self.pipeline, self.statements, len(self.pipeline.hosts), verify)[-1].sent
         if not 0 <= self.sample < len(sent) or sent[self.sample] != token_digest(self.nonce, tokens):
             raise ProtocolError("the last pipeline stage has not signed these tokens")
 

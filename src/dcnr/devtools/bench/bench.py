@@ -85,7 +85,7 @@ def bench(
         typer.Option(
             metavar="PART",
             help="For serve: only one part: network, quality, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
-            "overhead, stages, turns and up. For finetune --lora: some of equal, "
+            "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, drafts, overhead and answer. For documents: search, meaning, answers, scale, vectors or encoding.",
         ),

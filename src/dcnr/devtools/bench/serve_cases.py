@@ -12,11 +12,12 @@ from dcnr.devtools.bench.serve_drafts import answer, drafts, overhead, stages
 from dcnr.devtools.bench.serve_models import model_folder, open_gguf
 from dcnr.devtools.bench.serve_pools import Pools
 from dcnr.devtools.bench.serve_prefill import prefill, turns, up
+from dcnr.devtools.bench.serve_signing import signing
 from dcnr.errors import ComputeError, DCNRError
 from dcnr.huggingface import read_pretrained
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
-CASES: Final = {case.__name__: case for case in (prefill, drafts, overhead, stages, turns, up)}
+CASES: Final = {case.__name__: case for case in (prefill, drafts, overhead, stages, turns, up, signing)}
 GGUF_CASES: Final = {case.__name__: case for case in (drafts, overhead, answer)}
 
 
