@@ -11,7 +11,7 @@ from typing import Final
 
 from dcnr.client.ports import Pretrained
 from dcnr.compute.environment import variables
-from dcnr.devtools.bench import serve, serve_cases, serve_llama_cpp, serve_load, serve_quality
+from dcnr.devtools.bench import serve, serve_audit, serve_cases, serve_llama_cpp, serve_load, serve_quality
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, require
 from dcnr.devtools.bench.processes import compute, peak_bytes
 from dcnr.devtools.bench.serve import LLAMA_CPP, OWN, QUALITY, THREADS
@@ -24,7 +24,7 @@ from dcnr.model.kv_cache_support import state_bytes
 from dcnr.model.lora import INT8, LoRA
 from dcnr.model.weight_formats import GGUF_FORMAT
 
-ADAPTER, MEMORY, GGUF = "adapter", "memory", GGUF_FORMAT.name
+ADAPTER, MEMORY, AUDIT, GGUF = "adapter", "memory", "audit", GGUF_FORMAT.name
 ENGINES: Final = (LLAMA_CPP, INT8, ADAPTER)
 PARTS: Final = (*ENGINES, MEMORY, QUALITY)
 CONTEXT: Final = 256
@@ -37,7 +37,7 @@ def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = 
     """Yields the figures of the comma-separated :data:`PARTS` in ``only``; by default of all but the quality, which has one text per round,
     and int8 for a large file. ``llama_bench``: a build of ``llama-batched-bench`` that alternates too, with and without flash attention."""
     parts = only.split(",") if only else PARTS[:-1]
-    known = (*PARTS, *serve_cases.GGUF_CASES)
+    known = (*PARTS, AUDIT, *serve_cases.GGUF_CASES)
     if not set(known).issuperset(parts):
         raise UsageError(f"with --gguf, --only must be some of {', '.join(known)}, found {only!r}")
     if LLAMA_CPP in parts:
@@ -53,6 +53,8 @@ def measure(rounds: int, gguf: Path, only: str = "", llama_bench: Path | None = 
         yield from serve_cases.measure(cases, rounds, gguf)
     if MEMORY in parts:
         yield from _memory(model.pretrained)
+    if AUDIT in parts:
+        yield from serve_audit.measure(model.pretrained, rounds)
     if QUALITY in parts:
         yield from serve_quality.measure(GGUF, model, serve_quality.manual(model)[:rounds], THREADS)
 
