@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
 import string
 import tempfile
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -240,9 +242,8 @@ def check(
     The exit code is 0 if the result is proven to be wrong. For exported credit, all signatures are checked and the credit is recomputed.
     """
     from dcnr.cli.show.credit import read_export
-    from dcnr.runtime.keys import verify
-    from dcnr.trust.evidence import from_file
     from dcnr.verification.evidence import WRONG, judge
+    from dcnr.verification.evidence_file import open_evidence
 
     with tempfile.TemporaryDirectory(prefix="dcnr-evidence-", ignore_cleanup_errors=True) as folder:
         path = Path(evidence)
@@ -251,25 +252,23 @@ def check(
                 raise UnknownName(
                     f"expected a file, or the id of evidence as `dcnr nodes` shows it, found {evidence!r}"
                 )
-            with open_client(network, name=evidence) as net:
-                content = net.evidence(evidence)
             path = Path(folder) / "evidence"
-            path.write_bytes(content)
-        else:
-            content = path.read_bytes()
-        if (exported := read_export(content)) is not None:
+            with open_client(network, name=evidence) as net, path.open("wb") as download:
+                net.write_evidence(evidence, download)
+        with path.open("rb") as file:  # Evidence begins with a JSON array, and may not fit into memory.
+            exported = None if file.read(1) == b"[" else read_export(path.read_bytes())
+        if exported is not None:
             _check_credit(exported, json=json)
             return
         try:
-            opened, objects = from_file(content, verify)
+            opened, objects = open_evidence(path)
         except (ProtocolError, CorruptObject) as error:
             raise type(error)(f"{evidence} proves nothing: {error}") from error
         if save is not None:
-            save.write_bytes(content)
+            with suppress(shutil.SameFileError):
+                shutil.copyfile(path, save)
             warn(f"wrote {save}")
-        complete = bool(objects)
-        del content, objects  # The recomputing process needs the memory.
-        result = judge(opened.evidence, complete=complete, path=path)
+        result = judge(opened.evidence, complete=bool(objects), path=path)
     if json:
         print_json(_facts(opened) | result)
     else:
@@ -298,7 +297,7 @@ def _facts(opened: VerifiedEvidence) -> dict[str, Any]:
     evidence = opened.evidence
     subject: dict[str, Any]
     if isinstance(evidence, WrongResponse):
-        subject = {"pnode": evidence.answer.peer, "answer": evidence.answer.id}
+        subject = {"pnode": evidence.accused, "answer": evidence.answer.id}
     else:
         subject = {"pnode": evidence.claim.peer, "session": evidence.claim.session, "step": evidence.claim.step}
     auditors = [other.peer for other in evidence.others]
@@ -311,7 +310,7 @@ def _result_lines(opened: VerifiedEvidence, result: dict[str, Any]) -> list[str]
 
     evidence = opened.evidence
     if isinstance(evidence, WrongResponse):
-        stored, peer = False, evidence.answer.peer
+        stored, peer = False, evidence.accused
         what = f"a response to a prompt of {len(evidence.answer.prompt)} tokens"
     else:
         stored, peer = isinstance(evidence, Evidence) and bool(evidence.stored), evidence.claim.peer

@@ -266,3 +266,4 @@ class Client(Blocking[AsyncClient]):
     certificates = waits(AsyncClient.certificates)
     credit = waits(AsyncClient.credit)
     evidence = waits(AsyncClient.evidence)
+    write_evidence = waits(AsyncClient.write_evidence)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import io
 import json
+import shutil
+import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Any, Self
+from typing import IO, Any, Self
 
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.orchestrators import OrchestratorPool, Reply
@@ -31,7 +34,7 @@ from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weigh
 from dcnr.training.dataset import tokenizer_key
 from dcnr.training.recipe import check_sampling_seed
 from dcnr.trust.charter import read_charter
-from dcnr.trust.evidence import exhibit_key, open_sealed, to_file
+from dcnr.trust.evidence import exhibit_key, file_head, open_sealed, to_file
 from dcnr.trust.ledger import check_command
 
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
@@ -230,6 +233,11 @@ class Requests:
 
         If some of the data that the evidence names are not stored any more, the file contains only what was signed.
         """
+        await self.write_evidence(name, file := io.BytesIO())
+        return file.getvalue()
+
+    async def write_evidence(self, name: str, file: IO[bytes]) -> None:
+        """Writes :meth:`evidence` to a binary ``file``, with one of its objects in memory at a time."""
         from dcnr.runtime.keys import verify
 
         sealed = await self._sealed_evidence(name)
@@ -238,13 +246,18 @@ class Requests:
         async def read(sha256: Sha256) -> bytes:
             try:
                 return await self.data.get_dataset_object(exhibit_key(opened.id, sha256))
-            except NotFound:  # Frozen weights are only stored with their release.
+            except NotFound:  # Frozen and very large weights are only stored with their release.
                 return await self.data.get_dataset_object(weights_key(sha256))
 
-        try:
-            return to_file(sealed, [await read(sha256) for sha256 in opened.evidence.objects])
-        except NotFound:
-            return to_file(sealed, ())
+        with tempfile.TemporaryFile() as objects:  # Their sizes precede them.
+            try:
+                sizes = [objects.write(await read(sha256)) for sha256 in opened.evidence.objects]
+            except NotFound:
+                file.write(to_file(sealed, ()))
+                return
+            file.write(file_head(sealed, sizes))
+            objects.seek(0)
+            await asyncio.to_thread(shutil.copyfileobj, objects, file)
 
     async def _sealed_evidence(self, name: str) -> bytes:
         """The signed description of evidence. A quarantine names its evidence while the orchestrator still copies the weights and

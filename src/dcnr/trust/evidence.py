@@ -236,7 +236,12 @@ def _read(body: bytes) -> AnyEvidence:
 def to_file(sealed: bytes, objects: Iterable[bytes]) -> bytes:
     """Returns a self-contained evidence file: the signed description, the sizes of the objects, and the objects."""
     contents = list(objects)
-    return b"".join((sealed, b"\n", json_bytes(list(map(len, contents))), b"\n", *contents))
+    return b"".join((file_head(sealed, map(len, contents)), *contents))
+
+
+def file_head(sealed: bytes, sizes: Iterable[int]) -> bytes:
+    """Returns the part of an evidence file before its objects, which have these ``sizes``."""
+    return b"".join((sealed, b"\n", json_bytes(list(sizes)), b"\n"))
 
 
 class FileContent(Protocol):
@@ -276,4 +281,4 @@ def from_file(data: FileContent, verify: Verify) -> tuple[VerifiedEvidence, Mapp
 def _line(data: FileContent, start: int) -> tuple[bytes, int]:
     """Returns the line that begins at ``start``, and the start of the next one."""
     end = data.find(b"\n", start)
-    return (data[start:], len(data)) if end < 0 else (data[start:end], end + 1)
+    return (bytes(data[start:]), len(data)) if end < 0 else (bytes(data[start:end]), end + 1)

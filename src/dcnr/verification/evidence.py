@@ -5,7 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+from dcnr.compute.environment import variables
 from dcnr.errors import ComputeError
+from dcnr.ids import PeerId
 from dcnr.inference.model_runner import threads_for
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
@@ -14,7 +16,7 @@ from dcnr.roles.serving_threads import SERVING_THREADS
 from dcnr.session.record import Record
 from dcnr.trust.evidence import AnyEvidence
 from dcnr.trust.receipts import StoredStateClaim
-from dcnr.trust.responses import WrongResponse
+from dcnr.trust.responses import ResponseReceipt, WrongResponse, first_wrong, wrong_host
 from dcnr.trust.sums import WrongSum
 
 WRONG, NOT_WRONG, NOT_COMPARED = "wrong", "not wrong", "not compared"
@@ -55,8 +57,10 @@ def judge(evidence: AnyEvidence, *, complete: bool, path: Path) -> dict[str, Any
     return {"result": WRONG if report["differences"] else NOT_WRONG, "differences": report["differences"]}
 
 
-def _recomputed(path: Path, threads: int, portable: bool) -> Any:
-    (report,) = run_child("dcnr.verification.evidence_child", [path, threads, int(portable)], threads, portable)
+def _recomputed(path: Path, threads: int, portable: bool, kernels: dict[str, str] | None = None) -> Any:
+    (report,) = run_child(
+        "dcnr.verification.evidence_child", [path, threads, int(portable)], threads, portable, kernels
+    )
     return report
 
 
@@ -77,17 +81,33 @@ def _not_compared(reason: str) -> dict[str, Any]:
     return {"result": NOT_COMPARED, "reason": reason}
 
 
+def _compare_response(evidence: WrongResponse, computed: ResponseReceipt) -> dict[str, Any]:
+    """Returns the verdict on the accused PNode, from this machine's audit of its response."""
+    answer = evidence.answer
+    if not (host := wrong_host(answer, computed)):
+        return {"result": NOT_WRONG, "differences": []}
+    stage, at = answer.hosts.index(host) + 1, first_wrong(answer, computed)
+    if host != evidence.accused:
+        return _not_compared(f"it accuses another PNode than that of the first wrong pipeline stage, {host[:12]}")
+    wrong = [f"token {at + 1} is {answer.tokens[at]}, expected {computed.tokens[at]}"] if at >= 0 else []
+    if answer.stages is None:
+        return {"result": WRONG, "differences": wrong}
+    output = f"the output of pipeline stage {stage} of {len(answer.hosts)}"
+    return {"result": WRONG, "differences": [output, *wrong], "stage": stage}
+
+
 def _judge_response(evidence: WrongResponse, *, complete: bool, path: Path) -> dict[str, Any]:
 
     if not complete:
         return _not_compared("it does not contain the weights, which are too large or not stored any more")
     answer, model = evidence.answer, analyse(from_canonical_json(evidence.definition))
     for threads in dict.fromkeys(threads_for(model, most) for most in SERVING_THREADS):
-        report = _recomputed(path, threads, False)
+        report = _recomputed(path, threads, False, variables(threads))  # Not a fork, which would have torch in memory.
         if report["serving_class"] == answer.serving_class:
-            pairs = enumerate(zip(answer.tokens, report["tokens"], strict=True), 1)
-            wrong = [f"token {index} is {ours}, expected {theirs}" for index, (ours, theirs) in pairs if ours != theirs]
-            return {"result": WRONG if wrong else NOT_WRONG, "differences": wrong[:1]}
+            computed = answer.audited(
+                PeerId(""), answer.serving_class, answer.vocabulary, report["tokens"], report["cuts"]
+            )
+            return _compare_response(evidence, computed)
     return _not_compared(
         f"the response was computed by serving class {answer.serving_class}, which this machine does not have: check it on a machine "
         "with the same version of DCNR and, if the model runs in torch, the same processor and torch"

@@ -7,22 +7,20 @@ process, because the number of threads (for an inference response, its second ar
 from __future__ import annotations
 
 import math
-import mmap
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from dcnr.config import LIMITS
-from dcnr.errors import ComputeError, UsageError
+from dcnr.errors import ComputeError
 from dcnr.ids import AUDIT, DatasetId, Epoch, PeerId, SessionId, Sha256
-from dcnr.inference.validation import check as check_request
 from dcnr.machine import Download, Effect, Fetch, FetchRetained, Handle, Kept, Obtain, Release, Send, TensorRef
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
-from dcnr.model.inference_memory import kv_capacity
 from dcnr.model.io import node_packages
 from dcnr.model.network import Network
 from dcnr.model.weight_formats import WEIGHT_FORMATS
@@ -30,12 +28,13 @@ from dcnr.pnode.jobs import Ids
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.roles.child import json_lines
-from dcnr.runtime.keys import verify
 from dcnr.runtime.tensors import CountedTable, trimmed_to
-from dcnr.trust.evidence import Evidence, from_file
+from dcnr.trust.evidence import Evidence
+from dcnr.trust.on_demand import OnDemand
 from dcnr.trust.receipts import StepReceipt
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.sums import WrongSum
+from dcnr.verification.evidence_file import open_evidence
 from dcnr.verification.evidence_sum import recompute_sum
 from dcnr.verification.kernels import adopt, all_cores
 
@@ -207,54 +206,31 @@ def recompute_step(
 
 
 def regenerate_response(evidence: WrongResponse, objects: Mapping[Sha256, bytes], threads: int) -> dict[str, object]:
-    """Regenerates a disputed inference response. Returns this machine's serving class and, if it matches, the tokens."""
-    from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher
-    from dcnr.inference.engine import Engine
-    from dcnr.inference.model_runner import load
+    """Audits a disputed inference response. Returns this machine's serving class and, if it matches, the tokens and the cuts' digests."""
+    from dcnr.inference.streamed_model import StreamedModel
     from dcnr.roles.serving import chosen_backend, load_vocabulary
+    from dcnr.workers.serving.auditor import Auditor
 
     if evidence.precision not in WEIGHT_FORMATS:
         raise ComputeError(f"this version does not know the precision {evidence.precision!r:.40}")
     answer = evidence.answer
-    ask = answer.question
-    with tempfile.TemporaryDirectory(prefix="dcnr-weights-", ignore_cleanup_errors=True) as folder:
-        for sha256, data in objects.items():
-            (Path(folder) / sha256).write_bytes(data)
-        request = {
-            "rewrites": evidence.rewrites,
-            "files": {vnode: str(Path(folder) / sha256) for vnode, sha256 in evidence.states.items()},
-            "precision": evidence.precision,
-            "vocabulary": answer.vocabulary,
-            "positions": kv_capacity(len(ask.prompt)),
-            "parts": (),
-            "part": 0,
-        }
-        model = load(
-            analyse(from_canonical_json(evidence.definition)), request, chosen_backend(evidence.precision, threads)
-        )
-    if (serving_class := model.serving_class) != answer.serving_class:
-        return {"serving_class": serving_class}
-    engine = Engine(
-        slots=range(1),
-        kv_tokens=model.kv_tokens,
-        context=model.decoder.context,
-        limits=replace(LIMITS, max_num_seqs=1),
-    )
-    matcher = None
-    try:
-        check_request(ask, engine.max_model_len, model.prompt_vocabulary, LIMITS)
-        if answer.constraint and answer.tokenizer:
-            vocabulary = load_vocabulary(objects[answer.tokenizer], model.vocabulary)
-            matcher = GrammarMatcher(Grammar(vocabulary, answer.constraint.grammar, math.inf), ask, len(answer.tokens))
-    except UsageError as error:
-        raise ComputeError(f"the response cannot be computed: {error}") from error
-    tokens: list[int] = []
-    engine.add_request(0, ask, len(answer.tokens), matcher)
-    while engine.ready:
-        tokens += (token for _, part in engine.step(model)[1] for token in part.tokens)
-    if engine.failures:
-        raise ComputeError(f"the response cannot be computed: {engine.failures[0]}")
-    return {"serving_class": serving_class, "tokens": tokens}
+    settings = {
+        "rewrites": evidence.rewrites,
+        "files": {vnode: partial(objects.__getitem__, sha256) for vnode, sha256 in evidence.states.items()},
+        "precision": evidence.precision,
+        "vocabulary": answer.vocabulary,
+    }
+    written = analyse(from_canonical_json(evidence.definition))
+    model = StreamedModel(written, settings, chosen_backend(evidence.precision, threads))
+    if model.serving_class != answer.serving_class:
+        return {"serving_class": model.serving_class}
+    auditor = Auditor(model, math.inf)
+    if answer.tokenizer:
+        auditor.vocabulary = load_vocabulary(bytes(objects[answer.tokenizer]), model.vocabulary)
+    auditor.run([audit := auditor.accept(answer)])
+    if audit.failure:
+        raise ComputeError(f"the response cannot be computed: {audit.failure}")
+    return {"serving_class": model.serving_class, "tokens": audit.tokens, "cuts": audit.cuts}
 
 
 @json_lines
@@ -262,11 +238,10 @@ def main() -> Iterator[dict[str, object]]:
     """Verifies the evidence file, and recomputes its response, sum or step."""
     path, threads, portable = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3:] == ["1"]
     node_packages.install()
-    with path.open("rb") as file:
-        opened, objects = from_file(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ), verify)
-    evidence = opened.evidence
+    opened, views = open_evidence(path)
+    evidence, objects = opened.evidence, OnDemand(views, lambda sha256: bytes(views[sha256]))
     if isinstance(evidence, WrongResponse):
-        yield regenerate_response(evidence, objects, threads)
+        yield regenerate_response(evidence, views, threads)
     elif isinstance(evidence, WrongSum):
         yield recompute_sum(evidence, objects, portable)
     else:

@@ -5,8 +5,8 @@
                                              :class:`dcnr.trust.responses.WrongResponse` or :class:`dcnr.trust.sums.WrongSum`)
     community/evidence/<id>/<sha256>.bin     what had entered the wrong step: states, examples, tensors
 
-An auditor stores the objects below its own session, from where they are copied. Frozen weights are only named: they stay with
-their release.
+An auditor stores the objects below its own session, from where they are copied. Frozen weights, and those of a served model
+that exceed ``evidence_bytes``, are only named: they stay with their release.
 """
 
 from __future__ import annotations
@@ -118,8 +118,6 @@ class EvidenceArchive:
 
     def keep_answer(self, evidence: WrongResponse, session: SessionId, size_bytes: int) -> Sha256:
         """Stores the evidence of a wrong completion, and returns its id. The weights, of ``size_bytes``, are objects of ``session``."""
-        if size_bytes > self._effects.limits.evidence_bytes:
-            return self._keep_from(evidence, session, 0, lambda: None)
         return self._keep_from(replace(evidence, objects=evidence.inputs), session, size_bytes, lambda: None)
 
     def expect_sum(self, session: SessionId) -> None:
@@ -147,6 +145,8 @@ class EvidenceArchive:
         sealed = seal(evidence, effects.signer)
         id = sha256_of(sealed)
         base = dict(evidence.frozen).values() if isinstance(evidence, WrongSum) else ()
+        if isinstance(evidence, WrongResponse) and size_bytes > effects.limits.evidence_bytes:
+            base, size_bytes = dict(evidence.states).values(), 0
         sources = {sha256: object_key(session, sha256) for sha256 in evidence.objects if sha256 not in base}
         if isinstance(evidence, WrongResponse) and (tokenizer := evidence.answer.tokenizer) in sources:
             sources[tokenizer] = tokenizer_key(tokenizer)
