@@ -10,6 +10,7 @@ import pytest
 
 from dcnr.cli.conversation import ChatSettings, Conversation
 from dcnr.cli.show.conversing import Terminal
+from dcnr.completions.outputs import Check
 from dcnr.errors import UsageError
 from dcnr.platform.loop_thread import LoopThread
 from tests.gateway.serving import Model, Network
@@ -48,6 +49,19 @@ def test_reasoning_is_neither_printed_nor_remembered_as_the_answer(think, monkey
     assert (printed.out, printed.err.count("Let me see.\n")) == ("Yes\nYes\n", 2 * think)
     assert "of reasoning" in printed.err
     assert read(model)[1] == "user: One?\nassistant: Yes\nuser: Two?\n"
+
+
+@pytest.mark.parametrize(
+    ("result", "said"), [("pending", ": unchecked"), ("checked", ": checked by a trusted"), ("wrong", "'One?' wrong")]
+)
+def test_the_terminal_says_whether_an_untrusted_response_was_checked(result, said, monkeypatch, capsys):
+    model, loop = Model(untrusted_peer="a" * 40, check=Check(result)), LoopThread()
+    monkeypatch.setattr("sys.stdin", io.StringIO("One?\n"))
+    try:
+        Terminal(loop, conversation(model)).talk()
+    finally:
+        loop.stop()
+    assert said in capsys.readouterr().err
 
 
 async def test_a_stopped_answer_is_remembered_as_far_as_it_came():

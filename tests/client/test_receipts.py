@@ -64,8 +64,8 @@ class Audited(Network):
             sent = replace(chunk, **self.lie) if cheats else chunk
             said += sent.tokens
             if question.signed:
-                signed = sign(KEY, ANSWER, ResponseReceipt.of(question, addresses[0], "c", 90, said).to_bytes())
-                sent = replace(sent, signature=TokenSignature(key=KEY.key, signature=signed.signature, vocabulary=90))
+                signed = sign(KEY, ANSWER, ResponseReceipt.of(question, addresses[0], "c", 100, said).to_bytes())
+                sent = replace(sent, signature=TokenSignature(key=KEY.key, signature=signed.signature, vocabulary=100))
             yield replace(sent, **self.forge) if cheats else sent
 
     @asynccontextmanager
@@ -86,6 +86,7 @@ class Audited(Network):
         ({"forge": {"logprobs": (m.TokenLogprobs(token=91, logprob=0.0),)}}, 2),
         ({"lie": {"tokens": (91,) * 7}}, 2),
         ({"lie": {"tokens": (99, 91)}}, 2),
+        ({"lie": {"tokens": (100,)}}, 2),
         ({"lie": {"finish": "stop"}}, 3),
         ({"lie": {"finish": "length"}}, 3),
     ],
@@ -183,6 +184,14 @@ async def test_if_nothing_can_check_a_trusted_replica_answers_or_the_request_fai
     assert len(alone.questions) == (0 if unaudited else 1)
     async with beside.opened() as answers:
         assert {chunk.peer for chunk in await ask(answers, validate=True) if chunk.tokens} == {BUSY.peer}
+
+
+async def test_wrong_responses_at_once_do_not_make_a_first_stage_count_as_unreachable():
+    network = Audited(FIRST, BUSY, lie={"tokens": (91,)}, validate=True)
+    async with network.opened() as answers:
+        await asyncio.gather(ask(answers), ask(answers))
+    assert len(network.signed) == 2
+    assert not any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas))
 
 
 async def validated_model(answers, ballot=""):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Self
@@ -17,7 +17,7 @@ from dcnr.client.receipts import ReceiptReports, ReplicaResponse
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.client.routing import Router, identity
 from dcnr.completions.outputs import EndDetector, TokenChunk
-from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
+from dcnr.errors import DCNRError, InvalidData, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
 from dcnr.inference.requests import new_request
 from dcnr.inference.validation import only_scores, too_long
@@ -54,6 +54,13 @@ async def uncached_tokens(client: InferenceRequests, request: m.Generate) -> Asy
             assert isinstance(reply, m.Generated)
             if reply.token >= 0:  # The first record names the session and step; it carries no token.
                 yield reply.token
+
+
+def _reaches_end(ends: Callable[[int], bool], tokens: Sequence[int]) -> bool:
+    try:
+        return any(map(ends, tokens))
+    except InvalidData:  # The tokenizer lacks one of them, so the response will not pass its audit.
+        return True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -204,7 +211,7 @@ class Answers:
             completion.finish = LENGTH
             yield replace(completion.origin, finish=LENGTH)
             return
-        response = ReplicaResponse(replica, completion.ask(replica))
+        response = ReplicaResponse(replica, completion.ask(replica), asyncio.get_running_loop().time())
         holds, held = completion.validate and replica.audited, list[TokenChunk]()
         before, awaited = (completion.scored, completion.attempts), False
         try:
@@ -234,7 +241,7 @@ class Answers:
         del completion.given[response.request.given :]
         completion.finish = ""
         error = Unavailable(f"the response of an untrusted replica was {check.result}: {check.reason}")
-        self._record_failure(replica, completion, error, completion.heard_at)
+        self._record_failure(replica, completion, error, response.asked_at)
         if response.receipt and check.result != WRONG:
             completion.unchecked[identity(replica)] = check.reason or check.result
             # The audit may have been dropped because the replica is being replaced.
@@ -244,7 +251,7 @@ class Answers:
         """Adds the chunks of one replica to the completion, and yields them. Records the replica's failure."""
         replica, request, loop = response.replica, response.request, asyncio.get_running_loop()
         ends = completion.end_detector() if completion.validate and completion.end_detector else lambda _: False
-        asked_at, enough = loop.time(), any(map(ends, completion.given))
+        asked_at, enough = response.asked_at, _reaches_end(ends, completion.given)
         routed = self._router.send(replica, request, asked_at)
         try:
             async with aclosing(self._verified_chunks(response)) as chunks:
@@ -253,7 +260,7 @@ class Answers:
                     completion.heard_at = loop.time()
                     routed.received(chunk.tokens, completion.heard_at)
                     new = completion.append(chunk)
-                    enough = enough or any(map(ends, chunk.tokens))
+                    enough = enough or _reaches_end(ends, chunk.tokens)
                     if (
                         chunk.finish == LENGTH
                         and len(completion.given) == request.max_tokens < completion.request.max_tokens

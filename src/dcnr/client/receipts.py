@@ -24,6 +24,8 @@ class ReplicaResponse:
 
     replica: m.Replica
     request: m.Ask
+    asked_at: float
+    """Event loop time at which the request was sent."""
     tokens: tuple[int, ...] = ()
     receipt: m.Signed | None = None
     """The replica's receipt for all ``tokens``. Without :attr:`Ask.signed`, it only comes with the last chunk."""
@@ -34,6 +36,9 @@ class ReplicaResponse:
         request, tokens = self.request, self.tokens + chunk.tokens
         if request.given + len(tokens) > request.max_tokens or not set(request.stop).isdisjoint(tokens[:-1]):
             raise self._violation("has continued after the end of its response")
+        vocabulary = chunk.signature.vocabulary if chunk.signature else 0
+        if min(chunk.tokens) < 0 or 0 < vocabulary <= max(chunk.tokens):  # No auditor could recompute that.
+            raise self._violation("has sent a token that does not exist")
         if chunk.logprobs and tuple(one.token for one in chunk.logprobs) != chunk.tokens:
             raise self._violation("has sent the logprobs of other tokens")
         if request.signed:

@@ -1,0 +1,48 @@
+"""No unchecked token gets past the charter's rule or a request's field, with real processes."""
+
+import asyncio
+import json
+
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.cli.main import app
+from dcnr.errors import NoCapacity, Refused
+from dcnr.huggingface import read_pretrained
+from dcnr.protocol import messages as m
+from dcnr.roles.text_models import UncachedGenerator
+from dcnr.runtime.supervisor import LocalNetwork
+from tests import small_qwen3
+
+
+async def uncached(address, *, validate):
+    async with dcnr.AsyncClient(address) as net:
+        generator = UncachedGenerator(client=net, target="base", fingerprint="", validate=validate)
+        plain = {"stop": (), "logprobs": -1, "prompt_logprobs": False, "min_tokens": 0}
+        return [chunk async for chunk in generator.stream((1,), max_tokens=2, sampling=m.Sampling(), seed=0, **plain)]
+
+
+@pytest.mark.trial
+def test_without_a_trusted_pnode_text_is_marked_as_unchecked_or_refused(tmp_path):
+    with LocalNetwork(tmp_path / "network", 2, 1, untrusted={1: ""}) as local, dcnr.connect(local.address) as net:
+        trusted, untrusted = (child.peer for child in local.pnodes)
+        net.drain(trusted)
+        net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
+
+        def run(*words):
+            return CliRunner().invoke(app, [*words, "--network", local.address])
+
+        generate = "generate", "base", "Hello", "--max-tokens", "3", "--json"
+        assert json.loads(run(*generate).stdout)["unchecked"] == [untrusted]
+        expected = asyncio.run(uncached(local.address, validate=False))
+        with pytest.raises(Refused, match="cannot be validated"):
+            asyncio.run(uncached(local.address, validate=True))
+
+        assert run("charter", "propose", "--validate-responses").exit_code == 0
+        refused = run(*generate)
+        assert "cannot be validated" in f"{refused.output} {refused.exception}"
+        with pytest.raises(NoCapacity, match="only trusted PNodes generate"):
+            asyncio.run(uncached(local.address, validate=False))
+        net.drain(trusted, on=False)
+        assert asyncio.run(uncached(local.address, validate=True)) == expected
