@@ -204,7 +204,9 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
             receipt = await signed(net, replica, question)
             for name in ("trusted", "honest"):  # They have to register without the store.
                 await asyncio.to_thread(club.start_pnode, name)
-            return await audited(net, receipt)
+            found = await audited(net, receipt)
+            assert (await net.expect(m.ReportAnswer(receipt=receipt, wait=True), m.AnswerReported)).result == "wrong"
+            return found
 
     found = asyncio.run(audit())
     assert (found["result"], found["peer"], found["evidence"]) == ("failed", liar.peer, "")
