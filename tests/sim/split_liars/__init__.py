@@ -1,0 +1,1 @@
+"""Seeded simulations of a served model whose untrusted pipeline stages lie."""

@@ -1,0 +1,213 @@
+"""One seed: a community serves a split model to the real client, first with faults and then without.
+
+Its invariants:
+
+- *Honest*: no honest PNode is distrusted or quarantined, and no two honest neighbors contradict each other.
+- *Validated*: no wrong token reaches a client that validates, or is marked as checked.
+- *Caught*: without faults, a signed lie that has reached the client gets a liar excluded.
+- *Serves*: after the faults, the client gets several right responses in a row.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+
+from dcnr.client.requests import Requests
+from dcnr.config import Limits
+from dcnr.devtools.sim import community, replicas
+from dcnr.devtools.sim.inference_clients import _Connection
+from dcnr.devtools.sim.loop import VirtualLoop
+from dcnr.devtools.sim.process import Process, StartArguments
+from dcnr.devtools.sim.releases import a_release
+from dcnr.devtools.sim.stages import VOCABULARY, SigningStage, next_token
+from dcnr.devtools.sim.violation import Violation
+from dcnr.errors import DCNRError
+from dcnr.ids import PeerId
+from dcnr.machine import Effect, Emit
+from dcnr.model.analysis import analyse
+from dcnr.model.graph import canonical_json
+from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.templates import gpt
+from dcnr.orchestrator.orchestrator import OrchestratorMachine
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import CHECKED, PENDING, WRONG
+from dcnr.session.release import weights_key
+from dcnr.training.recipe import Recipe
+from dcnr.trust.responses import ResponseReceipt
+from dcnr.trust.stages import REFUSED
+from tests.scenarios.stage import ORCHESTRATOR, Stage
+from tests.sim.split_liars.liars import AS_SCHEDULER, KINDS, LyingStage
+
+NETWORK = analyse(gpt(layers=3, dim=8192, heads=1, vocab=VOCABULARY, context=40).definition())
+STATES = {vnode: vnode.encode() for vnode, info in rewritten(NETWORK, TRAINING).vnodes.items() if info.parameters}
+RELEASE = a_release("words", NETWORK, STATES)
+STAGE_MIB = {2: 1750, 3: 1250}
+"""The memory of each untrusted PNode with which the model gets this many stages."""
+AUDITOR_MIB = 1200
+LIMITS = Limits(
+    response_audit_share=1.0,
+    heartbeat_interval_s=1.5,
+    yellow_after_s=3.5,
+    gossip_interval_s=60.0,
+    stage_silence_s=4.0,
+    auditor_patience_s=30.0,
+)
+FAULTS_S, FAULT_S, END_S = 15.0, 8.0, 900.0
+"""The time within which faults begin, their longest duration, and the time by which a run must be over."""
+RIGHT_IN_A_ROW = 4
+
+
+class Run(Stage):
+    """The seed chooses all that is not given. ``counts`` says what has happened."""
+
+    def __init__(self, seed: int, kind: str = "") -> None:
+        self._draw = draw = random.Random(seed)
+        stages, trusted, liars = draw.choice(list(STAGE_MIB)), draw.choice([1, 1, 2]), draw.choice([1, 1, 1, 2])
+        pnodes = trusted + stages + liars
+        super().__init__(
+            pnodes=pnodes, certified=trusted, limits=LIMITS, seed=seed, recipe=Recipe(steps=1), client_at_s=2 * END_S
+        )
+        for number, pnode in enumerate(self.pnodes):
+            mib = AUDITOR_MIB if number < trusted else STAGE_MIB[stages]
+            pnode.capabilities = replace(pnode.capabilities, memory_bytes=mib << 20)
+        self._kinds: dict[PeerId, str] = {}
+        for own in (kind or list(KINDS)[seed % len(KINDS)], kind or draw.choice(list(KINDS)))[:liars]:
+            first = own in AS_SCHEDULER and not self._kinds
+            liar = self.pnodes[trusted + (0 if first else draw.randrange(stages + len(self._kinds)))]
+            liar.misbehave, self._kinds[liar.peer] = "stage", own
+        self._stateful = "state" in self._kinds.values() or draw.random() < 0.5
+        self._period, self._validates = draw.choice([1, 1, 3]), draw.random() < 0.5
+        self._prefix = [draw.randrange(VOCABULARY) for _ in range(6)]
+        self._hosts: dict[str, list[PeerId]] = {}
+        self._excluded: set[PeerId] = set()
+        self._done = False
+        self.counts = Counter[str]()
+        self.world.servings.new_stage = self._new_stage
+
+    def run(self) -> Counter[str]:
+        """Raises :class:`Violation`."""
+        self.run_for(1.0)
+        self.ask(m.CreateNetwork(definition=canonical_json(NETWORK.definition)), for_s=0.2)
+        self.world.store.objects |= {weights_key(one.sha256): STATES[v] for v, one in RELEASE.weights.items()}
+        self.ask(m.CreateRelease(description=RELEASE.to_bytes()), for_s=0.5)
+        loop = VirtualLoop(self.world)
+        loop.start(self._use())
+        try:
+            with patch.object(replicas, "signed", partial(self._signed, replicas.signed)):
+                if not self.world.run(lambda: round(1e6 * END_S), lambda: self._done):
+                    raise Violation("Serves", f"no {RIGHT_IN_A_ROW} right responses in a row: {self.counts}")
+        finally:
+            loop.end()
+        return self.counts
+
+    def _orchestrator(self, start: StartArguments) -> OrchestratorMachine:
+        machine = super()._orchestrator(start)
+        machine._effects._wall_clock = lambda now: 1e9 - start.clock_s + now
+        return machine
+
+    # --- liars and faults -----------------------------------------------------------------------------------
+
+    def _new_stage(self, model: m.ServeModel, peer: PeerId, *keys: Any) -> SigningStage:
+        self._hosts[model.serving] = [part.host.peer for part in model.parts]
+        if kind := self._kinds.get(peer):
+            on_lie = partial(self.counts.update, [f"lies: {kind}"])
+            return LyingStage(
+                model, peer, *keys, stateful=self._stateful, kind=kind, period=self._period, on_lie=on_lie
+            )
+        return SigningStage(model, peer, *keys, stateful=self._stateful)
+
+    def _signed(self, sign: Any, receipt: ResponseReceipt) -> Any:
+        """Signs a receipt. As an auditor, a liar contradicts a random stage."""
+        if receipt.audit and receipt.peer in self._kinds:
+            self.counts["lies: auditor"] += 1
+            framed = self._draw.randint(0, len(receipt.cuts))
+            cuts = (cut if number < framed else cut[::-1] for number, cut in enumerate(receipt.cuts))
+            receipt = replace(receipt, cuts=tuple(cuts), tokens=tuple(token ^ 1 for token in receipt.tokens))
+        return sign(receipt)
+
+    async def _fault(self, process: Process) -> None:
+        world, draw = self.world, self._draw
+        await asyncio.sleep(draw.uniform(0, FAULTS_S))
+        other = draw.choice([each for each in world.processes if each is not process])
+        faults = {
+            "crash": (partial(world.stop, process, "killed"), partial(world.start, process)),
+            "power failure": (partial(world.stop, process, "no power", True), partial(world.start, process)),
+            "pause": (partial(world.pause, process), partial(world.unpause, process)),
+            "partition": (partial(world.network.cut, process, other), partial(world.network.heal, process, other)),
+            "store": (self.store_away, partial(self.store_away, False)),
+        }
+        name, (begin, end) = draw.choice(list(faults.items()))
+        self.counts[f"faults: {name}"] += 1
+        self._note(f"{name}: {process.name}")
+        begin()
+        await asyncio.sleep(draw.uniform(0, FAULT_S))
+        end()
+
+    # --- the client and the invariants ----------------------------------------------------------------------
+
+    async def _use(self) -> None:
+        def connect(address: str) -> _Connection:
+            return _Connection(self.world, self.orchestrator)
+
+        draw = self._draw
+        toolkit: Any = SimpleNamespace(open_calls=connect, open_data=connect, community="", verify=community.verify)
+        async with Requests(ORCHESTRATOR, toolkit, LIMITS) as client, client.answers("words") as answers:
+            faults = map(self._fault, draw.sample(self.world.processes, draw.randint(0, 3)))
+            await asyncio.gather(*faults, *(self._request(answers, draw.uniform(0, FAULTS_S)) for _ in range(8)))
+            right = 0
+            while right < RIGHT_IN_A_ROW:
+                right = right + 1 if await self._request(answers, 0.1 if right else 2.0, calm=True) else 0
+        self._done = True
+
+    async def _request(self, answers: Any, after_s: float, *, calm: bool = False) -> bool:
+        """Returns whether a response was complete, and has passed its audits."""
+        await asyncio.sleep(after_s)
+        draw, parts, complete = self._draw, [], True
+        text, seed = [*self._prefix[: draw.randint(0, 6)], draw.randrange(VOCABULARY)], draw.getrandbits(8)
+        stream = answers.stream(tuple(text), max_tokens=draw.randint(1, 6), seed=seed, validate=self._validates)
+        try:
+            async with aclosing(stream) as chunks:
+                async for chunk in chunks:
+                    for token in chunk.tokens:
+                        parts.append((chunk.check, token == next_token("words", text, seed)))
+                        text.append(token)
+        except DCNRError as error:
+            self._note(f"a request fails: {error}")
+            complete = False
+        self.counts["responses" if complete else "failed requests"] += 1
+        while any(check and check.result == PENDING for check, _ in parts):  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        for check in (check for check, right in parts if not right):
+            if self._validates or check is None or check.result == CHECKED:
+                raise Violation("Validated", f"a wrong token was accepted with {check}")
+            if (calm or check.result == WRONG) and not self._excluded:
+                raise Violation("Caught", f"nobody is excluded after a wrong token with {check}")
+            self.counts[f"wrong tokens: {check.result}"] += 1
+        return complete and all(check is None or check.result == CHECKED for check, _ in parts)
+
+    def _effect(self, process: Process, effect: Effect) -> None:
+        if not isinstance(effect, Emit):
+            return
+        kind, data = effect.kind, effect.data
+        self._note(f"{process.name}: {kind} {data}")
+        if kind in ("distrusted", "quarantined") and process is self.orchestrator:
+            if data["peer"] not in self._kinds:
+                raise Violation("Honest", f"{self._name(data['peer'])} is {kind}")
+            self._excluded.add(data["peer"])
+            self.counts[kind] += 1
+        elif kind == "serving_failed" and REFUSED in data["reason"]:
+            hosts = self._hosts[data["serving"]]
+            if self._kinds.keys().isdisjoint((process.peer, hosts[hosts.index(process.peer) - 1])):
+                raise Violation("Honest", f"{process.name} contradicts its honest neighbor: {data['reason']}")
+            self.counts["contradictions"] += 1
+
+    def _note(self, text: str) -> None:
+        self.lines.append(f"{self.world.now_us / 1e6:7.2f} {text}")
