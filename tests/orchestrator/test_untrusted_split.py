@@ -163,4 +163,16 @@ def test_an_idle_mixed_split_makes_room_for_a_trusted_one() -> None:
     club.wait(LIMITS.rebalance_every_s)
     assert club.hosts() == [["laptop", "a", "b"]]
     club.wait(2 * LIMITS.rebalance_every_s, club.load)
-    assert club.hosts() == [["x", "laptop"]]
+    assert sorted(*club.hosts()) == ["laptop", "x"]
+
+
+def test_an_auditor_makes_room_for_a_trusted_split() -> None:
+    club = Club("abc", laptop_mib=HALF)
+    laptop = club.effects.nodes[PeerId("laptop")]
+    laptop.foreign_bytes = 500 << 20
+    club.report(PeerId("laptop"), reserved_bytes=laptop.foreign_bytes)
+    club.join("x", operator="o", memory_bytes=HALF << 20)
+    club.wait(LIMITS.rebalance_every_s + 2)
+    assert club.serving() == []
+    laptop.foreign_bytes = 0
+    assert club.hosts() == [["laptop", "x"]]

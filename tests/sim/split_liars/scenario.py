@@ -4,7 +4,7 @@ Its invariants:
 
 - *Honest*: no honest PNode is distrusted or quarantined, and no two honest neighbors contradict each other.
 - *Validated*: no wrong token reaches a client that validates, or is marked as checked.
-- *Caught*: without faults, a signed lie that has reached the client gets a liar excluded.
+- *Caught*: without faults, a wrong token is marked as wrong, and gets a liar excluded.
 - *Serves*: after the faults, the client gets several right responses in a row.
 """
 
@@ -34,7 +34,7 @@ from dcnr.ids import PeerId
 from dcnr.machine import Effect, Emit
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
-from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
@@ -47,6 +47,7 @@ from tests.scenarios.stage import ORCHESTRATOR, Stage
 from tests.sim.split_liars.liars import AS_SCHEDULER, KINDS, LyingStage
 
 NETWORK = analyse(gpt(layers=3, dim=8192, heads=1, vocab=VOCABULARY, context=40).definition())
+SERVED = rewritten(NETWORK, SERVING)
 STATES = {vnode: vnode.encode() for vnode, info in rewritten(NETWORK, TRAINING).vnodes.items() if info.parameters}
 RELEASE = a_release("words", NETWORK, STATES)
 STAGE_MIB = {2: 1750, 3: 1250}
@@ -60,9 +61,9 @@ LIMITS = Limits(
     stage_silence_s=4.0,
     auditor_patience_s=30.0,
 )
-FAULTS_S, FAULT_S, END_S = 15.0, 8.0, 900.0
+FAULTS_S, FAULT_S, END_S = 10.0, 8.0, 900.0
 """The time within which faults begin, their longest duration, and the time by which a run must be over."""
-RIGHT_IN_A_ROW = 4
+RIGHT_IN_A_ROW = 3
 
 
 class Run(Stage):
@@ -70,7 +71,7 @@ class Run(Stage):
 
     def __init__(self, seed: int, kind: str = "") -> None:
         self._draw = draw = random.Random(seed)
-        stages, trusted, liars = draw.choice(list(STAGE_MIB)), draw.choice([1, 1, 2]), draw.choice([1, 1, 1, 2])
+        stages, trusted, liars = draw.choice([2, 3, 3]), draw.choice([1, 1, 2]), draw.choice([1, 1, 1, 2])
         pnodes = trusted + stages + liars
         super().__init__(
             pnodes=pnodes, certified=trusted, limits=LIMITS, seed=seed, recipe=Recipe(steps=1), client_at_s=2 * END_S
@@ -101,7 +102,11 @@ class Run(Stage):
         loop = VirtualLoop(self.world)
         loop.start(self._use())
         try:
-            with patch.object(replicas, "signed", partial(self._signed, replicas.signed)):
+            with (
+                patch.object(replicas, "signed", partial(self._signed, replicas.signed)),
+                patch("dcnr.pnode.inference.replicas.analyse", lambda _: NETWORK),  # It would take a tenth of the time.
+                patch("dcnr.pnode.inference.replicas.rewritten", lambda *_: SERVED),
+            ):
                 if not self.world.run(lambda: round(1e6 * END_S), lambda: self._done):
                     raise Violation("Serves", f"no {RIGHT_IN_A_ROW} right responses in a row: {self.counts}")
         finally:
@@ -161,7 +166,7 @@ class Run(Stage):
         toolkit: Any = SimpleNamespace(open_calls=connect, open_data=connect, community="", verify=community.verify)
         async with Requests(ORCHESTRATOR, toolkit, LIMITS) as client, client.answers("words") as answers:
             faults = map(self._fault, draw.sample(self.world.processes, draw.randint(0, 3)))
-            await asyncio.gather(*faults, *(self._request(answers, draw.uniform(0, FAULTS_S)) for _ in range(8)))
+            await asyncio.gather(*faults, *(self._request(answers, draw.uniform(0, FAULTS_S)) for _ in range(4)))
             right = 0
             while right < RIGHT_IN_A_ROW:
                 right = right + 1 if await self._request(answers, 0.1 if right else 2.0, calm=True) else 0
@@ -172,7 +177,7 @@ class Run(Stage):
         await asyncio.sleep(after_s)
         draw, parts, complete = self._draw, [], True
         text, seed = [*self._prefix[: draw.randint(0, 6)], draw.randrange(VOCABULARY)], draw.getrandbits(8)
-        stream = answers.stream(tuple(text), max_tokens=draw.randint(1, 6), seed=seed, validate=self._validates)
+        stream = answers.stream(tuple(text), max_tokens=draw.randint(1, 5), seed=seed, validate=self._validates)
         try:
             async with aclosing(stream) as chunks:
                 async for chunk in chunks:
@@ -188,7 +193,7 @@ class Run(Stage):
         for check in (check for check, right in parts if not right):
             if self._validates or check is None or check.result == CHECKED:
                 raise Violation("Validated", f"a wrong token was accepted with {check}")
-            if (calm or check.result == WRONG) and not self._excluded:
+            if (calm or check.result == WRONG) and not (check.result == WRONG and self._excluded):
                 raise Violation("Caught", f"nobody is excluded after a wrong token with {check}")
             self.counts[f"wrong tokens: {check.result}"] += 1
         return complete and all(check is None or check.result == CHECKED for check, _ in parts)

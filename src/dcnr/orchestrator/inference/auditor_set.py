@@ -212,7 +212,8 @@ class AuditorSet:
         self._failed = {peer: failure for peer, failure in self._failed.items() if failure[0] > now}
         for peer, lease in list(self.leases.items()):
             node = self.effects.nodes.usable(peer)
-            if node is None or not node.available or now - lease.needed_at > limits.serving_ttl_s:
+            unneeded = now - lease.needed_at > limits.serving_ttl_s or (self.served and self.served.making_room)
+            if node is None or not node.available or unneeded:
                 self.end(peer)
                 continue
             state = lease.state_on(node)

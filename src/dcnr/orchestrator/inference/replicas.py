@@ -7,6 +7,7 @@ alone, but all use the same id (:attr:`.ModelVersion.id`), so that a PNode loads
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -22,6 +23,7 @@ from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import auditor_id
 
 _YIELDED = "training or another model needs the memory"
 _FIRST_WAVE = 4
@@ -82,6 +84,8 @@ class ReplicaSet:
     """The last time at which no replica was surplus. The slowest one is ended when this is ``serving_ttl_s`` ago."""
     _compared_at: Instant = Instant(0.0)
     _search_at: Instant = Instant(0.0)
+    _made_room_at: float = -math.inf
+    """The last time at which a split with untrusted stages was ended for a trusted replica."""
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
@@ -128,6 +132,11 @@ class ReplicaSet:
     def failing(self) -> bool:
         """Whether this model version has no replica after recent failures, for example because its weights were deleted."""
         return not self.replicas and bool(self._failed)
+
+    @property
+    def making_room(self) -> bool:
+        """Whether a trusted replica waits for the memory of the model's streaming auditors and signing stages."""
+        return not self.replicas and self.effects.now - self._made_room_at < self.effects.limits.stage_silence_s
 
     @property
     def _context(self) -> int:
@@ -331,8 +340,12 @@ class ReplicaSet:
         if split := divide(layout, need, effects, stage_rooms(need, effects, self._omitted())):
             self._add(split)
         elif signing and not signing.load and len(self.replicas) == 1:
-            free = stage_rooms(need, effects, self.recent_failures(), [signing.serving])
-            if divide(layout, need, effects, free):
+            free = stage_rooms(need, effects, self.recent_failures(), [signing.serving, auditor_id(need.serving)])
+            # An attempt fails if another orchestrator leases the auditor too.
+            if effects.now - self._made_room_at > effects.limits.serving_renewal_s and divide(
+                layout, need, effects, free
+            ):
+                self._made_room_at = effects.now
                 self._dismiss(signing.peer, "trusted PNodes suffice now")
 
     def _omitted(self) -> set[PeerId]:
@@ -380,7 +393,7 @@ class ReplicaSet:
                 or divide(layout, need, effects, free)
             ):
                 return split
-        if effects.community is None:
+        if effects.community is None or self.making_room:
             return candidate
         candidate = choose_pnode(need, effects, without, failed, trusted=False)
         if isinstance(candidate, Node) or not splits:
