@@ -10,6 +10,7 @@ import pytest
 from dcnr.ids import PeerId
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt
+from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS
 from dcnr.trust.stages import REFUSED, Pipeline, layout_digest
@@ -30,7 +31,7 @@ class Club(Bench):
         self.join("laptop", operator="o", memory_bytes=laptop_mib << 20)
         for name in names:
             self.join(name, memory_bytes=mib << 20, **changed)
-        self.follow()
+        self.follow(validates=True)
         self.load()
 
     def load(self, **changed: Any) -> None:
@@ -176,3 +177,12 @@ def test_an_auditor_makes_room_for_a_trusted_split() -> None:
     assert club.serving() == []
     laptop.foreign_bytes = 0
     assert club.hosts() == [["laptop", "x"]]
+
+
+def test_a_restarted_orchestrator_ends_its_former_stages_for_their_memory() -> None:
+    club = Club("abc")
+    for peer in "abc":
+        club.effects.nodes[PeerId(peer)].foreign_bytes = THIRD << 20
+    club.models = ServedModels(club.effects)
+    club.follow()
+    assert club.serving() == ["laptop"]

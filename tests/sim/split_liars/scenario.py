@@ -104,7 +104,8 @@ class Run(Stage):
         try:
             with (
                 patch.object(replicas, "signed", partial(self._signed, replicas.signed)),
-                patch("dcnr.pnode.inference.replicas.analyse", lambda _: NETWORK),  # It would take a tenth of the time.
+                patch("dcnr.pnode.inference.replicas.analyse", lambda _: NETWORK),  # Analyses are slow.
+                patch("dcnr.client.replicas.analysed", lambda _: NETWORK),
                 patch("dcnr.pnode.inference.replicas.rewritten", lambda *_: SERVED),
             ):
                 if not self.world.run(lambda: round(1e6 * END_S), lambda: self._done):

@@ -23,7 +23,7 @@ from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import auditor_id
+from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
 
 _YIELDED = "training or another model needs the memory"
 _FIRST_WAVE = 4
@@ -231,9 +231,19 @@ class ReplicaSet:
         self.reason = candidate if isinstance(candidate, str) else ""
         if not isinstance(candidate, str):
             self._add(candidate)
+        elif not self.replicas and self.weights.need.model not in self.former:
+            self._end_orphans()
         # A search looks at every PNode, of which there may be thousands.
         self._search_at = Instant(max(self._search_at, effects.now) + len(effects.nodes) // 100 * 0.1)
         return not isinstance(candidate, str)
+
+    def _end_orphans(self) -> None:
+        """Ends the stages that this orchestrator leased before its restart, for their memory. Leases of other orchestrators stay."""
+        id = self.weights.id
+        for peer, node in self.effects.nodes.items():
+            for state in node.servings:
+                if state.serving.startswith(id[:FINGERPRINT_DIGITS]) and state.serving != id and not state.preemptible:
+                    self.effects.send(peer, m.EndServing(serving=state.serving))
 
     def _spread(self, count: int, ready: int) -> None:
         """Adds replicas for batch jobs to the ``count`` that there are, in waves, because all download the weights over one uplink."""
