@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -12,6 +13,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import AUDITOR_PREFIX
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS
 from dcnr.trust.stages import REFUSED, Pipeline, layout_digest
 from tests.orchestrator.test_replicas import LIMITS, Bench
@@ -33,6 +35,16 @@ class Club(Bench):
             self.join(name, memory_bytes=mib << 20, **changed)
         self.follow(validates=True)
         self.load()
+
+    def look(self) -> None:
+        """Reconciles. An auditor takes 400 MiB, and stages take nothing."""
+        for node in self.effects.nodes.values():
+            node.servings = tuple(
+                replace(state, reserved_bytes=400 << 20 if state.serving.startswith(AUDITOR_PREFIX) else 0)
+                for state in node.servings
+            )
+            node.foreign_bytes = sum(state.reserved_bytes for state in node.servings)
+        super().look()
 
     def load(self, **changed: Any) -> None:
         self.look()
@@ -169,13 +181,9 @@ def test_an_idle_mixed_split_makes_room_for_a_trusted_one() -> None:
 
 def test_an_auditor_makes_room_for_a_trusted_split() -> None:
     club = Club("abc", laptop_mib=HALF)
-    laptop = club.effects.nodes[PeerId("laptop")]
-    laptop.foreign_bytes = 500 << 20
-    club.report(PeerId("laptop"), reserved_bytes=laptop.foreign_bytes)
     club.join("x", operator="o", memory_bytes=HALF << 20)
     club.wait(LIMITS.rebalance_every_s + 2)
     assert club.serving() == []
-    laptop.foreign_bytes = 0
     assert club.hosts() == [["laptop", "x"]]
 
 
