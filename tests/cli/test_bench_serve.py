@@ -2,12 +2,13 @@
 
 import importlib.util
 import json
+from pathlib import Path
 
 import pytest
 
 import dcnr
 from dcnr.data.text.tokenizer import byte_tokenizer
-from dcnr.devtools.bench import serve, serve_gguf, serve_latency, serve_load, serve_quality
+from dcnr.devtools.bench import serve, serve_audit, serve_gguf, serve_latency, serve_load, serve_models, serve_quality
 from dcnr.devtools.bench.serve_llama_cpp import BatchedBenchEngine
 from dcnr.devtools.bench.serve_models import random_model
 from dcnr.errors import ComputeError, UsageError
@@ -145,6 +146,13 @@ def test_an_answer_pauses_when_its_pnode_is_killed():
 def gguf_file(tmp_path):
     random_gguf.write_random(tmp_path / "small.gguf", random_gguf.SMALL)
     return str(tmp_path / "small.gguf")
+
+
+@pytest.mark.trial(long=True)
+def test_a_streamed_audit_alternates_with_a_prefill_in_memory(gguf_file):
+    _, outside, memory = serve_audit.measure(serve_models.open_gguf(Path(gguf_file)).pretrained, 1, responses=2)
+    assert 0 < outside["value"] < 1
+    assert memory["holds"]
 
 
 @pytest.mark.trial

@@ -239,3 +239,5 @@ def test_an_auditor_fits_where_a_replica_does_not_and_leaves_a_large_pnode_its_m
     assert 8192 <= states(small)["audit-one"].context < states(large)["audit-one"].context
     assert large.heartbeat().memory_free_bytes > 5 << 30
     assert describe_replica(states(large)["audit-one"]) == "preparing to audit the responses of 'tiny'"
+    large.do(replace(READY, serving="audit-one", open=1), Pause(on=True))
+    assert large.take(StopServing) == [StopServing(serving="audit-one", patience_s=0.0)]

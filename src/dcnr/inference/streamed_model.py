@@ -58,7 +58,7 @@ class StreamedModel:
             on_progress(done / len(sources))
 
     def decoder(self, vnodes: Sequence[VNodeId], slots: int, kv_tokens: int) -> Decoder:
-        """Compiles a block. Its files are checked each time, so that a damaged disk accuses nobody."""
+        """Compiles a block. Its packed files are checked each time, and written again if they are damaged."""
         matrices: dict[str, Matrix] = {}
         for key, parts in self._sources(vnodes).items():
             matrices |= load_matrices({key: parts}, self._precision, self._packed.get(key))

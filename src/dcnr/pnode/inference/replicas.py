@@ -476,8 +476,9 @@ class LocalReplicas:
             if ending:
                 model.ending = ending
                 patience_s = limits.leave_patience_s if away else limits.response_finish_s
-                # The later stages of a split model end at once, so the first one could not finish its requests.
-                self._out.append(StopServing(serving=serving, patience_s=0.0 if model.message.parts else patience_s))
+                # The later stages of a split model end at once, so the first one could not finish its requests. Audits take minutes.
+                at_once = model.message.parts or model.message.audits
+                self._out.append(StopServing(serving=serving, patience_s=0.0 if at_once else patience_s))
                 self._announce()
                 continue
             tokens = tuple(token for peer in model.leases for token in model.tokens[peer])
