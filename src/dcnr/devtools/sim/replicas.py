@@ -69,7 +69,8 @@ class ServingProcesses:
             replica.tokens = tokens
 
     def stop(self, process: Process, serving: str, patience_s: float) -> None:
-        replica = process.servings[serving]
+        if (replica := process.servings.get(serving)) is None:  # The report of its failure is on its way.
+            return
         replica.stopping = True
         if replica.open or replica.waiting:
             self._world.after(round(1e6 * patience_s), lambda: self.end(process, replica), process)
