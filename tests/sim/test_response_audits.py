@@ -371,3 +371,15 @@ def test_the_evidence_of_a_ballot_waits_for_the_end_of_its_vote_across_a_restart
         {liar.peer: "quarantined"},
         [liar.peer],
     )
+
+
+@pytest.mark.trial
+def test_an_older_trusted_pnode_audits_one_response_at_a_time_on_a_whole_replica() -> None:
+    village = Village([MIB], [WHOLE])
+    older = tuple(name for name in FEATURES if name != STREAMED_AUDITS)
+    village.restart(village.pnodes[0], memory_bytes=WHOLE, features=older)
+    assert (village.verdict(village.response()).result, village.auditors()) == ("checked", [])
+    held = village.hold_audits()
+    for _ in range(2):
+        village.report(village.response())
+    assert len(held) == 1
