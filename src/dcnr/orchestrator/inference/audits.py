@@ -6,7 +6,6 @@ training: distrust, quarantine, and evidence that everybody can check.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -24,7 +23,7 @@ from dcnr.orchestrator.inference.audit_queue import AuditQueue, Priority, Queued
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
-from dcnr.orchestrator.inference.withheld import WithheldFindings
+from dcnr.orchestrator.inference.withheld import WithheldFindings, is_vote_number
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, VERDICT_POLL_S, WRONG
 from dcnr.trust.ledger import SettledWork
@@ -35,7 +34,6 @@ AUDITORS_MOST = 4
 """Number of auditors after whose disagreement an audit ends without a result."""
 NEWCOMER_RESPONSES = 10
 """Number of responses that must have passed their audits before a PNode's further ones are only sampled."""
-VOTE_NUMBER = re.compile("[0-9]{0,9}")
 _ATTEMPTS = 3
 """Number of times that one auditor is asked for a response. Its process may have restarted."""
 _VERDICT_TTL_S = 30.0
@@ -79,7 +77,7 @@ class ResponseAudits:
 
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
         """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong."""
-        if not VOTE_NUMBER.fullmatch(message.ballot):
+        if message.ballot and not is_vote_number(message.ballot):
             raise UsageError(f"ballot: expected the number of a vote, found {message.ballot!r:.40}")
         response = await self._verified(message.receipt)
         verdict = self._take(response, message)
@@ -264,7 +262,7 @@ class ResponseAudits:
         for signed in receipts[1 : 1 + AUDITORS_MOST]:
             auditor = (await self._verified(signed)).peer
             finding.add(auditor, signed, trusted=await certifies(auditor))
-        valid = response.model == weights.id and not response.audit and VOTE_NUMBER.fullmatch(ballot)
+        valid = response.model == weights.id and not response.audit and (not ballot or is_vote_number(ballot))
         if not valid or finding.verdict == PASSED or not finding.contradicted:
             raise ProtocolError(f"the receipts do not prove that PNode {response.peer[:12]} was wrong")
         if finding.verdict == FAILED:

@@ -11,7 +11,6 @@ Every orchestrator lists the keys with the ledger, and no request reads them. Ol
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping
 
 from dcnr.errors import ProtocolError, Unavailable
@@ -27,7 +26,19 @@ from dcnr.people.votes import Votes
 from dcnr.trust.responses import WrongResponse
 
 PREFIX = "community/ledger/withheld/"
-_KEY = re.compile(PREFIX + r"(?P<vote>\d+)\.(?P<peer>[^.]+)\.(?P<response>\w+)\.(?P<kind>distrust|evidence)")
+_VOTE_DIGITS_MOST = 9
+
+
+def is_vote_number(text: str) -> bool:
+    return text.isascii() and text.isdecimal() and len(text) <= _VOTE_DIGITS_MOST
+
+
+def _parse(key: str) -> tuple[int, PeerId, str] | None:
+    """Returns the vote, the PNode and the response that a store key names; ``None`` = it is another kind of key."""
+    match key.removeprefix(PREFIX).split("."):
+        case [vote, peer, response, "distrust" | "evidence"] if is_vote_number(vote):
+            return int(vote), PeerId(peer), response
+    return None
 
 
 def _key(vote: str, peer: PeerId, response: str, kind: str) -> str:
@@ -62,23 +73,23 @@ class WithheldFindings:
     def ledger_read(self, keys: Iterable[str]) -> None:
         """Renews the distrust of the PNodes with findings, before it lets replicas be placed, and releases the findings of ended votes."""
         effects, keys = self._effects, list(keys)
-        findings = {key: match for key in keys if (match := _KEY.fullmatch(key))}
+        findings = {key: parsed for key in keys if (parsed := _parse(key))}
         if findings:
             self._distrust.take(keys)
-        for finding in findings.values():
-            if effects.nodes.distrusted_s(peer := PeerId(finding["peer"])) < effects.limits.quarantine_first_s / 2:
-                effects.flows.start(self._distrust.begin(peer, finding["response"]))
+        for _, peer, response in findings.values():
+            if effects.nodes.distrusted_s(peer) < effects.limits.quarantine_first_s / 2:
+                effects.flows.start(self._distrust.begin(peer, response))
         self._distrust.ledger_read(keys)
         if findings and not self._releasing:
             effects.flows.start(self._release(findings))
 
-    async def _release(self, findings: Mapping[str, re.Match[str]]) -> None:
+    async def _release(self, findings: Mapping[str, tuple[int, PeerId, str]]) -> None:
         self._releasing = True
         try:
             running = (await self._votes.fresh()).running
-            for key, finding in findings.items():
-                if running is None or running.number != int(finding["vote"]):
-                    if finding["kind"] == "evidence":
+            for key, (vote, _, _) in findings.items():
+                if running is None or running.number != vote:
+                    if key.endswith(".evidence"):
                         await self._publish_stored(key)
                     self._effects.out.append(StoreDelete(keys=(key,)))
         except Unavailable:
