@@ -647,6 +647,11 @@ class Limits:
     recomputations; 5 % for everything is the aim. One that lies in every tenth interval is found within 500 on average."""
     audit_trusted_share: float = 0.25
     """Audit rate of trusted PNodes relative to untrusted ones: their operators answer for them, but memory fails everywhere."""
+    idle_audit_wait_s: float = 30.0
+    """Time for which a session waits for idle audits, which trusted PNodes add to the drawn ones: a pipeline at its end, and data-parallel
+    steps in total. So a short session is audited completely."""
+    idle_audit_wait_share: float = 0.05
+    """Share of its time for which a data-parallel session waits for idle audits, beyond ``idle_audit_wait_s``."""
     audits_suspected: int = 3
     """Audits that a suspected PNode must pass before it is only sampled again: one of them may be of steps from before the suspicion."""
     withheld_most: int = 3

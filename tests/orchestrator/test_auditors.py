@@ -41,6 +41,7 @@ class Running:
 
     def __init__(self, *, audit: Any, auditor: PeerId, then: Any, **named: Any) -> None:
         self.id, self.auditor, self.session, self.then = SessionId(f"audit-{auditor}"), auditor, audit, then
+        self.audit = audit
 
     def lost(self, reason: str) -> None:
         self.then(AuditorOutcome(auditor=self.auditor, reason=reason))
@@ -67,7 +68,7 @@ class Office:
         self.auditors.find(wanted, PATIENCE_S).ask(self.found.append)
 
     def audit(self, auditor: str, of: str = "audited") -> Running:
-        audited: Any = SimpleNamespace(host=SimpleNamespace(peer=PeerId(of)), across=None)
+        audited: Any = SimpleNamespace(host=SimpleNamespace(peer=PeerId(of)), across=None, idle=False)
         microbatches: Any = None
         self.auditors.recompute(audited, PeerId(auditor), microbatches).ask(lambda outcome: None)
         running: Any = next(r for r in self.auditors._running.values() if r.auditor == auditor)

@@ -15,7 +15,8 @@ from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.templates import gpt, llama, mlp
 from dcnr.pnode.activity import describe_replica, sentence
 from dcnr.protocol import messages as m
-from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab
+from dcnr.protocol.auditing import PREEMPTED
+from tests.pnode.lab import ORCHESTRATOR, OTHER, Lab, tickets
 
 MODEL = m.ServeModel(
     serving="one",
@@ -65,6 +66,15 @@ def test_a_model_is_loaded_served_and_ended(lab):
     lab.do(Served(serving="one", state="ended"))
     assert lab.heartbeat().memory_free_bytes == 1 << 30
     assert not states(lab)
+
+
+@pytest.mark.parametrize("work", [MODEL, tickets()], ids=["replica", "stage"])
+def test_an_idle_audit_is_not_reported_as_work_and_yields_its_memory(lab, work):
+    lab.accept(replace(tickets(), session=SessionId("audit-1"), preemptible=True, time_to_live_s=60.0))
+    assert lab.heartbeat().progress == ()
+    lab.deliver(work)
+    assert [(one.session, one.reason) for one in lab.sent(m.TicketAnswer)] == [("audit-1", PREEMPTED)]
+    assert "audit-1" not in lab.machine.activity().hosted
 
 
 def test_a_change_is_told_at_once(lab):

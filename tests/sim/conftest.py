@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dcnr.membership.roster import Node
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 
 
@@ -22,3 +23,9 @@ def results(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
     monkeypatch.setattr(Audits, "_decided", counted)
     return found
+
+
+@pytest.fixture
+def busy_auditors(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No trusted PNode is idle, so training gets only its drawn audits."""
+    monkeypatch.setattr(Node, "is_idle", lambda node, but=None: False)

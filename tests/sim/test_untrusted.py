@@ -130,7 +130,7 @@ def test_strangers_that_report_nan_cannot_end_a_session():
 
 
 @pytest.fixture
-def rarely_audited(monkeypatch):
+def rarely_audited(monkeypatch, busy_auditors):
     """Only in the last step, and when the session asks for it."""
     monkeypatch.setattr(Ledger, "rate", lambda ledger, peer, trusted: 0.0)
 
@@ -143,6 +143,7 @@ def test_what_a_liar_has_added_without_an_audit_is_computed_again(events):
     assert (corrected["step"], corrected["unproven"]) == (STEPS, 0)
 
 
+@pytest.mark.usefixtures("busy_auditors")
 def test_strangers_that_confirm_each_others_lies_prove_nothing(monkeypatch):
     """Both are convicted in the last step, and the session returns to before their first one."""
     counted = ContributorTrust.counted

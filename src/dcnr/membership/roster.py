@@ -78,6 +78,8 @@ class Node:
     """Best measured prefill speed in tokens/s, by model and precision. After a slow prompt, the PNode may get none that corrects it."""
     trains: bool = False
     """Whether the PNode's newest heartbeat reports work for a session of any orchestrator."""
+    sessions: frozenset[SessionId] = frozenset()
+    """The sessions that the PNode trains for any orchestrator, from its newest heartbeat."""
     latency_s: float = 0.0
     """Round-trip time between the PNode and this orchestrator; 0 = not measured."""
     links: dict[PeerId, m.LineSpeed] = field(default_factory=dict)
@@ -95,6 +97,11 @@ class Node:
     def available(self) -> bool:
         """Whether the PNode may get VNodes, states and audits."""
         return self.usable and not self.leaving and not self.quarantine
+
+    def is_idle(self, but: SessionId | None = None) -> bool:
+        """Whether the PNode is available, has no inference requests, loads no model, and works for no session ``but`` this one."""
+        serves = any(state.open or state.waiting or state.state == "loading" for state in self.servings)
+        return self.available and not serves and {*self.sessions, *self.reserved} <= {but}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

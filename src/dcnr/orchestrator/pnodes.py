@@ -6,7 +6,7 @@ import ipaddress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from dcnr.ids import PeerId, SessionId
+from dcnr.ids import PeerId, SessionId, is_temporary
 from dcnr.machine import Instant, Knock, Knocked, LinkUp
 from dcnr.membership.liveness import Colour, Pulse
 from dcnr.membership.roster import Node, unfit
@@ -331,6 +331,7 @@ class PNodes:
                 self._usable_again(peer)
         node.tasks_done = sum(p.tasks_done for p in message.progress)
         node.trains = bool(message.progress)
+        node.sessions = frozenset(p.session for p in message.progress if not is_temporary(p.session))
         if message.lines:
             self.effects.nodes.measured(peer, message.lines)
             if self.own.peer in node.links:

@@ -402,6 +402,7 @@ class PNodeMachine:
                     )
                     # Include hosts that are accepted or released only when a task returns.
                     for host in (*self._hosts.values(), *self._hosts.retired)
+                    if not host.tickets.preemptible
                 ),
                 *self._contributors.progress(),
             ),

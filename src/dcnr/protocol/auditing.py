@@ -8,6 +8,9 @@ from dcnr.ids import Epoch, Instance, PeerId, SessionId, Sha256
 from dcnr.protocol.base import Message, Signed
 from dcnr.protocol.frames import Direction
 
+PREEMPTED = "other work needs the auditor"
+"""The reason with which an idle audit ends that may start again later."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Receipt(Message):

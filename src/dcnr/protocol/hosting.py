@@ -62,6 +62,8 @@ class Tickets(Message):
     """Whether the PNode audits a host of another numeric class, and so keeps its own output tensors for ``Compare``."""
     batched: bool = False
     """Whether the owner accepts ``ReportBatch``. A ``Done`` may then come late: the owner infers it from the upstream segments."""
+    preemptible: bool = False
+    """Whether this is an idle audit, which takes only unused memory, and which the PNode drops when other work arrives."""
     contributed: bool = False
     """Whether this PNode is an updater in data-parallel training: it gets gradient sums (``Gather``) instead of microbatches."""
     shelf_token: str = ""

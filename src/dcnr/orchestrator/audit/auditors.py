@@ -21,6 +21,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
+from dcnr.protocol.auditing import PREEMPTED
 from dcnr.session.light_pnodes import lacks_torch
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
@@ -28,8 +29,6 @@ from dcnr.trust.verdict import MEMORY, NOBODY, AuditorOutcome
 
 LATE_MOST = 2
 """Number of timed-out audits that is no accident: of different PNodes by one auditor, or of one PNode by different auditors."""
-
-
 EXCUSES_MOST = 6
 """Number of times per hour that a pause excuses a PNode's undelivered data. Without a bound, a liar could pause whenever it is audited."""
 
@@ -197,7 +196,7 @@ class Auditors:
     def _answer(self, search: _Search) -> bool:
         """Ends a search with the best free auditor, or with none; ``False`` = it has to keep waiting."""
         suitable, query = self._suitable(search.query), search.query
-        busy = {running.auditor for running in self._running.values()}
+        busy = {running.auditor for running in self._running.values() if not running.audit.idle}
         free = [peer for peer in suitable if peer not in busy]
         useful = free
         if query.decides and any(map(self.is_trusted, suitable)):
@@ -256,21 +255,49 @@ class Auditors:
         self, audit: Audit, auditor: PeerId, feed: OpenMicrobatches, doubted: int = 0
     ) -> Asked[AuditorOutcome]:
         """Starts one auditor's recomputation; the result is its outcome. ``doubted``: as in :meth:`ask`."""
+        return Asked(lambda then: self.start(audit, auditor, feed, then, doubted))
 
-        def begin(then: Callable[[AuditorOutcome], None]) -> None:
-            def over(outcome: AuditorOutcome) -> None:
-                del self._running[running.id]
-                if outcome.late and not self._is_paused(audit.host.peer):
-                    until = Instant(self._effects.now + self._effects.limits.auditor_rest_s)
-                    self._late[auditor, audit.host.peer] = until
+    def start(
+        self,
+        audit: Audit,
+        auditor: PeerId,
+        feed: OpenMicrobatches,
+        then: Callable[[AuditorOutcome], None],
+        doubted: int = 0,
+    ) -> None:
+        """Like :meth:`recompute`, but passes the outcome to ``then``. The auditor's idle audit, if it has one, is preempted."""
+
+        def over(outcome: AuditorOutcome) -> None:
+            del self._running[running.id]
+            if audit.idle:  # It has blocked no search, and its timeout counts against nobody.
                 then(outcome)
-                self._answer_searches()
+                return
+            if outcome.late and not self._is_paused(audit.host.peer):
+                until = Instant(self._effects.now + self._effects.limits.auditor_rest_s)
+                self._late[auditor, audit.host.peer] = until
+            then(outcome)
+            self._answer_searches()
 
-            kind = Recomputation if audit.across is None else ToleranceCheck
-            running = kind(effects=self._effects, audit=audit, auditor=auditor, feed=feed, then=over, doubted=doubted)
-            self._running[running.id] = running
+        for other in [other for other in self._running.values() if other.auditor == auditor and other.audit.idle]:
+            other.lost(PREEMPTED)
+        kind = Recomputation if audit.across is None else ToleranceCheck
+        running = kind(effects=self._effects, audit=audit, auditor=auditor, feed=feed, then=over, doubted=doubted)
+        self._running[running.id] = running
 
-        return Asked(begin)
+    def idle(self, requirements: AuditorRequirements) -> list[PeerId]:
+        """The trusted PNodes that meet the requirements for an auditor, and have no other work than audits."""
+        return [
+            peer
+            for peer in self._suitable(requirements)
+            if self.is_trusted(peer) and self._effects.nodes[peer].is_idle()
+        ]
+
+    def is_free(self, peer: PeerId) -> bool:
+        """Whether a PNode recomputes no pipeline stage for this orchestrator."""
+        return all(running.auditor != peer for running in self._running.values())
+
+    def recomputation_of(self, audit: Audit) -> Recomputation | None:
+        return next((running for running in self._running.values() if running.audit is audit), None)
 
     def report(self, peer: PeerId, session: SessionId, message: m.Message) -> None:
         """Routes an auditor's message to the recomputation that it runs under the temporary id ``session``."""

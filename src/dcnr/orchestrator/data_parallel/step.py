@@ -467,6 +467,12 @@ class DataParallelStep:
 
     # --- the protocols ``AuditedStep`` and ``ReducedStep`` --------------------------------------------------
 
+    def waits_for_audits(self) -> bool:
+        # With a delay, the auditors could compute the next step.
+        return bool(self._session.recipe.delay) or (
+            self._reduction is not None and self._reduction.summands() is not None
+        )
+
     def speeds(self) -> dict[PeerId, Throughput]:
         return {p: self._contributors[p].throughput for p in self._assignment.workloads if self._has_weights(p)}
 

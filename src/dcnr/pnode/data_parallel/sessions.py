@@ -32,6 +32,8 @@ class SharedMemory(Protocol):
 
     def spare_bytes(self) -> int: ...
 
+    def drop_idle_audits(self) -> None: ...
+
     def headroom_bytes(self) -> int: ...
 
 
@@ -82,6 +84,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the ticket cannot be used: {error}"
         else:
+            self.memory.drop_idle_audits()
             contributor.fit(self.memory.free_bytes())
             wanted = contributor.reserved_bytes - self.memory.free_bytes(contributor.packed)
             spare = self.memory.replicas.spare_bytes() if contributor.network.int8_base else 0

@@ -32,6 +32,7 @@ from dcnr.pnode.links import LinkManager
 from dcnr.pnode.packed_files import PackedFile, Replicas, shared_bytes
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
+from dcnr.protocol.auditing import PREEMPTED
 from dcnr.protocol.registration import NO_TORCH
 from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import Entry, Kind
@@ -116,7 +117,9 @@ class Hosts(dict[SessionId, Host]):
         return self.memory_bytes - self.serving_bytes - sum(user.reserved_bytes for user in users) + shared
 
     def _users(self) -> list[Host | ContributorSession]:
-        return [*self.values(), *self.retired, *self.contributing()]
+        # The last task of a dropped idle audit must not make the PNode refuse the work for which it was dropped.
+        retired = (host for host in self.retired if not host.tickets.preemptible)
+        return [*self.values(), *retired, *self.contributing()]
 
     def contributing(self) -> list[ContributorSession]:
         return [each for each in (self.contributors or {}).values() if not each.refusal]
@@ -264,6 +267,10 @@ class Hosts(dict[SessionId, Host]):
     def _make_room(self, host: Host) -> int:
         """Evicts audits and contributions if the host needs their memory, and with an int8 base shrinks the KV caches of replicas. Returns
         the number of bytes that are still missing."""
+        if host.tickets.preemptible:
+            host.fit(self.free_bytes())
+            return max(host.reserved_bytes - self.free_bytes(host.packed), 0)
+        self.drop_idle_audits()
         # The host is accepted only when its predecessors have released their memory.
         gone = [h for h in self.retired if _frees_memory_for(h) == host.session]
         host.fit(self.free_bytes(without=(*gone, *self.contributing())))
@@ -411,6 +418,12 @@ class Hosts(dict[SessionId, Host]):
             self._former[host.session] = host.snapshots
         self.retired.append(host)
         self.release_retired()
+
+    def drop_idle_audits(self) -> None:
+        """Frees the memory of idle audits for work that arrives."""
+        for host in [host for host in self.values() if host.tickets.preemptible]:
+            self.drop(host)
+            self._answer(host.owner, host.tickets, PREEMPTED)
 
     def release_retired(self) -> None:
         """Releases the memory of the dropped hosts that have no running task."""

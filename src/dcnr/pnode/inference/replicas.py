@@ -342,6 +342,7 @@ class LocalReplicas:
     def _take_memory(self, model: _LocalReplica, memory: _Reservation, own_bytes: int) -> str:
         """Reserves ``own_bytes`` for a replica's adapter, and ``memory`` unless another replica has. Returns why it cannot, or ''."""
         hosts, is_new = self._hosts, not memory.reserved_bytes
+        hosts.drop_idle_audits()
         least = memory.needs.fixed + memory.needs.least if is_new else 0
         packed, spare = (memory.packed, 0) if is_new else (None, self._spare_bytes(memory))
         if least + own_bytes > hosts.free_bytes(packed) + spare and hosts.contributors is not None:

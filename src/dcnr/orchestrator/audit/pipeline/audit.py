@@ -88,7 +88,7 @@ class TensorReceiver:
     """Returns the allowed deviation of the auditor's tensor, given the mean loss of the microbatch."""
 
 
-@dataclass(slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True, eq=False)
 class Audit:
     """The audit of one host's stage in one interval, with the outcomes of its auditors so far."""
 
@@ -110,6 +110,8 @@ class Audit:
     took_s: float
     """How long the session has needed for these steps, by the clock of its owner. The audited PNode cannot shorten it."""
     draws: Sequence[Draw]
+    idle: bool = False
+    """Whether the draw has not selected this audit and it has found no difference so far, so that it may be dropped."""
     outcomes: list[AuditorOutcome] = field(default_factory=list)
     across: Mapping[DirectedEdge, TensorReceiver] | None = None
     """For an audit by another numeric class, because none of the host's is available: who received each tensor that the host sent."""

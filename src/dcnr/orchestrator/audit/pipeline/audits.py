@@ -12,6 +12,7 @@ from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
 from dcnr.orchestrator.audit.pipeline.forecast import NO_AUDITOR, hosts_without_auditor
+from dcnr.orchestrator.audit.pipeline.idle_audits import IdleAudits
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
@@ -39,6 +40,7 @@ class Audits:
         self._intervals = intervals = Intervals(context, self._checks, self._audit_next)
         self._verdicts = Verdicts(context, lambda: intervals.ended)
         self._disagreements = Disagreements(context, self._checks, self._findings, intervals, self._verdicts)
+        self.idle = IdleAudits(context, intervals, self._verdicts, self._idle_passed, self._idle_ended)
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
         self.wait_for_distrust = self._auditors.wait_for_distrust
@@ -57,7 +59,7 @@ class Audits:
     @property
     def busy(self) -> bool:
         """Whether audits of some of the session's steps are still queued or running."""
-        return bool(self._intervals.unsettled())
+        return bool(self._intervals.unsettled() or self._intervals.backlog)
 
     @property
     def rollback_pending(self) -> bool:
@@ -70,6 +72,8 @@ class Audits:
         self._intervals.kept(start)  # The steps before it count, although their placement has ended.
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
+        self.idle.advance()
+        self._findings.unproven = {peer: min(step, start.step + 1) for peer, step in self._findings.unproven.items()}
         for warning in self.warnings():
             self._effects.emit(NO_AUDITOR, self._context.id, warning)
         if taken_over:
@@ -107,6 +111,7 @@ class Audits:
         """Records the reported losses of a finished step, which the receipts must match."""
         if self.wanted:
             self._checks.done(step, losses)
+            self.idle.advance()
 
     def receipt(self, peer: PeerId, message: m.Receipt) -> StepReceipt | None:
         """Handles a receipt of a host or twin, and returns it parsed; ``None`` = it is not needed, or malformed."""
@@ -178,7 +183,12 @@ class Audits:
     # --- an interval ----------------------------------------------------------------------------------------
 
     def _audit_next(self) -> None:
-        if (due := self._intervals.next()) is not None:
+        disputed = next((audit for audit in self._intervals.backlog if not audit.idle), None)
+        if disputed is not None and self._intervals.current is None:
+            self._intervals.backlog.remove(disputed)
+            self._intervals.current = disputed.interval
+            self._effects.flows.start(self._resolve(disputed))
+        elif (due := self._intervals.next()) is not None:
             self._effects.flows.start(self._audit(*due))
 
     async def _audit(self, interval: Interval, signed: IntervalReceipts) -> None:
@@ -192,7 +202,29 @@ class Audits:
             while audits and (interval.reporter is None or interval.wrong is None):
                 audit = audits.pop()
                 self._decided(audit, await self._verdicts.of_host(audit))
-        self._settle(interval, signed)
+        self._auditors.draws.over(signed, interval.answers)
+        self._settle(interval, self._works(interval, signed))
+
+    async def _resolve(self, audit: Audit) -> None:
+        """Continues an idle audit that has found a difference like a drawn one."""
+        self._decided(audit, await self._verdicts.of_host(audit))
+        self._settle(audit.interval, [self._work(audit)])
+
+    def _idle_passed(self, audit: Audit) -> None:
+        self._decided(audit, PASSED)
+        self._auditors.settle([self._work(audit)])
+        if self._findings.unproven.get(audit.host.peer) == audit.interval.first:
+            self._findings.unproven[audit.host.peer] = audit.interval.kept.step + 1
+
+    def _idle_ended(self) -> None:
+        self._audit_next()
+        self.idle.advance()
+        self._session.settled()
+
+    def _work(self, audit: Audit) -> SettledWork:
+        """The ledger item of an idle audit, which supersedes the one that calls the same steps unaudited."""
+        interval, peer = audit.interval, audit.host.peer
+        return self._findings.work(interval, peer, peer, *interval.results[peer])
 
     def _claims(self, interval: Interval, signed: IntervalReceipts) -> dict[PeerId, tuple[StepReceipt, ...]]:
         """Parses and checks the receipts of each host. Hosts whose receipts are invalid are left out."""
@@ -249,6 +281,8 @@ class Audits:
             if drawn and peer in claims:
                 interval.obstacles[peer] = interval.obstacle
                 self._findings.report(interval, peer, UNAUDITED)
+            elif peer in claims and not interval.obstacle and not self._auditors.is_trusted(peer):
+                self.idle.offer(self._verdicts.audit(interval, host, claims[peer], signed.receipts[peer], draws))
         if reporter is not None:
             audits.sort(key=lambda audit: audit.host.peer == reporter)
         return audits
@@ -305,12 +339,10 @@ class Audits:
         """Notes the first wrong result in a range of audited steps. The rollback waits until the other hosts' audits have finished."""
         interval.wrong = interval.wrong or fault
 
-    def _settle(self, interval: Interval, signed: IntervalReceipts) -> None:
+    def _settle(self, interval: Interval, works: list[SettledWork]) -> None:
         """Concludes the audits of a step range: records the work in the ledger, rolls back after a wrong result, and starts the next."""
         intervals, confirms = self._intervals, interval.reporter is not None
         intervals.current = None
-        self._auditors.draws.over(signed, interval.answers)
-        works = self._works(interval, signed)
         if interval.withdrawn or confirms:  # The same steps are computed again, and are settled later.
             works = [work for work in works if work.peer in interval.results]
         elif interval.wrong is None:  # Otherwise the session returns to the base, which the hosts would delete.
@@ -322,6 +354,7 @@ class Audits:
             interval.confirmed(all(interval.results.get(host, ("",))[0] == PASSED for host in interval.hosts))
         self._session.settled()
         self._audit_next()
+        self.idle.advance()
 
     def _works(self, interval: Interval, signed: IntervalReceipts) -> list[SettledWork]:
         """The ledger items for a range of steps: one for each host, and for each twin that agreed with it."""

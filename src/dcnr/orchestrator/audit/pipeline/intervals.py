@@ -11,7 +11,7 @@ from dcnr.ids import Instance, PeerId, Sha256, VNodeId
 from dcnr.machine import Instant
 from dcnr.model.memory import edge_bytes
 from dcnr.orchestrator.audit.context import AuditContext
-from dcnr.orchestrator.audit.pipeline.audit import Interval
+from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
@@ -25,6 +25,10 @@ WAITING_MOST = 2
 retain for one. Further ones are not audited if the hosts have no space for them."""
 KEPT_INTERVALS = WAITING_MOST + 2
 """Number of step ranges whose received tensors a host retains for audits: the queued ones, the audited one, and the one in training."""
+BACKLOG_MOST = 16
+"""Most step ranges whose starting states are kept for idle audits."""
+IDLE_UPLINK_SHARE = 0.25
+"""Largest share of a host's uplink that the tensors for its idle audits may take."""
 
 
 class Intervals:
@@ -62,6 +66,8 @@ class Intervals:
         self.suspected: set[PeerId] = set()
         """Senders and reporters of anomalous tensors since the newest saved state. Further reports about them are ignored."""
         self._waiting: deque[Interval] = deque()
+        self.backlog: list[Audit] = []
+        """Idle audits of step ranges whose drawn audits are over, oldest first. Hosts still keep their states and tensors."""
         self.current: Interval | None = None
         """The range of steps whose audits are running now, or whose receipts are being stored for them."""
         self.ended = False
@@ -80,12 +86,15 @@ class Intervals:
         self._checks.forget(after=start.step)
         if self.current is not None and self.current.kept.step > start.step:
             self.current.withdrawn = True
+        for audit in self.backlog:
+            audit.interval.withdrawn |= audit.interval.kept.step > start.step
         self._waiting = deque(interval for interval in self._waiting if interval.kept.step <= start.step)
 
     def end(self) -> None:
         self.ended = True
         self.base = None
         self._waiting.clear()
+        self.backlog.clear()
 
     # --- restore points -------------------------------------------------------------------------------------
 
@@ -96,7 +105,8 @@ class Intervals:
     def bases(self) -> list[RestorePoint]:
         """The saved states from which auditors may still have to recompute steps."""
         newest = (self.base,) if self.base is not None and self._context.wanted else ()
-        return [*(interval.base for interval in self.unsettled()), *newest]
+        intervals = *(audit.interval for audit in self.backlog), *self.unsettled()
+        return [*(interval.base for interval in intervals), *newest]
 
     def states_of(self, peer: PeerId) -> set[Sha256]:
         """States that a PNode has to keep, because steps after them may be computed again."""
@@ -207,9 +217,15 @@ class Intervals:
     def settle(self, step: int, hosts: Collection[PeerId]) -> None:
         """Tells hosts that no audit needs the steps up to ``step``. They then delete older states, so it is capped at rollback targets."""
         step = min([step, *(target.step for target in self._context.session.rollback_targets())])
+        step = min([step, *(audit.interval.base.step for audit in self.backlog)])
         self._checks.forget(until=step)
         for peer in sorted({*hosts, *(twin.peer for twin in self._log.state.standbys.values())}):
             self._effects.send(peer, m.Settled(session=self._context.id, epoch=self._log.state.epoch, step=step))
+
+    def release(self, hosts: Collection[PeerId]) -> None:
+        """Lets hosts delete what only an idle audit has needed."""
+        if self._context.session.running and (bases := self.bases()):
+            self.settle(min(base.step for base in bases), hosts)
 
     def _settled_base(self, hosts: Collection[PeerId], until: int) -> RestorePoint | None:
         """After a takeover, the oldest saved state from which audits can resume, because all hosts have resent their receipts since."""
@@ -241,6 +257,16 @@ class Intervals:
     def _kept_bytes(self) -> int:
         """Bytes of received tensors that a host may retain for the audit of one range of steps."""
         return self._effects.limits.retained_bytes // KEPT_INTERVALS
+
+    def can_spare(self, audit: Audit) -> bool:
+        """Whether an idle audit leaves the hosts of this placement enough space for drawn audits, and enough bandwidth for training."""
+        interval, peer, steps = audit.interval, audit.host.peer, self._context.session.steps
+        if steps is None or interval.instance != self._placed.instance or peer not in self._effects.nodes:
+            return False
+        later = len({each.interval.first for each in self.backlog if each.interval.first > interval.first})
+        size_bytes = self._step_bytes * (steps.next_step - interval.first) + later * self._peer_snapshots.size_bytes
+        has_space = later < BACKLOG_MOST and size_bytes <= (KEPT_INTERVALS - 1) * self._kept_bytes
+        return has_space and self._effects.nodes.upload_s(peer, self._step_bytes) <= IDLE_UPLINK_SHARE * interval.step_s
 
     def is_full(self, step: int) -> bool:
         """Whether a snapshot is due after this step, because hosts could not retain the inputs of more steps for one audit."""

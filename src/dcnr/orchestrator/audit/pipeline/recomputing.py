@@ -38,7 +38,7 @@ class Recomputation:
         self.id = SessionId(f"{AUDIT}{effects.nonce()}")
         self.auditor = auditor
         self._effects = effects
-        self._audit = audit
+        self.audit = audit
         self._feed = feed
         self._then = then
         self._over = False
@@ -65,7 +65,7 @@ class Recomputation:
 
     def _ticket(self) -> m.Tickets:
         """The audited PNode's ticket, rewritten for the auditor. The other hosts' names only serve to partition the model as before."""
-        audit = self._audit
+        audit = self.audit
         return replace(
             audit.ticket,
             session=self.id,
@@ -85,6 +85,7 @@ class Recomputation:
             twins=(),
             held_back=False,
             batched=False,
+            preemptible=audit.idle,
         )
 
     def _check_timeout(self) -> None:
@@ -92,13 +93,13 @@ class Recomputation:
         if self._over:
             return
         limits, now = self._effects.limits, self._effects.awake
-        most_s = limits.audit_silence_s + limits.audit_slowness * self._audit.took_s
+        most_s = limits.audit_silence_s + limits.audit_slowness * self.audit.took_s
         silence_s, used_s = now - self._heard_at, now - self._began_at
         if silence_s >= limits.audit_silence_s:
             self._end(AuditorOutcome(auditor=self.auditor, reason="the auditor does not answer", late=True))
         elif used_s >= most_s:
             reason = (
-                f"the auditor was not ready after {used_s:.0f} s, and the session had needed {self._audit.took_s:.0f} s"
+                f"the auditor was not ready after {used_s:.0f} s, and the session had needed {self.audit.took_s:.0f} s"
             )
             self._end(AuditorOutcome(auditor=self.auditor, reason=reason, late=True))
         else:
@@ -107,7 +108,7 @@ class Recomputation:
     @property
     def session(self) -> SessionId:
         """The audited session."""
-        return self._audit.ticket.session
+        return self.audit.ticket.session
 
     def lost(self, reason: str) -> None:
         """Ends the recomputation without a result: the auditor is gone or unusable, or the result is no longer needed."""
@@ -121,7 +122,7 @@ class Recomputation:
             outcome = replace(outcome, audit=self.id, stored=self._stored)
         self._over = True
         self._effects.cancel_timers(self.id)
-        before = Instance(self._audit.interval.instance + 1)
+        before = Instance(self.audit.interval.instance + 1)
         self._effects.send(self.auditor, m.Withdraw(session=self.id, epoch=Epoch(0), before=before))
         self._then(outcome)
 
@@ -129,7 +130,7 @@ class Recomputation:
         """Handle a message of the auditor about this audit."""
         if self._over:
             return
-        before, audit = self._progress(), self._audit
+        before, audit = self._progress(), self.audit
         match message:
             case m.TicketAnswer(accepted=accepted, reason=reason, missing_bytes=missing_bytes):
                 if accepted:
@@ -177,14 +178,14 @@ class Recomputation:
 
     def _progress(self) -> int:
         """A bounded count of the auditor's finished work, for the timeout. Repeated messages do not raise it."""
-        parts = sum(min(len(parts), self._audit.segments) for parts in self._parts.values())
+        parts = sum(min(len(parts), self.audit.segments) for parts in self._parts.values())
         return self._opened + parts + len(self._claims) + len(self._waits_for & self._stored.keys())
 
     def _open(self) -> None:
         """Sends the auditor the next microbatches to recompute, as far as the window allows."""
         if self._outcome is not None:
             return
-        audit = self._audit
+        audit = self.audit
         finished = sum(len(parts) == audit.segments for parts in self._parts.values())
         while self._opened < min(len(self._keys), finished + audit_window(audit.interval.state)):
             step, microbatch = self._keys[self._opened]
@@ -214,7 +215,7 @@ class Recomputation:
 
     def _receipt(self, receipt: m.Signed) -> None:
         """Handles the auditor's receipt for a step. It is evidence, so it is checked like those of the audited PNode."""
-        audit = self._audit
+        audit = self.audit
         try:
             claim = StepReceipt.from_bytes(receipt.body)
         except ProtocolError as error:

@@ -42,7 +42,7 @@ class ToleranceCheck(Recomputation):
             super().report(message)
 
     def _computed(self) -> None:
-        audit, sent = self._audit, self._audit.claims[0].sent
+        audit, sent = self.audit, self.audit.claims[0].sent
         by_receiver: dict[PeerId, list[DirectedEdge]] = {}
         for directed_edge in sorted(self._receivers):
             by_receiver.setdefault(self._receivers[directed_edge].host.peer, []).append(directed_edge)
@@ -78,7 +78,7 @@ class ToleranceCheck(Recomputation):
             return
         self._heard_at = self._effects.awake
         # The loss of a microbatch is a part of that of the step.
-        loss = self._audit.microbatches * min(self._losses.get(asked.microbatch, {}).values(), default=0.0)
+        loss = self.audit.microbatches * min(self._losses.get(asked.microbatch, {}).values(), default=0.0)
         for tensor, deviation in zip(asked.tensors, answer.deviations, strict=True):
             tolerance = self._receivers[tensor.edge, tensor.direction].tolerance(loss)
             sketch = tuple(part / tolerance for part in deviation.sketch)

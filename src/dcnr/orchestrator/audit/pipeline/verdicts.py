@@ -83,7 +83,7 @@ class Verdicts:
             disagree = any(outcome.claims for outcome in outcomes)
             # Only trusted PNodes can decide whether a host lies or withholds.
             decides = disagree or any(outcome.lacks_inputs for outcome in outcomes)
-            query = self._query(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
+            query = self.query(audit, trusted=decides or not auditors.is_proven(peer), decides=decides)
             attempts = sum(not outcome.no_room for outcome in outcomes)
             if attempts >= AUDITORS_MOST or sum(outcome.late or outcome.gone for outcome in outcomes) >= LATE_MOST:
                 return self._undecided(audit, query)
@@ -109,7 +109,7 @@ class Verdicts:
         the PNode that is wrong and the auditor that found it, or two empty ids if nobody could decide."""
         doubted = audit.interval.kept.step
         while await self._auditors.ask(
-            audit, self._query(audit, twin.auditor, trusted=True), self._context.microbatches, doubted, is_pointless
+            audit, self.query(audit, twin.auditor, trusted=True), self._context.microbatches, doubted, is_pointless
         ):
             third = audit.outcomes[-1]
             if is_pointless():
@@ -119,7 +119,7 @@ class Verdicts:
                     return wrong.auditor, third.auditor
         return PeerId(""), PeerId("")
 
-    def _query(self, audit: Audit, *twin: PeerId, trusted: bool, decides: bool = False) -> AuditorQuery:
+    def query(self, audit: Audit, *twin: PeerId, trusted: bool, decides: bool = False) -> AuditorQuery:
         peer = audit.host.peer
         return AuditorQuery(
             session=self._context.id,

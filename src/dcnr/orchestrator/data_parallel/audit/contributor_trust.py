@@ -55,6 +55,13 @@ class ContributorTrust:
         """Per trusted contributor, the first step since its last passed audit in which its gradients were applied."""
         self._faulty_gpus: dict[PeerId, int] = {}
         """Contributors whose GPUs this session no longer uses, with the step in which a sum exceeded the tolerance."""
+        self.idle_wait_s = session.effects.limits.idle_audit_wait_s
+        """The remaining time for which steps may wait for idle audits. Each step adds a share of its duration."""
+
+    def is_idle(self, peer: PeerId) -> bool:
+        """Whether a PNode is trusted, and has no other work than this session."""
+        auditors, nodes = self.auditors, self._session.effects.nodes
+        return auditors.is_trusted(peer) and nodes[peer].is_idle(but=self._session.id) and auditors.is_free(peer)
 
     def is_untrusted(self, peer: PeerId) -> bool:
         """Whether no operator certifies a PNode, so that its sums may be wrong on purpose."""

@@ -1,7 +1,8 @@
 """Audits of the gradient sums of one data-parallel step: those of untrusted contributors and, rarely, of trusted ones.
 
 When all sums are signed, a random draw decides whose are recomputed. That overlaps with the reduction, uses the weights that everybody
-still has, and the updaters wait for the result. So a sum that fails its audit is never applied.
+still has, and the updaters wait for the result. So a sum that fails its audit is never applied. Afterwards, idle trusted PNodes
+recompute the other untrusted sums, as long as the session can afford to wait for these *idle audits*.
 """
 
 from __future__ import annotations
@@ -48,6 +49,9 @@ class AuditedStep(Protocol):
     def version(self) -> str:
         """Version hash of the weights with which the step is computed."""
 
+    def waits_for_audits(self) -> bool:
+        """Whether a running audit delays the session, and is not hidden behind the reduction."""
+
     def speeds(self) -> dict[PeerId, Throughput]:
         """The speed of each contributor that has the step's weights."""
 
@@ -75,6 +79,8 @@ class _Audit:
     computed: SignedSum | None = None
     """The sum of the current auditor, once it has signed it."""
     uncompared: int = 0
+    idle: bool = False
+    """Whether the draw has not selected this audit and it has found no difference so far, so that it may be dropped."""
     asked: list[PeerId] = field(default_factory=list)
     scheduled: PeerId | None = None
     """The PNode that is to be the first auditor."""
@@ -102,6 +108,11 @@ class StepAudit:
         self._trusted_sums: dict[Ranges, WrittenSum] = {}
         """Sums of trusted contributors before the draw. Only the receipts of those that are drawn are verified."""
         self._undrawn: dict[Ranges, SignedSum] = {}
+        self._backlog: dict[Ranges, SignedSum] = {}
+        """The untrusted sums that the draw has not selected, in the order in which they get idle audits."""
+        self._began_at = session.effects.awake
+        self._delayed_since: Instant | None = None
+        """The time from which the step's wait for idle audits has yet to be charged; ``None`` = it does not wait for them."""
         self._audits: dict[Ranges, _Audit] = {}
         self.passed: dict[Ranges, Sequence[PeerId]] = {}
         """The auditors of each gradient sum of the step that has passed its audit, by the sum's microbatches."""
@@ -113,11 +124,14 @@ class StepAudit:
 
     @property
     def busy(self) -> bool:
-        return bool(self._audits or self._undrawn or self._trusted_sums)
+        return bool(self._audits or self._backlog or self._undrawn or self._trusted_sums)
 
     def end(self) -> None:
         """Stop all audits. A failed audit still convicts, without the objects of its evidence, after the step's end has been handled."""
         self._flows.stop()
+        effects = self._session.effects
+        step_s = (effects.awake - self._began_at) / (1 + self._session.recipe.delay)
+        self._trust.idle_wait_s += effects.limits.idle_audit_wait_share * step_s
         for wrong in (audit.wrong for audit in self._audits.values() if audit.wrong is not None):
             self._session.effects.after(0.0, partial(self._convict, wrong, 0))
 
@@ -161,6 +175,7 @@ class StepAudit:
     def void(self, microbatches: Ranges) -> None:
         """Discard a gradient sum. Its microbatches are reassigned when its audit, if it has one, is over."""
         self._undrawn.pop(microbatches, None)
+        self._backlog.pop(microbatches, None)
         self._trusted_sums.pop(microbatches, None)
         self.passed.pop(microbatches, None)
         if microbatches in self._audits:
@@ -173,6 +188,9 @@ class StepAudit:
         if not self.busy:
             return
         self._speeds = self._step.speeds()
+        effects = self._session.effects
+        if self._delayed_since is not None:
+            self._trust.idle_wait_s -= effects.awake - self._delayed_since
         waiting, self._waiting = self._waiting, []
         for then in waiting:
             then(None)
@@ -191,6 +209,39 @@ class StepAudit:
             self._newcomers |= {peer for peer in drawn if not self._trust.auditors.is_proven(peer)}
             for audit in self._schedule(list(audits.values())):
                 self._flows.start(self._audit(audit))
+            if any(map(self._trust.is_idle, self._speeds)):
+                ranks = {peer: effects.draw_key() for peer in peers if peer not in drawn}
+                for key in sorted(
+                    (key for key in sums if key not in audits), key=lambda key: ranks[sums[key].receipt.peer]
+                ):
+                    self._backlog[key] = sums[key]
+        self._start_idle_audits()
+        delayed = self._audits and self._only_idle_work() and self._step.waits_for_audits()
+        self._delayed_since = effects.awake if delayed else None
+
+    def _only_idle_work(self) -> bool:
+        """Whether the step has no microbatches and no drawn audits left."""
+        return self._assignment.complete and all(audit.idle for audit in self._audits.values())
+
+    def _start_idle_audits(self) -> None:
+        """Give each idle trusted contributor a sum from the backlog. The rest is dropped when no audit is running."""
+        if not self._backlog or not self._only_idle_work():
+            return
+        asked, workloads = {peer for audit in self._audits.values() for peer in audit.asked}, self._assignment.workloads
+        free = (peer for peer in self._speeds if peer not in asked and peer in workloads and workloads[peer].free)
+        for auditor in sorted(filter(self._trust.is_idle, free), key=lambda peer: -self._speeds[peer].rate):
+            if key := next((key for key, each in self._backlog.items() if self._suits(auditor, each.receipt)), None):
+                audit = self._audits[key] = _Audit(claimed=self._backlog.pop(key), idle=True)
+                self._flows.start(self._idle_audit(audit, auditor))
+        if not self._audits:
+            self._backlog.clear()
+
+    def _suits(self, auditor: PeerId, claimed: SumReceipt) -> bool:
+        """Whether an idle auditor can compare a sum's bits, and should finish well within the time that the session may still wait."""
+        own = self._step.contributor(claimed.peer)
+        hidden_s = 0.0 if own is None or self._step.waits_for_audits() else own.speed.upload_s
+        delay_s = max(SLOWER * self._speeds[auditor].duration_s(self._size(claimed)) - hidden_s, 0.0)
+        return delay_s < self._trust.idle_wait_s and self._has_class(claimed.numeric_class, auditor)
 
     def _checkable(self, peers: Collection[PeerId]) -> dict[PeerId, float]:
         """Returns an audit rate factor for each trusted contributor in ``peers`` that has a trusted auditor: the auditor's speed relative
@@ -245,6 +296,20 @@ class StepAudit:
 
     # --- an audit -------------------------------------------------------------------------------------------
 
+    async def _idle_audit(self, audit: _Audit, auditor: PeerId) -> None:
+        """Let an idle auditor recompute a sum. Its result counts like that of a drawn audit, but without one, nothing follows."""
+        await self._ask(audit, auditor)
+        if audit.found:
+            audit.idle = False
+            await self._audit(audit)
+        else:
+            self._close(audit)
+
+    def _close(self, audit: _Audit) -> None:
+        del self._audits[audit.claimed.receipt.microbatches]
+        if audit.void:
+            self._assignment.void(audit.claimed.receipt.microbatches)
+
     async def _audit(self, audit: _Audit) -> None:
         claimed, trust = audit.claimed.receipt, self._trust
         while not (result := verdict(claimed.peer, audit.found, trust.is_untrusted)):
@@ -260,9 +325,7 @@ class StepAudit:
         if result == FAILED and not excused:
             witness = max(trusted, key=lambda one: (sum(agree(one, other) for other in others), one.has_claimed))
             size_bytes = await self._collect(audit, witness, [each.signed for each in others if agree(witness, each)])
-        del self._audits[claimed.microbatches]
-        if audit.void:
-            self._assignment.void(claimed.microbatches)
+        self._close(audit)
         if result == PASSED:
             self.passed |= {} if audit.void else {claimed.microbatches: auditors}
             trust.auditors.suspect(*(each.receipt.peer for each in others))
@@ -429,7 +492,7 @@ class StepAudit:
         return least_rate(self._speeds.get(audited), max(trusted, default=math.inf))
 
     async def _compute(self, audit: _Audit, auditor: PeerId) -> SignedSum | None:
-        """Let an auditor recompute a sum. Returns it as signed; ``None`` = the auditor is lost or too slow."""
+        """Let an auditor recompute a sum. Returns it as signed; ``None`` = the auditor is lost or too slow, or an idle audit yields."""
         effects, assignment, claimed = self._session.effects, self._assignment, audit.claimed.receipt
         speed, size = self._speeds[auditor], self._size(claimed)
         duration_s = speed.duration_s(size)
@@ -443,7 +506,11 @@ class StepAudit:
         audit.running, speed.progress_at = True, effects.now
         audit.computed, share = None, assignment.audit(auditor, claimed.microbatches)
         while audit.computed is None and assignment.audits(auditor, share):
-            if effects.reached(until):
+            if audit.idle and not (
+                self._trust.idle_wait_s > 0 and self._only_idle_work() and self._trust.is_idle(auditor)
+            ):
+                break
+            if not audit.idle and effects.reached(until):
                 self._step.leave_out(auditor, "it takes too long for an audit")
                 break
             await self._changed()

@@ -594,7 +594,7 @@ class Neighbour(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., incarnation: _Optional[_Union[Incarnation, _Mapping]] = ..., addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Tickets(_message.Message):
-    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name", "numeric_class")
+    __slots__ = ("session", "epoch", "owner", "instance", "network", "definition", "record", "placement", "neighbours", "window", "base_step", "states", "serving", "trained", "results", "rows", "time_to_live_s", "retry", "top_k", "authority", "receipts", "twins", "held_back", "compared", "batched", "contributed", "shelf_token", "model_name", "numeric_class", "preemptible")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWNER_FIELD_NUMBER: _ClassVar[int]
@@ -624,6 +624,7 @@ class Tickets(_message.Message):
     SHELF_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
     NUMERIC_CLASS_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
     session: str
     epoch: int
     owner: str
@@ -653,7 +654,8 @@ class Tickets(_message.Message):
     shelf_token: str
     model_name: str
     numeric_class: str
-    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ...) -> None: ...
+    preemptible: bool
+    def __init__(self, session: _Optional[str] = ..., epoch: _Optional[int] = ..., owner: _Optional[str] = ..., instance: _Optional[int] = ..., network: _Optional[str] = ..., definition: _Optional[bytes] = ..., record: _Optional[bytes] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., neighbours: _Optional[_Iterable[_Union[Neighbour, _Mapping]]] = ..., window: _Optional[int] = ..., base_step: _Optional[int] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., serving: bool = ..., trained: _Optional[str] = ..., results: _Optional[_Iterable[_Union[OutputRef, _Mapping]]] = ..., rows: _Optional[int] = ..., time_to_live_s: _Optional[float] = ..., retry: _Optional[int] = ..., top_k: _Optional[int] = ..., authority: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., receipts: bool = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., held_back: bool = ..., compared: bool = ..., batched: bool = ..., contributed: bool = ..., shelf_token: _Optional[str] = ..., model_name: _Optional[str] = ..., numeric_class: _Optional[str] = ..., preemptible: bool = ...) -> None: ...
 
 class OutputRef(_message.Message):
     __slots__ = ("vnode", "slot", "last_position")

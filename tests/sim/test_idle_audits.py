@@ -1,0 +1,149 @@
+"""Idle trusted PNodes audit the training that the draw has not selected."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dcnr.devtools.sim.network import Network
+from dcnr.membership.roster import Node
+from dcnr.model.templates import mlp
+from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
+from dcnr.protocol import messages as m
+from dcnr.trust.ledger import Ledger
+from tests.sim import occasions
+from tests.sim.test_unreachable import works
+from tests.sim.test_untrusted import community, events, finished, results
+
+__all__ = ["events", "works"]
+
+STEPS = 6
+
+
+@pytest.fixture(autouse=True)
+def never_drawn(monkeypatch):
+    monkeypatch.setattr(Ledger, "rate", lambda ledger, peer, trusted: 0.0)
+
+
+@pytest.fixture
+def no_suspicion(monkeypatch):
+    monkeypatch.setattr(Auditors, "suspect", lambda auditors, *peers: peers and pytest.fail("a PNode is suspected"))
+
+
+def pipeline(*liars, idle=1, **limits):
+    """Two untrusted hosts. The ``idle`` trusted PNodes join after the placement."""
+
+    def change(plan):
+        recipe = replace(plan.recipe, steps=STEPS, batch_size=4, microbatches=2, checkpoint_every=2, delay=0)
+        return occasions.calm(
+            plan,
+            *(occasions.fault("join", "step", 1, first=2 + number) for number in range(idle)),
+            pnodes=2 + idle,
+            definition=mlp(4, [4, 4], 4).definition(),
+            context=0,
+            recipe=replace(recipe, eval_every=0, eval_top_k=0, columns=()),
+            limits=replace(plan.limits, rebalance_every_s=occasions.NEVER_S, **limits),
+            community=True,
+            trusted=idle,
+            scatter=True,
+            liars=tuple(enumerate(liars)),
+        )
+
+    return change
+
+
+def data_parallel(*liars, delay=0, **limits):
+    def change(plan):
+        plan = community(*liars, trusted=1, steps=3, delay=delay)(plan)
+        return replace(plan, pnodes=3, speeds=(1.0,) * 3, limits=replace(plan.limits, **limits))
+
+    return change
+
+
+def audited_steps(events):
+    audits = (data for kind, data in events if kind == "audited")
+    return sorted(step for data in audits for step in range(data["first"], data["last"] + 1))
+
+
+def stall_idle_audits(monkeypatch):
+    """Returns the list of the idle audits of pipelines that have begun, whose auditors never report progress."""
+    send, begun = Network.send, []
+
+    def stalling(network, process, peer, message):
+        if isinstance(message, m.Tickets) and message.preemptible:
+            begun.append(message.session)
+        if not (isinstance(message, m.Done | m.Receipt) and message.session in begun):
+            send(network, process, peer, message)
+
+    monkeypatch.setattr(Network, "send", stalling)
+    return begun
+
+
+def test_every_interval_of_a_pipeline_is_audited(events):
+    finished(pipeline())
+    assert (results(events).keys(), audited_steps(events)) == ({"passed"}, sorted(2 * [*range(1, STEPS + 1)]))
+
+
+def test_a_lying_stage_is_convicted_and_undone():
+    stats = finished(pipeline("scaled"))
+    assert stats["wrong"]
+    assert len(stats["quarantined"]) == 1
+
+
+@pytest.mark.usefixtures("no_suspicion")
+@pytest.mark.parametrize("limits", [{"audit_silence_s": 1e6, "idle_audit_wait_s": 2.0}, {"audit_silence_s": 1.0}])
+def test_a_pipeline_ends_without_its_stalled_idle_audits_and_blames_nobody(monkeypatch, events, works, limits):
+    begun = stall_idle_audits(monkeypatch)
+    stats = finished(pipeline(idle=2, **limits))
+    assert begun
+    assert (results(events), stats["corrections"]) == ({}, 0)
+    assert all(work.flops and not work.obstacle for work in works)
+
+
+def test_a_drawn_audit_preempts_an_idle_one(monkeypatch, events):
+    begun = stall_idle_audits(monkeypatch)
+    monkeypatch.setattr(Ledger, "rate", lambda ledger, peer, trusted: float(bool(begun)))
+    finished(pipeline(audit_silence_s=1e6, idle_audit_wait_s=2.0))
+    hosts = {data["peer"] for kind, data in events if kind == "audited"}
+    assert results(events).keys() == {"passed"}
+    assert all(hosts.isdisjoint(data["auditors"]) for kind, data in events if kind == "audited")
+
+
+@pytest.mark.usefixtures("no_suspicion")
+def test_an_idle_audit_of_a_stage_yields_to_a_request(monkeypatch):
+    begun, is_idle = stall_idle_audits(monkeypatch), Node.is_idle
+    serving = (m.ServingState(serving="model", state="ready", open=1),)
+    monkeypatch.setattr(Node, "is_idle", lambda node: is_idle(replace(node, servings=serving if begun else ())))
+    finished(pipeline(audit_silence_s=1e6, idle_audit_wait_s=1e6))
+    assert len(begun) == 1
+
+
+@pytest.mark.parametrize("delay", [0, 1])
+def test_no_wrong_sum_is_applied(events, delay):
+    stats = finished(data_parallel("scaled", delay=delay))
+    assert (stats["wrong"], stats["rollbacks"], len(stats["quarantined"])) == (0, 0, 1)
+    assert set(audited_steps(events)) == {1, 2, 3}
+
+
+@pytest.mark.usefixtures("busy_auditors")
+def test_busy_pnodes_audit_only_the_drawn_sums(events):
+    finished(data_parallel())
+    assert set(audited_steps(events)) == {3}
+
+
+@pytest.mark.usefixtures("no_suspicion")
+def test_steps_wait_for_idle_audits_only_within_their_budget_and_blame_nobody(monkeypatch, events):
+    computed, stalled = StepAudit.computed, []
+
+    def stalling(audit, signed):
+        if signed.receipt.step < 3:
+            stalled.append(signed.receipt.step)
+        else:
+            computed(audit, signed)
+
+    monkeypatch.setattr(StepAudit, "computed", stalling)
+    finished(data_parallel(idle_audit_wait_s=15.0, idle_audit_wait_share=0.0))
+    assert (stalled, set(audited_steps(events))) == ([1], {3})
+    assert "contributor_left_out" not in dict(events)
