@@ -83,6 +83,14 @@ groups:
           summary: "PNodes that are {{ $labels.state }} after an audit: {{ $value }}."
           description: "`dcnr nodes` names them and the reasons."
 
+      - alert: DcnrModelUnaudited
+        expr: max(dcnr_models_unaudited) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Models whose untrusted responses nothing can audit: {{ $value }}."
+          description: "Add a trusted PNode, or give one more memory. `dcnr status` names the models and what each needs."
+
       # The rules above are silent without an orchestrator.
       - alert: DcnrOrchestratorDown
         expr: up{job="dcnr-orchestrator"} == 0

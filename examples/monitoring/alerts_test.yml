@@ -188,3 +188,20 @@ tests:
             exp_annotations:
               summary: "PNodes that are quarantined after an audit: 2."
               description: "`dcnr nodes` names them and the reasons."
+
+  - name: a model that nothing can audit is reported at once
+    interval: 1m
+    input_series:
+      - {series: 'dcnr_models_unaudited{instance="a"}', values: 0 1}
+      - {series: 'dcnr_models_unaudited{instance="b"}', values: 0 0}
+    alert_rule_test:
+      - alertname: DcnrModelUnaudited
+        eval_time: 0m
+        exp_alerts: []
+      - alertname: DcnrModelUnaudited
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "Models whose untrusted responses nothing can audit: 1."
+              description: "Add a trusted PNode, or give one more memory. `dcnr status` names the models and what each needs."

@@ -50,6 +50,7 @@ class Crowd:
         self.twins, self.recipe, self.community, self.owner = {}, RECORD.recipe, "", ""
         self.offers, self.servings = {}, {}
         """By the number of a PNode: its capabilities as far as they differ from those of the others, and its replicas."""
+        self.unaudited, self.responses = (), {}
         self.evaluations = []
         """Those before anybody has looked."""
         self.log, self.steps = asyncio.Queue(), asyncio.Queue()
@@ -86,7 +87,14 @@ class Crowd:
             raise Unreachable("secret.example:50050 refuses connections")
         figures = {"uptime_s": 1.0, "nodes": len(self.names), "sessions_running": 1, "sessions": 1, "resident_bytes": 1}
         unix_s = self._begun + self.step / 2
-        return m.Status(descriptor=descriptor(-1), store="", unix_s=unix_s, community=self.community, **figures)
+        return m.Status(
+            descriptor=descriptor(-1),
+            store="",
+            unix_s=unix_s,
+            community=self.community,
+            unaudited=self.unaudited,
+            **figures,
+        )
 
     async def sessions(self):
         return (await self.find(SESSION),)
@@ -114,7 +122,7 @@ class Crowd:
         return tuple(
             m.NodeInfo(
                 descriptor=descriptor(number), capabilities=replace(offered, name=name, **self.offers.get(number, {})),
-                silent_s=0.0, servings=self.servings.get(number, ()),
+                silent_s=0.0, servings=self.servings.get(number, ()), **self.responses.get(number, {}),
                 colour="gone" if number in self.gone else "green", memory_free_bytes=1 << 30, contributions=shared,
                 vnodes=tuple(hosted.get(peer(number), ())), computed_flops=1e9 * self.step * (number + 1),
             )

@@ -104,6 +104,9 @@ async def test_the_table_of_machines_and_the_picture_of_their_exchanges():
         await pictured(page, "#2 to #0", "#2 to #3", "#0 to #1", "#1 to #3", "#1 to #2")
         crowd.servings = dict.fromkeys((1, 3), (m.ServingState(serving="split", state="ready"),))
         await pictured(page, "#1 with #3")
+        crowd.unaudited = (m.UnauditedModel(name="big", reason="add a trusted PNode"),)
+        crowd.responses[1] = {"responses_reported": 1200, "responses_checked": 0}
+        await shows(page, "responses of 'big': add a trusted PNode", "0 of 1,200 responses checked")
 
         crowd.names, crowd.servings = [f"machine-{number}" for number in range(300)], {}
         crowd.use_data_parallelism()

@@ -11,6 +11,7 @@ import pytest
 from dcnr.orchestrator.overview import Overview
 from dcnr.pnode.activity import Activity
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import auditor_id
 from dcnr.roles.metrics import orchestrator
 from dcnr.roles.metrics.events import EventCounters
 from dcnr.roles.metrics.pnode import PNodeMetrics
@@ -78,7 +79,7 @@ def test_recoveries_and_audits_are_counted_by_kind():
 
 
 def idle_orchestrator(store=None, mirror=None):
-    overview = Overview(states=(), active=(), store_full=False, store_stalled=True)
+    overview = Overview(states=(), active=(), store_full=False, store_stalled=True, unaudited_models=2)
     machine = SimpleNamespace(pnodes=tuple, overview=lambda: overview)
     return orchestrator.OrchestratorMetrics(machine, None, store, mirror)
 
@@ -129,3 +130,15 @@ async def test_a_pnode_is_in_one_state(changes, state):
     assert [key for key, value in found.items() if key[0] == "dcnr_pnode_state" and value] == [
         ("dcnr_pnode_state", state)
     ]
+
+
+async def test_unaudited_models_are_counted_and_an_auditor_is_no_replica():
+    assert values(await idle_orchestrator().collect())["dcnr_models_unaudited"] == 2
+    servings = (m.ServingState(serving=auditor_id("model"), state="ready", open=3),)
+    activity = Activity(
+        orchestrators=(), away="", paused=False, drained=False, departing=False, hosted={}, servings=servings
+    )
+    found = values(
+        await PNodeMetrics(activity=lambda: activity, pace=BandwidthLimits(), space=HomeSpace(Path())).collect()
+    )
+    assert [found[f"dcnr_pnode_{name}"] for name in ("auditors", "replicas", "requests_open")] == [1, 0, 0]

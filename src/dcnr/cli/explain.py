@@ -90,7 +90,9 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "free": size(info.memory_free_bytes),
         "upload": upload_speed(info),
         "hosts": ", ".join(entry.partition("/")[2] for entry in info.vnodes) or "nothing",
-        "serves": ", ".join(dict.fromkeys(state.name for state in info.servings if state.state == "ready")),
+        "serves": ", ".join(
+            dict.fromkeys(state.name for state in info.servings if state.state == "ready" and not state.is_auditor)
+        ),
         **explain_pnode(net, info),
     }
 

@@ -102,7 +102,10 @@ def nodes(
                     "gpu_memory_bytes": info.capabilities.accelerator_bytes,
                     "vnodes": info.vnodes,
                     "tasks_done": info.tasks_done,
-                    "servings": [asdict(serving) for serving in info.servings],
+                    "servings": [asdict(serving) for serving in info.servings if not serving.is_auditor],
+                    "auditing": [asdict(serving) for serving in info.servings if serving.is_auditor],
+                    "responses_reported": info.responses_reported,
+                    "responses_checked": info.responses_checked,
                     "contributions": [asdict(contribution) for contribution in info.contributions],
                     "trusted": not info.untrusted,
                     "excluded": info.excluded,
@@ -170,6 +173,9 @@ def nodes(
             remark(f"PNode {info.descriptor.peer} is {group}")
         for serving in info.servings:
             remark(f"PNode {info.descriptor.peer} is {describe_replica(serving)}")
+        if info.responses_reported:
+            checked = f"{info.responses_checked:,} of {info.responses_reported:,}"
+            remark(f"PNode {info.descriptor.peer}: {checked} responses were checked by an audit")
         for part in info.contributions:
             if not part.computes:
                 remark(

@@ -11,7 +11,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show import standbys
 from dcnr.cli.show.mirror import lag
-from dcnr.cli.show.output import Verbose, duration, print_fields, print_json, size
+from dcnr.cli.show.output import Verbose, duration, print_fields, print_json, printable, size
 from dcnr.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -34,6 +34,10 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         nodes = net.nodes()
     names = Names(nodes, ids=Verbose.on)
     warnings = [*standbys.warnings(now), *_pnode_warnings(nodes)]
+    warnings += [printable(names.in_text(model.warning)) for model in now.unaudited]
+    auditors = [
+        info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
+    ]
     fields = {
         "orchestrator": now.descriptor.peer,
         "addresses": now.descriptor.addresses,
@@ -52,6 +56,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             {name: value for name, value in asdict(one).items() if name != "confirmed"} | {"direct": one.direct}
             for one in now.standbys
         ],
+        "auditors": auditors,
+        "unaudited": [asdict(model) for model in now.unaudited],
         "warnings": warnings,
     }
     if json:
@@ -68,6 +74,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
                 "memory": size(now.resident_bytes),
             }
             | ({"mirror": f"{now.mirror[0].url}, {lag(now.mirror[0])}"} if now.mirror else {})
+            | ({"auditors": ", ".join(map(names.of, auditors))} if auditors else {})
             | ({"others": " ".join(now.others)} if now.others else {})
             | ({"waits for": now.waits_for} if now.waits_for else {})
             | {f"standby {one.peer[:12]}": standbys.described(one) for one in now.standbys}

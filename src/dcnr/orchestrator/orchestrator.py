@@ -350,7 +350,8 @@ class OrchestratorMachine:
         return tuple(DialTarget(peer=one.peer, addresses=one.direct) for one in self._effects.standbys)
 
     def overview(self) -> Overview:
-        return overview(self._sessions.owners.values(), store_stalled=bool(self._leases.store_health.stalled))
+        stalled, unaudited = bool(self._leases.store_health.stalled), len(self._models.unaudited())
+        return overview(self._sessions.owners.values(), store_stalled=stalled, unaudited_models=unaudited)
 
     def pnodes(self) -> Iterator[m.NodeInfo]:
         """Describes the known PNodes one by one. Events may be handled in between."""

@@ -34,15 +34,18 @@ class Overview:
     store_full: bool
     """Whether the store refuses a checkpoint or log entry of a session for lack of space."""
     store_stalled: bool
+    unaudited_models: int
+    """Number of models that untrusted PNodes serve, and that nothing can audit."""
 
 
-def overview(owners: Iterable[Owner], *, store_stalled: bool) -> Overview:
+def overview(owners: Iterable[Owner], *, store_stalled: bool, unaudited_models: int) -> Overview:
     own = [owner for owner in owners if owner.phase is not Phase.FOLLOWED]
     return Overview(
         states=tuple(owner.status for owner in own),
         active=tuple(_progress(owner) for owner in own if owner.active and owner.phase is not Phase.DELETING),
         store_full=any(owner.checkpoints.full for owner in own),
         store_stalled=store_stalled,
+        unaudited_models=unaudited_models,
     )
 
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from dcnr.errors import DISK_LIMIT
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
 from dcnr.model.memory import mb
-from dcnr.protocol.inference import AUDITOR_PREFIX
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
 
 ADVICE = (
@@ -101,7 +100,7 @@ def _purpose(session: SessionId) -> str:
 def describe_replica(serving: ServingState) -> str:
     """Describes the state of one inference replica or streaming auditor."""
     name = repr(serving.name or serving.serving[:12])
-    if serving.serving.startswith(AUDITOR_PREFIX):
+    if serving.is_auditor:
         if serving.state == "failed":
             return f"unable to audit {name}: {serving.reason}"
         idle = "preparing to audit" if serving.state == "loading" else "ready to audit"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha256
+from dcnr.ids import AUDIT, Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha256
 from dcnr.protocol.base import Message, Signed
 
 
@@ -68,6 +68,11 @@ class ServingState(Message):
     """Moving average of the prompt tokens per request that were not in the prefix cache."""
     mean_completion_tokens: int = 0
     """Moving average of the generated tokens per request."""
+
+    @property
+    def is_auditor(self) -> bool:
+        """Whether this is a streaming auditor, which is no replica and takes no requests."""
+        return self.serving.startswith(AUDIT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

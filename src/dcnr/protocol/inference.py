@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import NetworkId, PeerId, SessionId, Sha256, VNodeId
+from dcnr.ids import AUDIT, NetworkId, PeerId, SessionId, Sha256, VNodeId
 from dcnr.inference_types import CONSTRAINTS as CONSTRAINTS
 from dcnr.inference_types import LENGTH as LENGTH
 from dcnr.inference_types import LOGIT_BIAS_MOST as LOGIT_BIAS_MOST
@@ -26,7 +26,7 @@ NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
 UNTRUSTED_SPLIT_GAIN = 1.5
 """Measured speedup over trusted replicas with which a split with untrusted stages is kept, and gets requests."""
-AUDITOR_PREFIX = "audit-"
+AUDITOR_PREFIX = AUDIT
 
 CHECKED = "checked"
 """Verdict on a response that a trusted PNode has recomputed with the same result, or that only trusted PNodes have computed."""

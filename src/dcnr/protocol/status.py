@@ -142,6 +142,10 @@ class UnauditedModel(Message):
     reason: str
     """The obstacle, and what would help."""
 
+    @property
+    def warning(self) -> str:
+        return f"Nothing audits the untrusted responses of {self.name!r}: {self.reason}"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Status(Message):

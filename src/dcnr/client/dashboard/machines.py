@@ -42,6 +42,8 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
     if offered.accelerator:
         row |= {"gpu": offered.accelerator[:80], "gpu_bytes": offered.accelerator_bytes}
         row["gpu_gflops"] = _speed(offered.accelerator_gflops)
+    if info.responses_reported:
+        row |= {"responses": info.responses_reported, "responses_checked": info.responses_checked}
     if credit is not None:
         row |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
     return row
@@ -60,7 +62,7 @@ def split_replicas(nodes: Sequence[m.NodeInfo]) -> list[dict[str, Any]]:
     stages: dict[str, dict[str, m.ServingState]] = {}
     for info in nodes:
         for serving in info.servings:
-            if serving.state == "ready":
+            if serving.state == "ready" and not serving.is_auditor:
                 stages.setdefault(serving.serving, {})[info.descriptor.peer] = serving
     return [
         {"name": next(iter(hosts.values())).name or id[:12], "machines": list(hosts)}

@@ -88,7 +88,7 @@ class DashboardState:
             "totals": totals,
             "community": bool(status.community),
             "waits_for": status.waits_for,
-            "problems": [names.in_text(text) for text in self._problems(machines)],
+            "problems": [names.in_text(text) for text in self._problems(status, machines)],
             "incidents": self._journal.incidents(names),
             "sessions": sessions,
             "machines": machines,
@@ -118,7 +118,7 @@ class DashboardState:
                 row["name"] += f" ({peer[:6]})"
         return rows
 
-    def _problems(self, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
+    def _problems(self, status: m.Status, machines: dict[str, dict[str, Any]]) -> Iterator[str]:
         """Yields a message for each problem that needs a person's attention."""
         for age, run in enumerate(self.runs.values()):
             info, name = run.info, run.info.name or run.info.shown_model
@@ -128,6 +128,7 @@ class DashboardState:
                 yield f"{name} {'has failed' if info.state == 'failed' else 'is suspended'}: {info.reason}"
             elif run.ongoing and run.full:
                 yield f"The checkpoints of {name} wait for space: {run.full}"
+        yield from (model.warning for model in status.unaudited)
         if not any(one["state"] in PRESENT for one in machines.values()):
             yield "No machine takes work: `dcnr join` or `dcnr pnode` adds one."
 

@@ -68,7 +68,7 @@ class OrchestratorMetrics:
         return [
             # Counters also have a series with their time of creation, which would only repeat the start of the process.
             *map(_without_creation, self.counters.registry.collect()),
-            *_sessions_and_store(self._machine.overview()),
+            *_overview_gauges(self._machine.overview()),
             by_state("dcnr_pnodes", "PNodes that this orchestrator knows.", STATES, states),
             *disk,
             *self._replication(),
@@ -106,7 +106,7 @@ class OrchestratorMetrics:
             yield family
 
 
-def _sessions_and_store(overview: Overview) -> Iterator[Metric]:
+def _overview_gauges(overview: Overview) -> Iterator[Metric]:
     yield by_state("dcnr_sessions", "Sessions, without those of other orchestrators.", _SESSION_STATES, overview.states)
     for field, (name, description) in _SESSION_GAUGES.items():
         family = GaugeMetricFamily(name, description, labels=("session", "name"))
@@ -116,6 +116,7 @@ def _sessions_and_store(overview: Overview) -> Iterator[Metric]:
         yield family
     yield GaugeMetricFamily("dcnr_store_full", "Whether the store has no space for a session.", overview.store_full)
     yield GaugeMetricFamily("dcnr_store_stalled", "Whether reads or writes keep failing.", overview.store_stalled)
+    yield GaugeMetricFamily("dcnr_models_unaudited", "Served models that nothing can audit.", overview.unaudited_models)
 
 
 def _disk_usage(folder: Path) -> list[Metric]:

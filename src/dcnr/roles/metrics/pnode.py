@@ -30,13 +30,17 @@ class PNodeMetrics:
 
     def _families(self, activity: Activity) -> Iterator[Metric]:
         vnodes = sum(count for _, count in activity.hosted.values())
-        requests = sum(serving.open + serving.waiting for serving in activity.servings)
+        replicas = [serving for serving in activity.servings if not serving.is_auditor]
+        requests = sum(serving.open + serving.waiting for serving in replicas)
         restarts = 0 if activity.restart is None else activity.restart.number
         yield by_state("dcnr_pnode_state", "1 for the state that this PNode is in.", _STATES, [_state(activity)])
         yield Gauge("dcnr_pnode_orchestrators", "Connected orchestrators.", len(activity.orchestrators))
         yield Gauge("dcnr_pnode_vnodes", "Hosted VNodes.", vnodes)
         yield Gauge("dcnr_pnode_contributions", "Sessions for which it is a contributor.", len(activity.contributes))
-        yield Gauge("dcnr_pnode_replicas", "Inference replicas.", len(activity.servings))
+        yield Gauge("dcnr_pnode_replicas", "Inference replicas.", len(replicas))
+        yield Gauge(
+            "dcnr_pnode_auditors", "Models that it audits from its disk.", len(activity.servings) - len(replicas)
+        )
         yield Gauge("dcnr_pnode_requests_open", "Inference requests that run or wait.", requests)
         yield Gauge("dcnr_pnode_home_failing", "Whether its home is full or unwritable.", bool(activity.home_problem))
         yield Gauge("dcnr_pnode_disk_used_bytes", "Size of the files in its home.", self.space.used_bytes)

@@ -27,6 +27,8 @@ export const ranked = (state) =>
 const NONE = html`<${Empty}>There is no machine here.<//>`;
 const gflops = (machine) => Math.max(machine.gflops, machine.gpu_gflops ?? 0);
 const device = (machine) => (machine.gpu ? `GPU ${machine.gpu}` : `CPU ${machine.architecture}`);
+const checked = (machine) =>
+  machine.responses && `${number(machine.responses_checked)} of ${count(machine.responses, "response")} checked`;
 const Bar = ({ machine, part, whole, title }) => html`
   <span class="bar" title=${title}>
     <span style=${{ width: `${(100 * part) / (whole || 1)}%`, background: colour(machine.colour) }} />
@@ -38,7 +40,8 @@ const COLUMNS = {
     compare: (a, b) => a.name.localeCompare(b.name, "en", { numeric: true }),
     cell: (one) => html`
       <${Dot} number=${one.colour} hollow=${one.state !== "working"} /> <a href="#/machines/${one.id}">${one.name}</a>
-      <small class="doing">${one.doing}</small>`,
+      <small class="doing">${one.doing}</small>
+      ${checked(one) && html`<small>${checked(one)}</small>`}`,
   },
   Speed: {
     compare: (a, b) => gflops(b) - gflops(a),
@@ -121,6 +124,7 @@ const Machine = ({ machine, id, total }) => html`
       ["Uplink", uplink(machine)],
       ["Trust", TRUST[machine.trust]],
       ["Validated work", "audits" in machine && validatedWork(machine)],
+      ["Inference audits", checked(machine)],
       ["Address", machine.address],
       ["Numeric class", machine.numeric_class],
       ["Id", id],
