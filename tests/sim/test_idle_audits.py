@@ -86,6 +86,18 @@ def test_every_interval_of_a_pipeline_is_audited(events):
     assert (results(events).keys(), audited_steps(events)) == ({"passed"}, sorted(2 * [*range(1, STEPS + 1)]))
 
 
+@pytest.mark.parametrize("liars", [(), ("scaled",)])
+def test_an_auditor_that_lags_recomputes_adjacent_intervals_at_once(monkeypatch, events, liars):
+    is_free = Auditors.is_free
+
+    def is_late(auditors, peer):
+        return dict(events).get("checkpoint_committed", {}).get("step") == STEPS and is_free(auditors, peer)
+
+    monkeypatch.setattr(Auditors, "is_free", is_late)
+    assert len(finished(pipeline(*liars))["quarantined"]) == len(liars)
+    assert any(data["last"] - data["first"] > 2 for kind, data in events if kind == "audited")
+
+
 def test_a_lying_stage_is_convicted_and_undone():
     stats = finished(pipeline("scaled"))
     assert stats["wrong"]

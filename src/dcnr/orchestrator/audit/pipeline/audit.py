@@ -43,6 +43,8 @@ class Interval:
     """Step after which the hosts were still retaining their received tensors for audits when this interval began."""
     obstacle: str = ""
     """Why these steps cannot be audited: hosts lack space to retain their inputs (a key of ``OBSTACLES``); '' = they can."""
+    snapshots: int = 0
+    """Number of states that this owner had saved when it queued these steps."""
     waited_s: float = 0.0
     """How long the audits of these steps have waited for free auditors so far."""
     receipts: dict[PeerId, dict[int, m.Signed]]

@@ -6,6 +6,7 @@ They run beside the drawn audits of later intervals, and can be dropped at any t
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from dcnr.machine import Instant
@@ -37,9 +38,21 @@ class IdleAudits:
 
     def offer(self, audit: Audit) -> None:
         """Queues the audit of an untrusted host, if a trusted PNode is idle and the host can spare the space and the bandwidth."""
-        audit.idle = True
-        if self._is_affordable(audit) and self._auditors.idle(self._verdicts.query(audit, trusted=True)):
-            self._intervals.backlog.append(audit)
+        audit.idle, interval, backlog = True, audit.interval, self._intervals.backlog
+        has_room = self._intervals.backlog_takes(interval.kept.step) and self._is_affordable(audit)
+        if not has_room or not self._auditors.idle(self._verdicts.query(audit, trusted=True)):
+            return
+        waiting = (each for each in backlog if each.idle and self._auditors.recomputation_of(each) is None)
+        before = next(
+            (each for each in waiting if (each.host, each.interval.kept) == (audit.host, interval.base)), None
+        )
+        if before is None:
+            backlog.append(audit)
+            return
+        # Loading a stage can take longer than an interval, so an auditor catches up with one longer audit.
+        before.interval = replace(before.interval, kept=interval.kept)
+        before.claims, before.receipts = before.claims + audit.claims, (*before.receipts, *audit.receipts)
+        before.took_s += audit.took_s
 
     def advance(self) -> None:
         """Starts the oldest audits that have a free auditor, preempts those whose auditor has other work, and drops those in the session's way."""

@@ -25,8 +25,8 @@ WAITING_MOST = 2
 retain for one. Further ones are not audited if the hosts have no space for them."""
 KEPT_INTERVALS = WAITING_MOST + 2
 """Number of step ranges whose received tensors a host retains for audits: the queued ones, the audited one, and the one in training."""
-BACKLOG_MOST = 16
-"""Most step ranges whose starting states are kept for idle audits."""
+BACKLOG_STEPS = 500
+"""Number of steps by which idle audits may lag before no more are queued. Their receipts are in memory."""
 IDLE_UPLINK_SHARE = 0.25
 """Largest share of a host's uplink that the tensors for its idle audits may take."""
 
@@ -66,6 +66,7 @@ class Intervals:
         self.suspected: set[PeerId] = set()
         """Senders and reporters of anomalous tensors since the newest saved state. Further reports about them are ignored."""
         self._waiting: deque[Interval] = deque()
+        self._snapshots = 0
         self.backlog: list[Audit] = []
         """Idle audits of step ranges whose drawn audits are over, oldest first. Hosts still keep their states and tensors."""
         self.current: Interval | None = None
@@ -128,6 +129,7 @@ class Intervals:
         if not self._context.wanted or self.ended or (base is not None and kept.step <= base.step):
             return
         self.base = kept
+        self._snapshots += 1
         self.suspected.clear()
         if base is None or any(peer not in self._effects.nodes for peer in spots):
             # This orchestrator has just started.
@@ -153,6 +155,7 @@ class Intervals:
                 until=until,
                 step_s=self._step_s(kept.step),
                 filled_from=filled_from,
+                snapshots=self._snapshots,
                 receipts=self._receipts,
                 checked=self._checked,
             )
@@ -263,10 +266,18 @@ class Intervals:
         interval, peer, steps = audit.interval, audit.host.peer, self._context.session.steps
         if steps is None or interval.instance != self._placed.instance or peer not in self._effects.nodes:
             return False
-        later = len({each.interval.first for each in self.backlog if each.interval.first > interval.first})
-        size_bytes = self._step_bytes * (steps.next_step - interval.first) + later * self._peer_snapshots.size_bytes
-        has_space = later < BACKLOG_MOST and size_bytes <= (KEPT_INTERVALS - 1) * self._kept_bytes
+        has_space = self._backlog_share(interval, steps.next_step) <= 1
         return has_space and self._effects.nodes.upload_s(peer, self._step_bytes) <= IDLE_UPLINK_SHARE * interval.step_s
+
+    def backlog_takes(self, step: int) -> bool:
+        """Whether idle audits up to ``step`` may be queued. Half of the space is left for the time that the queued ones need."""
+        queued = (audit.interval for audit in self.backlog)
+        return all(step - each.first < BACKLOG_STEPS and 2 * self._backlog_share(each, step) <= 1 for each in queued)
+
+    def _backlog_share(self, interval: Interval, step: int) -> float:
+        """The share of their space for idle audits that hosts need for all tensors and states from an interval up to ``step``."""
+        states_bytes = (self._snapshots - interval.snapshots) * self._peer_snapshots.size_bytes
+        return (self._step_bytes * (step - interval.first) + states_bytes) / ((KEPT_INTERVALS - 1) * self._kept_bytes)
 
     def is_full(self, step: int) -> bool:
         """Whether a snapshot is due after this step, because hosts could not retain the inputs of more steps for one audit."""
