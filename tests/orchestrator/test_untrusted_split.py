@@ -113,6 +113,17 @@ def test_a_saboteur_loses_its_stage_and_its_victims_return(saboteur: str, kind: 
     assert club.told[1].distrusted == ()
 
 
+def test_two_saboteurs_cannot_take_turns_for_ever() -> None:
+    club = Club("abcde")
+    for failing in "cad":
+        club.fail(failing, REFUSED)
+    for _ in range(6):
+        (hosts,) = club.hosts()
+        if saboteur := next((host for host in hosts if host in "ab"), ""):
+            club.fail(hosts[hosts.index(saboteur) - 2], REFUSED)
+    assert sorted(*club.hosts()) == list("cde")
+
+
 @pytest.mark.parametrize(("names", "mib", "neighbors"), [("abc", THIRD, True), ("abcd", QUARTER, False)])
 def test_without_a_spare_the_same_pnodes_try_again_apart_if_possible(names: str, mib: int, neighbors: bool) -> None:
     club = Club(names, mib)

@@ -1,7 +1,7 @@
 """Places the pipeline stages of a model on untrusted PNodes too, and steers them away from those that break pipelines.
 
 A failed pipeline rarely proves who broke it, so it only leaves a group of suspects. The next split omits one of each group if it can,
-those in the most groups first. A saboteur is in all of them, so its victims return, and no PNode is omitted that the model needs.
+and as few as possible. A saboteur is in all of them, so its victims return, and no PNode is omitted that the model needs.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from dcnr.training.recipe import SIGNED_TOKENS, STREAMED_AUDITS
 from dcnr.trust.stages import REFUSED
 
 _FAILURES_MOST: Final = 32
+_SEARCHED_SUSPECTS: Final = 8
 _MEMORY_S: Final = 3600.0
 """Time for which a failed pipeline counts against its suspects, and a disappointing one against the forecasts."""
 _FEATURES: Final = frozenset({SIGNED_TOKENS, GGUF_FORMAT.feature})
@@ -55,16 +56,12 @@ class UntrustedSplits:
         effects, (free, auditor) = self._effects, self._rooms(omitted)
         if (split := self._split(free, before)) is None:
             return None
-        groups = self._groups()
-        counts = Counter(peer for group in groups for peer in group if peer in free)
-        for peer in sorted(counts, key=lambda peer: (trusts(effects, effects.nodes[peer]), -counts[peer])):
-            unresolved = any(peer in group and free.keys() >= set(group) for group in groups)
-            if unresolved and (other := self._split(_without(free, peer), before)):
-                split, free = other, _without(free, peer)
+        free = self._without_suspects(free, before)
+        split = self._split(free, before) or split
         if auditor in free:  # Audits need its cores, too.
             split = self._split(_without(free, auditor), before) or split
         hosts = [part.host.peer for part in split.parts]
-        if not (repeated := [set(group) for group in groups if set(group) <= set(hosts)]):
+        if not (repeated := [set(group) for group in self._groups() if set(group) <= set(hosts)]):
             return split
         pause_s = min(len(repeated) * effects.limits.stage_silence_s, effects.limits.serving_retry_s)
         if effects.now < self._failures[-1][0] + pause_s:
@@ -105,6 +102,21 @@ class UntrustedSplits:
 
     def _groups(self) -> list[tuple[PeerId, ...]]:
         return [group for at, group in self._failures if self._effects.now - at < _MEMORY_S]
+
+    def _without_suspects(self, free: dict[PeerId, int], before: Sequence[m.ModelPart]) -> dict[PeerId, int]:
+        """The PNodes on which the model fits, and that include the fewest whole groups of suspects. Each failure adds a group to the
+        choice that it has hit, so one without saboteurs wins in the end."""
+        effects, groups = self._effects, [group for group in self._groups() if free.keys() >= set(group)]
+        counts = Counter(peer for group in groups for peer in group if not trusts(effects, effects.nodes[peer]))
+
+        def remaining(rooms: Mapping[PeerId, int]) -> list[tuple[PeerId, ...]]:
+            return [group for group in groups if rooms.keys() >= set(group)]
+
+        choices = [free]
+        for peer, _ in counts.most_common(_SEARCHED_SUSPECTS):
+            fewer = [_without(rooms, peer) for rooms in choices if any(peer in group for group in remaining(rooms))]
+            choices += (rooms for rooms in fewer if self._split(rooms, before))
+        return min(choices, key=lambda rooms: (len(remaining(rooms)), -len(rooms)))
 
     def _rooms(self, omitted: Collection[PeerId], *ending: str) -> tuple[dict[PeerId, int], PeerId]:
         """The memory that each PNode has for a signing stage, and the trusted one that keeps enough to audit; '' = none can."""
