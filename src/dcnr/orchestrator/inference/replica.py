@@ -70,7 +70,7 @@ class Replica:
         """Why a PNode must not go on with its part of the replica, or ''."""
         peer, state = node.descriptor.peer, self.state_on(node)
         if node.quarantine or peer in effects.nodes.distrusted:
-            return "its results differ from those of others"
+            return f"the results of PNode {peer[:12]} differ from those of others"
         if self.parts and not self.pipeline and node.operator_known and not trusts(effects, node):
             return "a PNode is no longer trusted, and its stage does not sign its work"
         if self.pipeline and (state is None or state.state not in ("ready", "failed")):

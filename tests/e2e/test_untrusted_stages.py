@@ -1,0 +1,187 @@
+"""Untrusted PNodes in network namespaces serve a split model, and one trusted PNode that is too small for it finds a lying stage.
+
+``UNTRUSTED_MODEL`` names the folder of SmolLM2-1.7B-Instruct. Without it, the model is tiny. ``pytest -s`` shows the figures.
+"""
+
+import asyncio
+import json
+import os
+import time
+from contextlib import ExitStack
+from dataclasses import replace
+from statistics import median
+
+import pytest
+
+import dcnr
+from dcnr.config import LIMITS
+from dcnr.devtools.bench import serve_load
+from dcnr.devtools.bench.serve_latency import stage_memory
+from dcnr.membership.names import name_of
+from dcnr.model.analysis import analyse
+from dcnr.model.audit_memory import least_auditor_bytes
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.session.release import WEIGHTS
+from tests.e2e.club import HTTP, Gateway, wait_for_nodes
+from tests.e2e.machines import Machine
+from tests.e2e.namespaces import Internet, require_namespaces
+from tests.e2e.pool_client import ADDRESS
+from tests.e2e.test_pool import BESIDE_SERVING, PNode, report, watching
+from tests.waiting import until
+
+GIVEN = os.environ.get("UNTRUSTED_MODEL")
+PATIENCE_S, PERIOD = 3600 if GIVEN else 300, 20
+TEMPLATE = "{% for m in messages %}{{ m.role }}: {{ m.content }}\n{% endfor %}assistant: "
+
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
+
+
+def add_model(folder):
+    """Returns the memory of a PNode that has room for a third of the model, and that of the auditor."""
+    tiny = serve_load.model(dcnr.templates.llama(layers=9, dim=64, heads=2, vocab=300, context=256))
+    model = dcnr.pretrained(folder) if folder else replace(tiny, chat_template=TEMPLATE)
+    with dcnr.connect(ADDRESS) as net:
+        net.promote(net.add_release(model, "base").id)
+    least = least_auditor_bytes(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
+    return stage_memory(model.definition, 3), 700 << 20 if folder else least
+
+
+def nodes():
+    with dcnr.connect(ADDRESS) as net:
+        return {
+            name_of(node): {
+                "peer": node.descriptor.peer,
+                "excluded": bool(node.distrust or node.quarantine),
+                "quarantine": node.quarantine,
+                "checked": node.responses_checked,
+                "states": [state.state for state in node.servings],
+            }
+            for node in net.nodes()
+        }
+
+
+def stages():
+    """Waits for a ready replica, and returns the names of its PNodes in order."""
+
+    async def hosts():
+        async with dcnr.AsyncClient(ADDRESS) as net, net.answers("current") as answers:
+            with answers.replicas.used():
+                while not answers.replicas.ready:
+                    await answers.replicas.changed(1)
+                return answers.replicas.ready[0].peer, *answers.replicas.ready[0].later_stages
+
+    peers, names = asyncio.run(hosts()), {node["peer"]: name for name, node in nodes().items()}
+    return [names[peer] for peer in peers]
+
+
+def evidence():
+    with dcnr.connect(ADDRESS) as net:
+        found = (json.loads(event.data) for event in net.events(follow=True) if event.kind == "answer_audited")
+        return next(audit for audit in found if audit["evidence"])
+
+
+class Community:
+    def __init__(self, stack, folder):
+        self._internet, self._stack, self._folder = stack.enter_context(Internet()), stack, folder
+        home = self.home = self._machine("founder")
+        home.run("dcnr charter new --name lab --test")
+        home.start("dcnr orchestrator --charter charter.json --listen 0.0.0.0:50050 --store store").shows("listens on")
+        until(lambda: home.start("dcnr model list").process.wait() == 0)
+        self.stage_bytes, self.auditor_bytes = home.call(add_model, GIVEN)
+        self.objects = {path.name: path for path in (home.folder / "store" / WEIGHTS).iterdir()}
+        self.person = json.loads(home.run("dcnr people add Ana --json").output)["key"]
+        self.gateway = Gateway("founder", home, self._machine("phone"))
+        self.named, self.pnodes = {}, []
+
+    def _machine(self, name):
+        machine = Machine(self._internet.host(name), self._folder / name)
+        self._stack.callback(machine.close)
+        return machine
+
+    def add(self, name, options="", trusted=False):
+        invite = json.loads(self.home.run(f"dcnr invite --json {'--trusted' * trusted}").output)["invite"]
+        memory_bytes, machine = self.auditor_bytes if trusted else self.stage_bytes, self._machine(name)
+        line = f"dcnr pnode --bootstrap {invite} --listen 0.0.0.0:50051 --threads 1 --serving-threads 1 --name {name}"
+        self.named[name] = PNode(machine, machine.start(f"{line} --memory {memory_bytes} {options}"))
+        self.pnodes.append(self.named[name])
+        self.home.call(wait_for_nodes, name)
+
+    def start_gateway(self):
+        self.home.start(f"dcnr gateway --listen 0.0.0.0:{HTTP}").shows("API key")
+        # A person's rate limit would not allow this test's polling.
+        self.key = (self.home.state / "dcnr/gateway/api-keys").read_text().strip()
+
+    def restart(self, name, options):
+        pnode = self.named[name]
+        pnode.command.interrupt()
+        pnode.command = pnode.machine.start(f"{pnode.command.line} {options}")
+
+    def remove(self, pnode):
+        pnode.command.process.kill()
+
+    def chat(self, number):
+        """Returns an answer's text, its state on arrival, its verdict, and the seconds between those."""
+        question = [{"role": "user", "content": f"What is {number} plus {number}?"}]
+        body = {"model": "current", "messages": question, "max_tokens": 8, "temperature": 0}
+        status, reply = self.gateway.request(self.key, "/v1/chat/completions", PATIENCE_S, **body)
+        assert status == 200, reply
+        arrived_at = time.monotonic()
+        until(lambda: self._verdict(reply) != "pending")
+        text = reply["choices"][0]["message"]["content"]
+        return text, reply["check"]["result"], self._verdict(reply), time.monotonic() - arrived_at
+
+    def _verdict(self, reply):
+        return self.gateway.request(self.key, f"/v1/checks/{reply['id']}")[1]["result"]
+
+    def excluded(self):
+        return {name for name, node in self.home.call(nodes).items() if node["excluded"]}
+
+
+@pytest.fixture
+def community(tmp_path):
+    require_namespaces()
+    with ExitStack() as stack, watching(found := Community(stack, tmp_path)):
+        yield found
+
+
+def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community):
+    home = community.home
+    for name in ("one", "two", "three"):
+        community.add(name)
+    community.add("auditor", trusted=True)
+    community.start_gateway()
+    first, liar, last = home.call(stages)
+    community.restart(liar, f"--misbehave stage:{PERIOD}")
+    until(lambda: all(node["states"] == ["ready"] for node in home.call(nodes).values()))
+    assert home.call(stages) == [first, liar, last]
+    community.add("fourth", "--misbehave stage:3")
+    report("the stages and the auditor are ready, before any request")
+
+    texts, on_arrival, verdicts, waits_s = zip(*map(community.chat, range(PERIOD)), strict=True)
+    assert set(on_arrival) == {"pending"}
+    assert verdicts == ("checked",) * (PERIOD - 1) + ("wrong",)
+    assert community.excluded() == {liar}
+    assert home.call(nodes)[first]["checked"] >= PERIOD - 1
+    report(f"{texts[-1]!r} is marked wrong. A verdict takes {median(waits_s):.1f} s")
+    assert home.call(stages) == [first, "fourth", last]
+    text, _, verdict, _ = community.chat(PERIOD - 1)
+    assert (text == texts[-1], verdict) == (False, "checked")
+    report(f"the fourth PNode has the stage, and the retry is {text!r}")
+
+    community.add("fifth")  # It is the second auditor, and later the spare.
+    audit = home.call(evidence)
+    assert (audit["peer"], len(audit["auditors"])) == (home.call(nodes)[liar]["peer"], 2)
+    assert home.call(nodes)[liar]["quarantine"]
+    checked = home.run(f"dcnr trust check {audit['evidence'][:12]}").screen
+    assert "PROVEN WRONG" in checked
+    report(checked)
+
+    home.run("dcnr charter propose --validate-responses")
+    until(lambda: community.gateway.request(community.person, "/api/v1/serving")[1]["validates"])
+    assert [community.chat(number)[:2] for number in range(3)] == [(text, "checked") for text in texts[:3]]
+    assert community.excluded() == {liar, "fourth"}
+    peak_bytes = community.named["auditor"].peak_bytes
+    report(
+        f"under the charter's rule, the fourth's lie was answered again. The auditor's PNode took {peak_bytes >> 20} MiB"
+    )
+    assert peak_bytes < community.auditor_bytes + BESIDE_SERVING
