@@ -186,6 +186,12 @@ async def test_if_nothing_can_check_a_trusted_replica_answers_or_the_request_fai
         assert {chunk.peer for chunk in await ask(answers, validate=True) if chunk.tokens} == {BUSY.peer}
 
 
+async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_others():
+    network = Audited(replace(FIRST, serving_class="own", waiting=1), SECOND, unaudited="none has the class own")
+    async with network.opened() as answers:
+        assert tokens(await ask(answers, validate=True)) == honest()
+
+
 async def test_wrong_responses_at_once_do_not_make_a_first_stage_count_as_unreachable():
     network = Audited(FIRST, BUSY, lie={"tokens": (91,)}, validate=True)
     async with network.opened() as answers:

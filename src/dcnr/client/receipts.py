@@ -14,8 +14,9 @@ from dcnr.protocol.inference import PENDING, UNCHECKED
 from dcnr.trust.responses import ResponseReceipt, streamed_receipt
 from dcnr.trust.signatures import Verify
 
-_FOLLOWED_MOST = 64
-"""Number of open long polls from which a client follows no further optional audits. Each holds a receipt with its whole prompt."""
+_FOLLOWED_MOST = 256
+"""Number of open long polls from which a client follows only required audits. It exceeds the capacity of an orchestrator's queues, so that
+optional audits that never run do not hide the verdicts of those that do."""
 
 
 @dataclass(slots=True)

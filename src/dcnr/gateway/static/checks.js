@@ -18,25 +18,25 @@ const fetchCheck = (id) =>
     .then((reply) => reply.json())
     .catch(({ status }) => ({ id, result: status === 404 ? "unchecked" : "pending" }));
 
-// Polls the pending checks of `answers`. `onVerdicts` gets a function that returns an answer with its new `check`, or
-// else the same object.
-export function useChecks(answers, onVerdicts) {
+// Polls the pending checks of `answers` in turns, because each poll counts against the person's limits. `onVerdict`
+// gets a function that returns an answer with its new `check`, or else the same object.
+export function useChecks(answers, onVerdict) {
   const ids = answers.filter((one) => one.check?.result === "pending").map((one) => one.check.id);
   const newest = useRef();
-  newest.current = onVerdicts;
+  const turn = useRef(0);
+  newest.current = onVerdict;
   useEffect(() => {
     let ended = !ids.length;
     async function poll() {
       if (ended) return;
-      const verdicts = (await Promise.all(ids.map(fetchCheck))).filter((one) => one.result !== "pending");
-      function updated(answer) {
-        const check = verdicts.find((one) => one.id === answer.check?.id);
-        return check ? { ...answer, check } : answer;
+      if (!document.hidden) {
+        const check = await fetchCheck(ids[turn.current++ % ids.length]);
+        if (check.result !== "pending" && !ended)
+          newest.current((answer) => (answer.check?.id === check.id ? { ...answer, check } : answer));
       }
-      if (verdicts.length && !ended) newest.current(updated);
       setTimeout(poll, POLL_MS);
     }
-    poll();
+    setTimeout(poll, POLL_MS);
     return () => {
       ended = true;
     };

@@ -6,6 +6,8 @@ import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { count, sentence } from "../words.js";
 
 const POLL_MS = 2000;
+// A model may stay unaudited for days, and the polls of all tabs count against the person's limits.
+const UNAUDITED_POLL_MS = 20000;
 const CALIBRATING = "The model is new here. For a few minutes, it may answer even if the documents do not say.";
 
 // Asks whether a model is ready: until it is, and all the time while `waiting` for an answer.
@@ -20,7 +22,8 @@ export function useServing(model, waiting) {
         .catch((error) => ({ reason: error.message }));
       if (stop.signal.aborted) return;
       setServing(state);
-      if (waiting || !state.ready || state.unaudited || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
+      if (waiting || !state.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
+      else if (state.unaudited) timer = setTimeout(poll, UNAUDITED_POLL_MS);
     }
     timer = setTimeout(poll, waiting ? POLL_MS / 2 : 0);
     return () => {
