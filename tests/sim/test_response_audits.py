@@ -22,6 +22,7 @@ from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference import audit_queue, models
+from dcnr.orchestrator.inference.auditor_set import AuditorSet
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
@@ -232,7 +233,8 @@ def test_a_trusted_stage_audits_its_own_pipeline(wrong: int) -> None:
 def test_a_receipt_that_no_auditor_would_recompute_is_wrong(change: dict[str, Any]) -> None:
     village = Village([], [WHOLE])
     assert "no trusted PNode is connected" in village.told[0].unaudited
-    assert village.verdict(replace(village.response(), **change)).result == "wrong"
+    assert {village.verdict(replace(village.response(), **change)).result for _ in range(2)} == {"wrong"}
+    assert sum("/distrusted/" in key for key in village.world.store.objects) == 1
     assert village.excluded() == {village.replica.peer: "distrusted"}
 
 
@@ -319,6 +321,54 @@ def test_required_audits_come_first_but_no_member_starves_the_others(monkeypatch
     assert flood[10] == [m.AnswerReported(result="pending")]
     assert drawn.to_bytes() in audited_next(2)
     assert sum(not one.urgent for _, _, one in village.sent if isinstance(one, m.AuditAnswer)) == 2
+
+
+def test_a_liars_own_reports_neither_end_its_probation_nor_cancel_an_audit() -> None:
+    village = Village([SMALL], [WHOLE], max_response_audits=1)
+    trusted, liar = village.pnodes
+    chat = m.ServingState(serving="another model", state="ready", open=1)
+    village.change_heartbeats(trusted, lambda states: (*states, chat))
+    assert {village.verdict(village.response(), reporter="friend").result for _ in range(10)} == {"checked"}
+    village.report(village.response(), reporter="friend")
+    lie = village.response(liar)
+    assert village.verdict(lie, reporter="friend").reason == audit_queue.FULL
+    assert village.verdict(lie, reporter="gateway").result == "wrong"
+
+
+@pytest.mark.trial
+def test_a_full_queue_keeps_the_first_responses_of_a_newcomer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_queue, "BATCH_AUDITS", 0)
+    village = Village([SMALL], [WHOLE, MIB])
+    responses = [village.response() for _ in range(LIMITS.max_response_audits)]
+    responses.append(replace(village.response(), peer=village.pnodes[2].peer))
+    *_, dropped, kept = [village.report(response, wait=True) for response in responses]
+    assert ([reply.reason for reply in dropped], kept) == ([audit_queue.FULL], [])
+
+
+@pytest.mark.trial
+def test_the_status_tells_of_a_response_that_is_too_long_for_the_auditor() -> None:
+    village = Village([SMALL], [WHOLE])
+    village.change_heartbeats(village.pnodes[0], lambda states: (replace(one, context=3) for one in states))
+    assert not village.ask(m.GetStatus())[0].unaudited
+    village.report(village.response())
+    (model,) = village.ask(m.GetStatus())[0].unaudited
+    assert re.match(r"for conversations of 4 tokens, .* `--memory", model.reason)
+    assert not village.told[-1].unaudited, "shorter responses are still validated"
+
+
+@pytest.mark.trial
+def test_the_work_for_a_report_grows_neither_with_the_pnodes_nor_with_the_disputes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    village = Village([SMALL], [WHOLE, MIB])
+    for _ in range(10):
+        village.verdict(village.response(village.hosts[0]))
+    machine, examined = village.orchestrator.machine, count()
+    small = machine._effects.nodes[village.pnodes[2].peer]
+    machine._effects.nodes.update(dict.fromkeys(map(str, range(1000)), small))
+    monkeypatch.setattr(AuditorSet, "obstacle", lambda *_: f"is obstacle {next(examined)}")
+    machine._models.audits.reconcile()
+    assert 0 < next(examined) < 50
 
 
 @pytest.mark.trial

@@ -123,8 +123,8 @@ class Roster(dict[PeerId, Node]):
         self.computed_for: dict[SessionId, set[PeerId]] = {}
         """The PNodes that have computed in completed steps of each session, for the provenance of its releases."""
         self.responses_reported, self.responses_checked = Counter[PeerId](), Counter[PeerId]()
-        self.responses_passed = Counter[PeerId]()
-        """Number of each PNode's responses to other members that have passed an audit since its last wrong one."""
+        self.responses_passed: dict[PeerId, Counter[str]] = {}
+        """Number of each PNode's responses that have passed an audit since its last wrong one, by the member who has reported them."""
         self.parted: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes of which one is wrong, but an audit could not say which, with the time until which placement keeps them apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}

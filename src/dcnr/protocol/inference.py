@@ -57,7 +57,7 @@ class ReportAnswer(Message):
     ballot: str = ""
     """Number of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
     reporter: str = ""
-    """The calling member, which the server fills in. Members take turns in the queue of audits."""
+    """The calling member, which the server fills in unless a standby forwards the report. Each member's reports are audited separately."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +65,7 @@ class AnswerReported(Message):
     """Acknowledges :class:`ReportAnswer`."""
 
     result: str = ""
-    """The verdict, such as :data:`CHECKED`, or :data:`PENDING`; '' = the report did not wait, or the orchestrator is an older one."""
+    """The verdict, such as :data:`CHECKED`, or :data:`PENDING`; '' = the report did not wait for it, or the orchestrator is an older one."""
     reason: str = ""
     """Why the completion is wrong or unchecked."""
 

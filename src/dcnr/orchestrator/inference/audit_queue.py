@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
@@ -17,6 +18,7 @@ from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import AUDITOR_PREFIX
+from dcnr.training.recipe import STREAMED_AUDITS
 
 BATCH_AUDITS = 16
 BATCH_TOKENS = 2048
@@ -29,6 +31,8 @@ OVERDUE_S = 60.0
 """Wait after which a drawn audit ranks with the required ones, so that these cannot suppress the audit rate."""
 _LONGEST_WAIT_S = 3600.0
 """Longest wait for auditors that are busy, or still download the weights."""
+_UNTRUSTED_CANDIDATES = 16
+"""Number of untrusted PNodes that are considered for disputes. Each is examined for each waiting dispute at every tick."""
 FULL = "too many responses wait for an audit"
 
 Reply = tuple[PeerId, m.AnswerAudited] | str
@@ -36,6 +40,8 @@ Reply = tuple[PeerId, m.AnswerAudited] | str
 
 
 class Priority(IntEnum):
+    """The priority of a response's audit, the most important one first."""
+
     REQUIRED = 0
     """A person waits for the verdict."""
     DRAWN = 1
@@ -54,6 +60,8 @@ class QueuedAudit:
     needs: AuditNeeds
     priority: Priority
     reporter: str
+    among_first: bool
+    """Whether the response is one of a newcomer's first ones, which a full queue drops last."""
     excluded: set[str] = field(default_factory=set)
     """The PNodes and operators that are not asked any more."""
     disputed: bool = False
@@ -70,6 +78,11 @@ class QueuedAudit:
     """The PNode that is recomputing the response; '' = the audit waits."""
     linked_at: Instant = Instant(0.0)
     """The start of the link on which the auditor was asked. The reply may be lost with it."""
+
+    @property
+    def kind(self) -> Hashable:
+        """A key that is equal for audits that usually wait for the same auditors."""
+        return self.model, self.priority, self.disputed, bool(self.obstacle)
 
 
 class AuditQueue:
@@ -101,14 +114,29 @@ class AuditQueue:
         waiting = [each for each in reversed(self._audits) if each.priority is priority and not each.auditor]
         if len(waiting) > self._effects.limits.max_response_audits:
             counts = Counter(each.reporter for each in waiting)
-            self._finish(max(waiting, key=lambda each: (bool(each.obstacle), counts[each.reporter])), FULL)
+            dropped = max(waiting, key=lambda each: (bool(each.obstacle), counts[each.reporter], not each.among_first))
+            self._finish(dropped, FULL)
         self.reconcile()
 
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:
-        """Passes an auditor's result, or refusal, to the audit that waits for it."""
-        if audit := next((each for each in self._audits if (each.auditor, each.id) == (peer, message.answer)), None):
+        """Passes an auditor's result, or refusal, to the audits that wait for it."""
+        answered = [each for each in self._audits if (each.auditor, each.id) == (peer, message.answer)]
+        for audit in answered:
             self._finish(audit, (peer, message))
+        if answered:
             self.reconcile()
+
+    def too_long(self, served: ReplicaSet) -> str:
+        """Why no PNode can audit a waiting response of a model because of its length, and what would help; or ''."""
+        context = max((replica.context for replica in served.offered), default=0)
+        stuck = (each for each in self._audits if each.model.served is served and each.obstacle and not each.disputed)
+        longest = max(stuck, key=lambda each: each.needs.tokens, default=None)
+        if longest is None:
+            return ""
+        # The other needs are only claims of a receipt, with which any member could raise an alert.
+        needs = AuditNeeds(split=longest.needs.split, serving_class=None, tokens=min(longest.needs.tokens, context))
+        reason = longest.model.why_not(self._trusted(), needs)
+        return reason and f"for conversations of {needs.tokens:,} tokens, {reason}"
 
     def _finish(self, audit: QueuedAudit, reply: Reply) -> None:
         # Not at once, because a verdict may reconcile the replicas, and with them this queue.
@@ -116,25 +144,48 @@ class AuditQueue:
 
     # --- decisions ------------------------------------------------------------------------------------------
 
-    def reconcile(self) -> None:
+    def reconcile(self, *, every_audit: bool = False) -> None:
         """Sends waiting audits to auditors, loads and ends auditors, and tells each replica set whether it can be audited."""
         effects = self._effects
         self._refresh_models()
         for audit in [each for each in self._audits if each.auditor]:
             self._watch(audit)
-        usable = [node for node in effects.nodes.values() if node.usable]
-        trusted, claimed = [node for node in usable if node.operator], set[PeerId]()
-        for audit in sorted((each for each in self._audits if not each.auditor), key=self._rank):
-            self._schedule(audit, usable if audit.disputed else trusted, claimed)
+        trusted = self._trusted()
+        claimed = self._schedule_waiting(trusted, every_audit=every_audit)
         for id, served in self._served.items():
             served.unaudited = self._prepare(self.models[id], served, trusted, claimed)
         if not self._timer_set and (self._audits or any(model.leases for model in self.models.values())):
             self._timer_set = True
             effects.after(effects.limits.heartbeat_interval_s, self._tick)
 
+    def _schedule_waiting(self, trusted: list[Node], *, every_audit: bool) -> set[PeerId]:
+        """Schedules the waiting audits, and returns the PNodes that make room for them. Without ``every_audit``, those behind a similar
+        one that still waits are left to the next tick, so that the cost of a report does not grow with the queue."""
+        waiting = sorted((each for each in self._audits if not each.auditor), key=self._rank)
+        untrusted = self._untrusted_candidates() if any(each.disputed for each in waiting) else []
+        claimed, blocked = set[PeerId](), set[Hashable]()
+        for audit in waiting:
+            if every_audit or audit.kind not in blocked:
+                self._schedule(audit, trusted + untrusted if audit.disputed else trusted, claimed)
+                if not audit.auditor:
+                    blocked.add(audit.kind)
+        return claimed
+
+    def _trusted(self) -> list[Node]:
+        return [node for node in self._effects.nodes.values() if node.operator and node.usable]
+
+    def _untrusted_candidates(self) -> list[Node]:
+        """The untrusted PNodes that are most likely to have room for an auditor."""
+
+        def rank(node: Node) -> tuple[bool, bool, int]:
+            return STREAMED_AUDITS in node.capabilities.features, not node.trains, node.capabilities.memory_bytes
+
+        untrusted = (node for node in self._effects.nodes.values() if not node.operator and node.available)
+        return heapq.nlargest(_UNTRUSTED_CANDIDATES, untrusted, key=rank)
+
     def _tick(self) -> None:
         self._timer_set = False
-        self.reconcile()
+        self.reconcile(every_audit=True)
 
     def _refresh_models(self) -> None:
         effects, audited = self._effects, {audit.model for audit in self._audits}
@@ -213,7 +264,7 @@ class AuditQueue:
         """Whether a PNode trains, or has people's requests. Those of a split replica are only reported by its first stage."""
         own = (state.open + state.waiting for state in node.servings if not state.serving.startswith(AUDITOR_PREFIX))
         replicas = (replica for served in self._served.values() for replica in served.offered)
-        return node.trains or any(own) or any(each.load and node.descriptor.peer in each.hosts for each in replicas)
+        return node.trains or any(own) or any(node.descriptor.peer in each.hosts and each.load for each in replicas)
 
     def _has_room(self, node: Node, audit: QueuedAudit) -> bool:
         running = (each for each in self._audits if each.auditor == node.descriptor.peer)
@@ -236,7 +287,7 @@ class AuditQueue:
         """Keeps an auditor loaded for each untrusted replica. Returns why one of them has none, or ''."""
         reason = ""
         for replica in served.offered:
-            if all(self._effects.nodes[host].operator for host in replica.hosts):
+            if replica.trusted(self._effects):
                 continue
             serving_class = replica.state.serving_class if replica.state and replica.ready else None
             needs = AuditNeeds(split=bool(replica.parts), serving_class=serving_class)

@@ -2,6 +2,9 @@
 
 Clients report the signed receipts, and only then are responses drawn for an audit, so no PNode can predict it. The consequences are those of
 training: distrust, quarantine, and evidence that everybody can check.
+
+A PNode has its receipts before its clients, and can report them or invented ones itself. So each member's reports have their own audits,
+verdicts and counts, which no other member can change.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from functools import partial
 
 from dcnr.errors import ProtocolError, UsageError
 from dcnr.flow import Asked, Flow
-from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256
+from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256, sha256_of
 from dcnr.membership.identity import peer_of
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
@@ -33,13 +36,18 @@ from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
 AUDITORS_MOST = 4
 """Number of auditors after whose disagreement an audit ends without a result."""
 NEWCOMER_RESPONSES = 10
-"""Number of responses that must have passed their audits before a PNode's further ones are only sampled."""
+"""Number of a PNode's responses to one member that must have passed their audits before further ones are only sampled."""
+_REPORTERS_MOST = 32
+"""Number of members for whom a PNode's passed audits are counted. For the one who was added first, it then is a newcomer again."""
 _ATTEMPTS = 3
 """Number of times that one auditor is asked for a response. Its process may have restarted."""
 _VERDICT_TTL_S = 30.0
 """Time for which the verdict of a finished audit is kept for the client's next poll."""
 _SESSION_ID_DIGITS = 32
 """Digits of a response's id that stand for a session's id in the ledger."""
+
+_Report = tuple[Sha256, str]
+"""The id of a response, and the member who has reported it."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -50,6 +58,10 @@ class _Audit:
     queued: QueuedAudit
     distrust_keys: dict[PeerId, str] = field(default_factory=dict)
     polls: list[Callable[[None], None]] = field(default_factory=list)
+
+    @property
+    def report(self) -> _Report:
+        return self.queued.id, self.queued.reporter
 
 
 class ResponseAudits:
@@ -70,8 +82,8 @@ class ResponseAudits:
         self._contradicted = contradicted
         self.withheld: WithheldFindings | None = None
         """The findings about ballots; ``None`` = this is a standby, which leaves them to the store."""
-        self._running: dict[Sha256, _Audit] = {}
-        self._verdicts: dict[Sha256, m.AnswerReported] = {}
+        self._running: dict[_Report, _Audit] = {}
+        self._verdicts: dict[_Report, m.AnswerReported] = {}
 
     # --- clients --------------------------------------------------------------------------------------------
 
@@ -79,49 +91,49 @@ class ResponseAudits:
         """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong."""
         if message.ballot and not is_vote_number(message.ballot):
             raise UsageError(f"ballot: expected the number of a vote, found {message.ballot!r:.40}")
-        response = await self._verified(message.receipt)
-        verdict = self._take(response, message)
-        if not message.wait:
-            return m.AnswerReported()
-        return verdict or await self._poll(response.id)
-
-    def _take(self, response: ResponseReceipt, message: m.ReportAnswer) -> m.AnswerReported | None:
-        """Starts the audit of a response, unless it has one. Returns the verdict if that is known."""
-        id, model = response.id, self._queue.models.get(response.model)
-        if (audit := self._running.get(id)) is not None:
-            audit.finding.ballot = audit.finding.ballot or message.ballot
-            if message.required and audit.queued.priority is not Priority.REQUIRED and id not in self._verdicts:
-                self._queue.prioritize(audit.queued, Priority.REQUIRED)
-        elif id not in self._verdicts:
+        report = sha256_of(message.receipt.body), message.reporter
+        if not self._knows(report):
+            response = await self._verified(message.receipt)
+            model = self._queue.models.get(response.model)
             if model is None or response.audit or not response.tokens:
                 return m.AnswerReported(result=UNCHECKED, reason="it is no response of a model that is served here")
             if all(map(self._auditors.is_trusted, response.hosts)):
                 return m.AnswerReported(result=CHECKED)
-            self._start(response, message, model)
-        return self._verdicts.get(id)
+            if not self._knows(report):  # The verification may have waited for the store.
+                self._start(response, message, model)
+        if report in self._verdicts:
+            return self._verdicts[report]
+        audit = self._running[report]
+        if message.required and audit.queued.priority is not Priority.REQUIRED:
+            self._queue.prioritize(audit.queued, Priority.REQUIRED)
+        return await self._poll(audit) if message.wait else m.AnswerReported()
+
+    def _knows(self, report: _Report) -> bool:
+        return report in self._running or report in self._verdicts
 
     def _start(self, response: ResponseReceipt, message: m.ReportAnswer, model: AuditorSet) -> None:
-        effects, nodes = self._effects, self._effects.nodes
+        effects, nodes, reporter = self._effects, self._effects.nodes, message.reporter
         nodes.responses_reported.update(host for host in response.hosts if host in nodes)
         drawn = int(effects.draw_key(), 16) < effects.limits.response_audit_share * 2**128
-        untrusted = [host for host in response.hosts if not self._auditors.is_trusted(host)]
-        new = any(nodes.responses_passed[host] < NEWCOMER_RESPONSES for host in untrusted)
-        priority = Priority.DRAWN if drawn or new else Priority.OPTIONAL
+        untrusted = (host for host in response.hosts if not self._auditors.is_trusted(host))
+        passed = {host: nodes.responses_passed.get(host, {}).get(reporter, 0) for host in untrusted}
+        own = (each.finding.response for each in self._running.values() if each.queued.reporter == reporter)
+        running = Counter(host for each in own for host in each.hosts)
+        priority = Priority.DRAWN if drawn or min(passed.values()) < NEWCOMER_RESPONSES else Priority.OPTIONAL
         queued = QueuedAudit(
             id=response.id,
             receipt=message.receipt.body,
             model=model,
             needs=AuditNeeds.of(response),
             priority=Priority.REQUIRED if message.required else priority,
-            reporter=message.reporter,
+            reporter=reporter,
+            among_first=any(count + running[host] < NEWCOMER_RESPONSES for host, count in passed.items()),
         )
         finding = Finding(response=response, signed=message.receipt, weights=model.weights, ballot=message.ballot)
-        audit = self._running[queued.id] = _Audit(finding=finding, queued=queued)
+        audit = self._running[queued.id, reporter] = _Audit(finding=finding, queued=queued)
         effects.flows.start(self._audit(audit))
 
-    async def _poll(self, id: Sha256) -> m.AnswerReported:
-        audit = self._running[id]
-
+    async def _poll(self, audit: _Audit) -> m.AnswerReported:
         def wait(then: Callable[[None], None]) -> None:
             audit.polls.append(then)
             self._effects.after(VERDICT_POLL_S, lambda: audit.polls.pop(0)(None))
@@ -129,11 +141,12 @@ class ResponseAudits:
         await Asked(wait)
         # The audit goes on waiting for an auditor, but no person should.
         obstacle = audit.queued.obstacle
-        return self._verdicts.get(id) or m.AnswerReported(result=UNCHECKED if obstacle else PENDING, reason=obstacle)
+        undecided = m.AnswerReported(result=UNCHECKED if obstacle else PENDING, reason=obstacle)
+        return self._verdicts.get(audit.report, undecided)
 
     def _announce(self, audit: _Audit, result: str, reason: str = "") -> None:
         """Gives clients the verdict on a response. The first one stays."""
-        self._verdicts.setdefault(audit.queued.id, m.AnswerReported(result=result, reason=reason))
+        self._verdicts.setdefault(audit.report, m.AnswerReported(result=result, reason=reason))
         for resume in audit.polls:
             resume(None)
 
@@ -155,7 +168,12 @@ class ResponseAudits:
         finding, weights = audit.finding, audit.finding.weights
         if evader := finding.evader:
             reason = "has signed another vocabulary than that of the model"
-            await self._exclude(audit, evader, reason)
+            if (
+                evader in self._effects.nodes.distrusted
+            ):  # No queue limits these reports, so they must not fill the store.
+                self._announce(audit, WRONG, f"PNode {evader[:12]} {reason}")
+            else:
+                await self._exclude(audit, evader, reason)
             reason = f"it {reason}"
         else:
             pinned = [] if weights.source.session is None else weights.source.session.commits.held
@@ -164,8 +182,8 @@ class ResponseAudits:
             pinned.remove(weights.step)
         self._announce(audit, CHECKED if finding.verdict == PASSED else UNCHECKED, reason)
         await self._conclude(audit, reason)
-        del self._running[audit.queued.id]
-        self._effects.after(_VERDICT_TTL_S, partial(self._verdicts.__delitem__, audit.queued.id))
+        del self._running[audit.report]
+        self._effects.after(_VERDICT_TTL_S, partial(self._verdicts.__delitem__, audit.report))
 
     async def _ask_auditors(self, audit: _Audit) -> str:
         """Asks one auditor after another until they decide. Returns why the last one has given no result, or ''."""
@@ -200,8 +218,13 @@ class ResponseAudits:
         nodes = self._effects.nodes
         hosts = [host for host in audit.finding.response.hosts if host in nodes]
         nodes.responses_checked.update(hosts)
-        if passed and audit.queued.reporter not in hosts:  # No newcomer proves itself with its own requests.
-            nodes.responses_passed.update(hosts)
+        if not passed:
+            return
+        for host in hosts:
+            by_reporter = nodes.responses_passed.setdefault(host, Counter())
+            by_reporter[audit.queued.reporter] += 1
+            if len(by_reporter) > _REPORTERS_MOST:
+                del by_reporter[next(iter(by_reporter))]
 
     def _is_quarantined(self, peer: PeerId) -> bool:
         return peer in self._effects.nodes and bool(self._effects.nodes[peer].quarantine)

@@ -3,7 +3,7 @@
 ::
 
     community/ledger/withheld/<vote>.<peer>.<response>.distrust    the PNode stays distrusted while the vote runs
-    community/ledger/withheld/<vote>.<peer>.<response>.evidence    the evidence, with the size of its weights
+    community/ledger/withheld/<vote>.<peer>.proven.evidence        one piece of evidence, with the size of its weights
 
 Every orchestrator lists the keys with the ledger, and no request reads them. Older versions ignore and mirror them.
 """
@@ -45,6 +45,17 @@ def _key(vote: str, peer: PeerId, response: str, kind: str) -> str:
     return f"{PREFIX}{vote}.{peer}.{response:.32}.{kind}"
 
 
+def renew_distrust(effects: Effects, distrust: Distrust, keys: Iterable[str]) -> None:
+    """Passes the ledger's keys to ``distrust``, which lets replicas be placed, after renewing it for the PNodes with withheld findings."""
+    keys = list(keys)
+    if findings := list(filter(None, map(_parse, keys))):
+        distrust.take(keys)
+    for _, peer, response in findings:
+        if effects.nodes.distrusted_s(peer) < effects.limits.quarantine_first_s / 2:
+            effects.flows.start(distrust.begin(peer, response))
+    distrust.ledger_read(keys)
+
+
 class WithheldFindings:
     """The withheld findings in the store. ``publish`` quarantines a PNode, given the evidence and the size of its weights."""
 
@@ -68,20 +79,15 @@ class WithheldFindings:
 
     async def keep(self, vote: str, evidence: WrongResponse, size_bytes: int) -> None:
         data = json_bytes([json.loads(evidence.to_bytes()), size_bytes])
-        await self._effects.write(_key(vote, evidence.accused, evidence.answer.id, "evidence"), data)
+        await self._effects.write(_key(vote, evidence.accused, "proven", "evidence"), data)
 
     def ledger_read(self, keys: Iterable[str]) -> None:
-        """Renews the distrust of the PNodes with findings, before it lets replicas be placed, and releases the findings of ended votes."""
-        effects, keys = self._effects, list(keys)
+        """Renews the distrust of the PNodes with findings, and releases the findings of ended votes."""
+        keys = list(keys)
+        renew_distrust(self._effects, self._distrust, keys)
         findings = {key: parsed for key in keys if (parsed := _parse(key))}
-        if findings:
-            self._distrust.take(keys)
-        for _, peer, response in findings.values():
-            if effects.nodes.distrusted_s(peer) < effects.limits.quarantine_first_s / 2:
-                effects.flows.start(self._distrust.begin(peer, response))
-        self._distrust.ledger_read(keys)
         if findings and not self._releasing:
-            effects.flows.start(self._release(findings))
+            self._effects.flows.start(self._release(findings))
 
     async def _release(self, findings: Mapping[str, tuple[int, PeerId, str]]) -> None:
         self._releasing = True

@@ -23,7 +23,7 @@ from grpc_reflection.v1alpha import reflection
 from dcnr.config import Limits
 from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
 from dcnr.machine import Instant
-from dcnr.membership.community import NO_COMMUNITY
+from dcnr.membership.community import NO_COMMUNITY, STANDBY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
@@ -368,7 +368,9 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
             message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
         if isinstance(message, ReportAnswer) and security is not None:
-            message = replace(message, reporter=security.caller(context).peer)
+            caller = security.caller(context)
+            if not (message.reporter and STANDBY in caller.roles):
+                message = replace(message, reporter=caller.peer)
         # The log names whose key the caller has proven.
         if isinstance(message, AddDocument | KeepAddressing | ModerateSubmission | SetDocumentDate | SetEncoder):
             message = replace(message, by="" if security is None else security.caller(context).key.hex())
