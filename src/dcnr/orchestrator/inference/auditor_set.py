@@ -154,7 +154,7 @@ class AuditorSet:
     def _least_bytes(self, needs: AuditNeeds) -> int:
         memory = self._memory
         further = max(0, memory.cache.bytes(kv_capacity(needs.tokens)) - memory.least)
-        return memory.fixed + memory.least + _FREE_PER_BATCH_BYTE * further
+        return self.weights.auditor_bytes + _FREE_PER_BATCH_BYTE * further
 
     def missing_bytes(self, node: Node, needs: AuditNeeds) -> int:
         """The memory that a PNode lacks for a streaming auditor; not positive = it has enough."""

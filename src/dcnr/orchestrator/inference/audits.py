@@ -116,7 +116,7 @@ class ResponseAudits:
         nodes.responses_reported.update(host for host in response.hosts if host in nodes)
         drawn = int(effects.draw_key(), 16) < effects.limits.response_audit_share * 2**128
         untrusted = (host for host in response.hosts if not self._auditors.is_trusted(host))
-        passed = {host: nodes.responses_passed.get(host, {}).get(reporter, 0) for host in untrusted}
+        passed = {host: nodes.responses_passed.get(host, Counter())[reporter] for host in untrusted}
         own = (each.finding.response for each in self._running.values() if each.queued.reporter == reporter)
         running = Counter(host for each in own for host in each.hosts)
         priority = Priority.DRAWN if drawn or min(passed.values()) < NEWCOMER_RESPONSES else Priority.OPTIONAL
