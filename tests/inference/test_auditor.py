@@ -8,6 +8,7 @@ from io import BytesIO
 from itertools import pairwise
 from queue import Empty
 
+import numpy as np
 import pytest
 
 from dcnr.config import LIMITS
@@ -167,6 +168,21 @@ def test_an_audit_has_the_bits_of_real_stages(name, tmp_path):
     assert len(set(responses[0].tokens)) > 3
     assert model.accused(*responses) == [""] * 5
 
+    # Anybody can report a pipeline of their own, whose cuts apply to the whole batch.
+    honest, ends = responses[2], tuple(range(1, len(model.streamed.blocks.vnodes) + 1))
+    stages = replace(honest.stages, pipeline=replace(honest.stages.pipeline, ends=ends))
+    assert wrong_host(honest, model.audited(honest, replace(honest, stages=stages))[0]) == ""
+
+    # As in test_signed_stages.py, but with quantized weights, experts and sliding windows.
+    decoder = model.streamed.decoder(model.streamed.blocks.vnodes[honest.stages.pipeline.ends[0] :], 2, 512)
+    rows = [(slot, at, 1) for slot in range(2) for at in range(100)]
+    clean = [np.resize(_fixed((997,), 1), (200, *buffer.shape[1:])).astype(np.float32) for buffer in decoder._inputs]
+    expected = decoder.step(rows, range(37), clean)[0].tobytes()
+    for poison in (3e38, np.inf, np.nan):
+        for value in clean:
+            value[37:] = poison
+        assert decoder.step(rows, range(37), clean)[0].tobytes() == expected
+
 
 def test_an_audit_names_the_wrong_stage(model):
     assert model.accused(*(model.responses([PLAIN], liar=liar)[0] for liar in range(3))) == list(HOSTS)
@@ -186,6 +202,15 @@ def test_tokens_outside_the_vocabulary_or_the_grammar_are_contradicted(model, wh
     dead_end = replace(DIGITS, grammar='start: "az" | "bbb"', logit_bias=((98, 100.0),))
     lies.append(replace(whole[2], constraint=dead_end, suppressed=(122,), tokens=(97, 1, 1)))
     assert model.accused(*lies) == [HOSTS[0]] * len(lies)
+
+
+@pytest.mark.parametrize("grammar", ['start: "az"', 'start: "a" /[^\\s\\S]/'])
+def test_tokens_after_a_dead_end_of_the_grammar_are_contradicted(model, grammar):
+    """The first stage answers with another grammar, and its first token is right."""
+    ask = replace(PLAIN, stop=(122,), constraint=replace(DIGITS, grammar='start: "abc"'))
+    (response,) = model.responses([ask])
+    lie = replace(response, constraint=replace(DIGITS, grammar=grammar))
+    assert model.accused(response, lie, replace(lie, stages=None)) == ["", HOSTS[0], HOSTS[0]]
 
 
 def test_an_invalid_receipt_does_not_end_its_batch(model, whole):
@@ -278,6 +303,15 @@ def test_an_urgent_audit_goes_first_unless_it_runs_already(model, whole):
     for urgent, expected in ((whole[2], ["batch of 1", 2, "batch of 1", 1]), (whole[0], [1, 2])):
         inbox = Inbox([(frames.AGAIN, 1, whole[0].to_bytes())], [(frames.URGENT, 2, urgent.to_bytes())])
         assert transcript(model, inbox) == ["batch of 1", *expected]
+
+
+def test_an_overdue_audit_gives_way_to_nothing(model, whole, monkeypatch):
+    monkeypatch.setattr("dcnr.workers.serving.audit_loop._OVERDUE_S", 0.0)
+    later = [(frames.BUSY, 0, b""), (frames.URGENT, 2, whole[2].to_bytes())]
+    for count, expected in ((1, []), (2, ["batch of 1", 2])):
+        inbox = Inbox([(frames.AGAIN, 1, whole[0].to_bytes())], later[:count])
+        assert transcript(model, inbox) == ["batch of 1", 1, *expected]
+        assert not any(inbox.pauses)
 
 
 def test_only_audits_that_are_not_urgent_pause_for_requests(model, whole):

@@ -50,7 +50,7 @@ class Sample(NamedTuple):
     nonce: bytes
     number: int
     query: bytes
-    """The serialized sampling settings, penalized tokens and mask."""
+    """A digest of the sampling settings, penalized tokens and mask."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,6 +36,12 @@ _DRAFT_GROWTH_BYTES = 4 << 20
 _DRAFT_CPU_S = 0.1
 """Used part of a grammar's CPU budget, or time to compile it, from which its completions get no drafts."""
 _LOCATION = re.compile(r"^at \d+\(\d+\): (failed to compile JSON schema: )?|\n +\d+ \| .*|\n<non-verbose/>", re.DOTALL)
+_NO_EXTENSION = "NoExtensionBias"
+"""llguidance's error for a text that no token continues."""
+
+
+class _DeadEnd(UsageError):
+    """A grammar allows no next token. Unlike an exceeded limit, that is so on every machine."""
 
 
 def compile_error(grammar: str) -> str:
@@ -52,7 +58,7 @@ def start_error(grammar: str) -> str:
 
 def _reason(message: str) -> str:
     """An error of llguidance on one line, without its excerpt of the grammar."""
-    return " ".join(_LOCATION.sub("", message).split()).replace("NoExtensionBias", "no text matches it")[:300]
+    return " ".join(_LOCATION.sub("", message).split()).replace(_NO_EXTENSION, "no text matches it")[:300]
 
 
 class Vocabulary:
@@ -164,11 +170,19 @@ class GrammarMatcher:
         self._consumed = list(ask.prompt[len(ask.prompt) - ask.given : len(ask.prompt) - resample])
         self._mask: bytes | None = None
         self._next_position = len(ask.prompt) - resample
+        self._is_audit = resample > 0
 
     def mask_at(self, token_ids: Sequence[int], position: int) -> bytes:
         """Returns the :meth:`next_mask` for a position of the request's tokens, which is not before that of the previous call."""
         while self._next_position <= position:
-            self.next_mask(token_ids[self._next_position - 1])
+            try:
+                self.next_mask(token_ids[self._next_position - 1])
+            except _DeadEnd:
+                if not self._is_audit:
+                    raise
+                # No honest replica has a token here. Allowing only another one contradicts it, instead of failing the audit.
+                other = 0 if token_ids[self._next_position] else 1
+                self._mask = bytes([1 << other])
             self._next_position += 1
         return self._mask or b""
 
@@ -232,5 +246,6 @@ class GrammarMatcher:
             mask[token >> 3] |= 1 << (token & 7)
         if parser.is_error() or mask.count(0) == len(mask):
             reason = _reason(parser.get_error()) or "the model has no token that the grammar allows next"
-            raise UsageError(f"the completion cannot be constrained: {reason}")
+            error = _DeadEnd if parser.get_error().partition("\n")[0] in ("", _NO_EXTENSION) else UsageError
+            raise error(f"the completion cannot be constrained: {reason}")
         return bytes(mask)

@@ -22,6 +22,8 @@ _BUSY_S: Final = 2 * LIMITS.response_keepalive_s
 """Time after a sign of a person's request for which the PNode counts as busy."""
 _PAUSE_FACTOR: Final = 9
 """Pause after a step on a busy PNode, as a multiple of its CPU time. Without a bound, steady requests would prevent all audits."""
+_OVERDUE_S: Final = LIMITS.audit_silence_s
+"""Wait after which any audit is urgent. The rest of the orchestrator's deadline is the time for computing."""
 
 
 class _Preempted(Exception):
@@ -43,7 +45,8 @@ class AuditLoop:
         self._batch_bytes: int = settings["cache_bytes"]
         self._open: dict[int, Audit] = {}
         """The running and waiting audits by request. Requests for the same response share one."""
-        self._urgent: set[Audit] = set()
+        self._urgent_at: dict[int, float] = {}
+        """By request, the monotonic time from which its audit gives way to nothing."""
         self._batch: list[Audit] = []
         self._tokenizer = b""
         """The tokenizer's file until it is loaded, for which there is memory between batches."""
@@ -75,15 +78,18 @@ class AuditLoop:
             self._tokenizer = data
         elif kind == frames.END:
             self._open.pop(id, None)
-            self._urgent.intersection_update(self._open.values())
+            self._urgent_at.pop(id, None)
         else:
             try:
                 self._open[id] = self._accept(ResponseReceipt.from_bytes(data))
             except DCNRError as error:
                 self._pipes.send(frames.END, id, str(error).encode(), flush=True)
                 return
-            if kind == frames.URGENT:
-                self._urgent.add(self._open[id])
+            self._urgent_at[id] = time.monotonic() + (0.0 if kind == frames.URGENT else _OVERDUE_S)
+
+    def _urgent(self) -> set[Audit]:
+        now = time.monotonic()
+        return {audit for id, audit in self._open.items() if self._urgent_at[id] <= now}
 
     def _accept(self, response: ResponseReceipt) -> Audit:
         equal = (audit for audit in self._open.values() if audit.response == response)
@@ -95,26 +101,28 @@ class AuditLoop:
 
     def _run_batch(self) -> None:
         batch = self._batch = []
+        urgent = self._urgent()
         for audit in dict.fromkeys(self._open.values()):
-            eligible = len(batch) < LIMITS.max_num_seqs and (audit in self._urgent or not self._urgent)
+            eligible = len(batch) < LIMITS.max_num_seqs and (audit in urgent or not urgent)
             if eligible and self._auditor.batch_bytes([*batch, audit]) <= self._batch_bytes:
                 batch.append(audit)
         self._pipes.report({"open": len(batch), "waiting": len(self._open) - len(batch)})
         self._cpu_s = time.thread_time()
         self._auditor.run(batch)
-        self._urgent.difference_update(batch)
         for id in [id for id, audit in self._open.items() if audit in batch]:
             audit = self._open.pop(id)
+            del self._urgent_at[id]
             self._pipes.send(frames.AGAIN, id, json.dumps([*audit.tokens, *audit.cuts]).encode())
             self._pipes.send(frames.END, id, audit.failure.encode(), flush=True)
 
     def _between_steps(self) -> None:
-        """Handles the frames that have arrived, among them the watchdog's, and pauses unless a person waits for an audit."""
+        """Handles the frames that have arrived, among them the watchdog's, and pauses unless an audit is urgent."""
         resume_at = time.monotonic() + _PAUSE_FACTOR * (time.thread_time() - self._cpu_s)
         with suppress(Empty):
             while True:
-                pause_s = 0.0 if self._urgent else min(resume_at, self._busy_until) - time.monotonic()
+                pause_s = 0.0 if self._urgent() else min(resume_at, self._busy_until) - time.monotonic()
                 self._handle(*self._pipes.inbox.get(timeout=max(pause_s, 0.0)))
         self._cpu_s = time.thread_time()
-        if self._urgent and self._urgent.isdisjoint(self._batch):
+        urgent = self._urgent()
+        if urgent and urgent.isdisjoint(self._batch):
             raise _Preempted

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain, islice, pairwise
-from typing import Final, cast
+from typing import Final
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, UsageError
@@ -43,6 +43,7 @@ class Audit:
         self.ask = replace(response, tokens=embeddable(response.tokens, prompt_vocabulary)).question
         self.ends = response.stages.pipeline.ends if response.stages else ()
         self.kv_tokens = kv_capacity(len(self.ask.prompt))
+        self.query_links: list[bytes] = []
         self.tokens: list[int] = []
         self.cuts: list[str] = []
         self.failure = ""
@@ -54,23 +55,10 @@ class Audit:
             yield
         except (DCNRError, TypeError, ValueError, OverflowError, struct.error) as error:
             claimed, count = self.response.tokens, len(self.tokens)
-            if tuple(self.tokens) != claimed[:count]:  # A liar must not escape through a dead end of the grammar.
+            if tuple(self.tokens) != claimed[:count]:  # A liar must not escape through a limit of the grammar.
                 self.tokens += claimed[count:]
             else:
                 self.failure = str(error) or type(error).__name__
-
-
-class _QueryLinks:
-    """The links of a response's queries, computed on demand: each may have a mask and the whole prompt."""
-
-    def __init__(self, queries: Iterator[TokenQuery], count: int) -> None:
-        self._queries, self._count = queries, count
-
-    def __len__(self) -> int:
-        return self._count
-
-    def __iter__(self) -> Iterator[bytes]:
-        return map(query_link, self._queries)
 
 
 class Auditor:
@@ -140,9 +128,9 @@ class Auditor:
                 continue
             rows = chain.from_iterable(zip(own, row_links(values, len(own)), strict=True) for own, values in chunks)
             activations = (link for row, link in rows if row[0] == slot)
-            queries = cast(Sequence[bytes], _QueryLinks(self._queries(audit), len(audit.response.tokens)))
             with audit.isolated():
-                audit.cuts.append(cut_digest(stages.nonce, audit.ask.prompt[:-1], activations, queries).hex())
+                audit.query_links = audit.query_links or list(map(query_link, self._queries(audit)))
+                audit.cuts.append(cut_digest(stages.nonce, audit.ask.prompt[:-1], activations, audit.query_links).hex())
 
     def _logits(self, decoder: Decoder, chunks: Sequence[_Chunk], audits: Sequence[Audit]) -> Iterator[NDArray]:
         """Computes the last block, and yields the logits for each token of the responses."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import struct
 from collections.abc import Iterator, Mapping
@@ -20,11 +21,12 @@ def row_links(values: Mapping[Value, NDArray], rows: int) -> Iterator[bytes]:
 
 
 def query_link(query: TokenQuery) -> bytes:
-    """The bytes of all fields of a query on which its token depends. Raises ``struct.error`` or ``TypeError`` for one of a wrong type."""
+    """A digest of all fields of a query on which its token depends. Raises ``struct.error`` or ``TypeError`` for one of a wrong type."""
     sampling = query.sampling
     biased, biases = [token for token, _ in query.logit_bias], [bias for _, bias in query.logit_bias]
     integers = [query.position, sampling.top_k, sampling.seed, query.prompt, query.answer, query.suppressed, biased]
     floats = [sampling.temperature, sampling.top_p, sampling.min_p, *biases]
     floats += sampling.repetition_penalty, sampling.presence_penalty, sampling.frequency_penalty
     # Receipts have no negative zero.
-    return json.dumps(integers).encode() + struct.pack(f"<{len(floats)}d", *(x + 0.0 for x in floats)) + query.mask
+    packed = struct.pack(f"<{len(floats)}d", *(x + 0.0 for x in floats))
+    return hashlib.sha256(json.dumps(integers).encode() + packed + query.mask).digest()
