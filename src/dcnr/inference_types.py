@@ -13,6 +13,8 @@ STOP, LENGTH = "stop", "length"
 CONSTRAINTS = "llguidance-1.9.1"
 """The PNode feature of supporting :class:`Constraint`. It names the version of llguidance, because token masks depend on that."""
 LOGIT_BIAS_MOST = 100.0
+STEPS_PER_STAGE = 2
+"""Most steps that a split model has in flight for each pipeline stage: one in the stage, and one on its link."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,7 +21,7 @@ from dcnr.trust.signatures import peer_of, sign
 from dcnr.trust.stages import REFUSED, Pipeline
 from dcnr.workers.serving.chain_links import query_link, row_links
 from dcnr.workers.serving.lying_stage import LyingStage
-from dcnr.workers.serving.signing_stage import SigningStage
+from dcnr.workers.serving.signing_stage import UNUSABLE, SigningStage
 from dcnr.workers.serving.stage_messages import pack_batch, pack_envelope, unpack_batch, unpack_envelope
 from tests.inference import test_constraints as constraints
 from tests.inference import test_speculation as speculation
@@ -117,7 +117,7 @@ def test_an_audit_names_the_stage_that_has_lied_from_its_first_token(liar):
 
 @pytest.mark.parametrize("liar", range(3))
 def test_a_stage_refuses_other_data_than_its_sender_has_signed(liar):
-    with pytest.raises(ProtocolError, match=f"{REFUSED}.*differs? from"):
+    with pytest.raises(ProtocolError, match=f"{UNUSABLE if liar == 2 else REFUSED}.*differs? from"):
         respond(stages_of("gpt", liar, framing=1), [ASK])
 
 
@@ -172,6 +172,45 @@ def test_a_stage_refuses_to_compute_in_a_slot_with_another_chain(change, reason)
     with pytest.raises(ProtocolError, match=f"{REFUSED}.*{reason}"):
         second.run(pack_envelope(envelope, pack_batch(1, replace(batch, **change), unpack_batch(content)[2])))
     assert second.runner.decoder.kv_cache.lengths[:2] == [3, 3]
+
+
+QUERY = sampling_query(ASK, (), 1, b"")
+ONE_ROW = Batch(frees=(), copies=(), rows=[(0, 0, 7)], wanted=[0], queries=[QUERY], requests=[0])
+ONE_REQUEST = {0: replace(ASK, prompt=(7,))}
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"samples": [(0, bytes(16), 0)] * 2}, "ascending queries"),
+        ({"samples": [(0, bytes(16), 1)]}, "more tokens than its slot"),
+        ({"samples": [(0, bytes(17), 0)]}, "malformed nonce"),
+        ({"queries": [QUERY] * 200}, r"at most \d+ queries"),
+        ({"values": {("further", 0): np.zeros((1, 0), np.float32)}}, "that cross this cut"),
+    ],
+)
+def test_a_stage_refuses_what_would_let_its_memory_grow(change, reason):
+    first, second, _ = stages_of("gpt")
+    envelope, content = unpack_envelope(first.start(0, ONE_ROW, ONE_REQUEST))
+    batch = replace(ONE_ROW, queries=change.get("queries", [QUERY]))
+    content = pack_batch(0, batch, unpack_batch(content)[2] | change.get("values", {}))
+    with pytest.raises(ProtocolError, match=f"{REFUSED}.*{reason}"):
+        second.run(pack_envelope(replace(envelope, samples=change.get("samples", envelope.samples)), content))
+
+
+def test_no_honest_stage_is_refused_for_what_it_passes_on(monkeypatch):
+    """A refusal would make suspects of two honest stages, and not of the first one."""
+    with pytest.raises(ProtocolError, match=f"^{UNUSABLE}"):
+        respond(stages_of("gpt"), [ASK], change=queries(sampling=Sampling(seed="text")))
+    stages = stages_of("gpt")
+    compute = stages[0]._compute
+
+    def huge(*arguments):
+        return {key: np.full_like(value, 3e38) for key, value in compute(*arguments).items()}
+
+    monkeypatch.setattr(stages[0], "_compute", huge)
+    with pytest.raises(ProtocolError, match=f"^{UNUSABLE}.*finite activations"):
+        respond(stages, [ASK])
 
 
 @pytest.mark.parametrize("family", ["gpt", "qwen3.5"])

@@ -53,7 +53,12 @@ async def test_a_replica_and_a_streaming_auditor_audit_beside_requests(home, sta
         assert await audit(honest, urgent=True) == honest.tokens
         assert not yielding.done()
     assert await yielding == honest.tokens
-    await pnode.stop("base")
+    async with pnode.stream("base", signed=True) as chunks:
+        await anext(chunks)
+        await pnode.answer("base")  # Meanwhile, further chunks are queued.
+        await pnode.stop("base")
+        with pytest.raises(Unavailable, match="has ended"):
+            await anext(chunks)
 
     lease = auditor_id("base")
     await pnode.serve(lease, base="", audits="base", vocabulary=256).until("ready")

@@ -18,7 +18,7 @@ from dcnr.inference.sampler import Sampled, TokenQuery, sampling_query
 from dcnr.inference.scheduler import Scheduler
 from dcnr.inference.sequences import LogitsRow, SchedulerOutput, Sequence
 from dcnr.inference.speeds import Speeds
-from dcnr.inference_types import Answered, Ask, TokenLogprobs
+from dcnr.inference_types import STEPS_PER_STAGE, Answered, Ask, TokenLogprobs
 from dcnr.kernels.attention import PAGE
 
 Outputs = list[tuple[int, Answered]]
@@ -116,7 +116,7 @@ class Engine:
             return self._stages
         if sum(step.prefill_tokens for step in steps) > self._limits.prefill_step_s * self.speeds.prefill_per_s:
             return self._stages
-        return 2 * self._stages
+        return STEPS_PER_STAGE * self._stages
 
     @property
     def waiting_since(self) -> float:

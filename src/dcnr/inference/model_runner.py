@@ -135,7 +135,8 @@ def load(
         backend=backend,
         slots=slots,
         # An older first stage miscounts the slots that it takes over. Pages that are never used take no memory.
-        kv_tokens=2 * kv_tokens if stage else kv_tokens,
+        # A signing one is not that old, but could fill them on purpose.
+        kv_tokens=2 * kv_tokens if stage and not settings.get("pipeline") else kv_tokens,
         packed=_packed_file(written, settings | {"files": files}, vnodes),
         on_progress=on_progress,
     )

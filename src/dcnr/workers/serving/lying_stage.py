@@ -7,6 +7,7 @@ from itertools import count
 
 from dcnr.inference.model_runner import Batch, ModelRunner
 from dcnr.pnode.audit.misbehavior_names import FRAMING, STAGE, is_due
+from dcnr.trust.chains import Step
 from dcnr.trust.signatures import Signer, Verify
 from dcnr.trust.stages import Pipeline
 from dcnr.workers.serving.signing_stage import SigningStage
@@ -27,14 +28,14 @@ class LyingStage(SigningStage):
         """The ordinal number of each open response, by its nonce."""
         self._envelope = Envelope()
 
-    def _advance(self, number: int, batch: Batch, values: Activations, envelope: Envelope) -> bytes:
+    def _advance(self, number: int, batch: Batch, values: Activations, envelope: Envelope, step: Step) -> bytes:
         for nonce in envelope.ended:
             self._numbers.pop(nonce, None)
         for _, nonce, _ in envelope.samples:
             if nonce not in self._numbers:
                 self._numbers[nonce] = next(self._counter)
         self._envelope = envelope
-        return super()._advance(number, batch, values, envelope)
+        return super()._advance(number, batch, values, envelope, step)
 
     def _compute(self, batch: Batch, values: Activations) -> StageOutput:
         return self._falsify(STAGE, batch, super()._compute(batch, values))

@@ -27,7 +27,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
 from dcnr.inference.validation import check, embeddable
-from dcnr.inference_types import TokenSignature
+from dcnr.inference_types import STEPS_PER_STAGE, TokenSignature
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children
 from dcnr.protocol.inference import NOT_SERVING, auditor_id
@@ -70,6 +70,8 @@ class _Replica:
     responses: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
     files: dict[Sha256, str] = field(default_factory=dict)
     """The paths of the replica's weights that have been verified."""
+    queued_batches: int = 0
+    """Number of messages that a pipeline stage has received, minus those that it has sent."""
     stopping: bool = False
     failure: str = ""
     """Why the process has given up this replica, but not the others."""
@@ -100,6 +102,7 @@ class _Replica:
 
     def receive(self, kind: int, number: int, data: bytes) -> None:
         if kind == frames.PART:
+            self.queued_batches -= 1
             message = PartData(serving=self.model.serving, part=number, data=data)
             self.links.send(self.model.parts[number].host.peer, message)
         elif (response := self.responses.get(number)) is not None:
@@ -147,7 +150,10 @@ class ServingProcesses:
         replica = self._running.get(message.serving)
         if replica is None or replica.status.state != "ready" or not 0 <= message.part < len(replica.model.parts):
             return
+        if replica.model.pipeline and replica.queued_batches >= STEPS_PER_STAGE * len(replica.model.parts):
+            return  # No honest pipeline has more in flight, and the process's inbox has no bound.
         if replica.model.parts[message.part - 1].host.peer == peer:
+            replica.queued_batches += 1
             replica.send(frames.PART, message.part, message.data)
             self._slow_auditors()
 
@@ -294,6 +300,9 @@ class ServingProcesses:
         try:
             async with aclosing(self._stream(replica, ask, frames.DATA, data)) as chunks:
                 async for chunk in chunks:
+                    # A chunk that has outlived its replica would be signed with the serving class of a restarted one.
+                    if ask.signed and self._running.get(ask.serving) is not replica:
+                        raise Unavailable("the process that computed the response has ended")
                     self._slow_auditors()
                     yield chunk
         finally:

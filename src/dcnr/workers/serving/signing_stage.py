@@ -27,6 +27,9 @@ from dcnr.workers.serving.chain_links import query_link, row_links
 from dcnr.workers.serving.stage import Activations, Stage
 from dcnr.workers.serving.stage_messages import Envelope, pack_envelope, unpack_batch, unpack_envelope, unpack_sampled
 
+UNUSABLE = "a pipeline stage has got data that it cannot use"
+"""Start of the reason with which a stage fails for data that an honest neighbor may have passed on, so that any stage may be at fault."""
+
 
 @dataclass(slots=True)
 class _Response:
@@ -66,23 +69,24 @@ class SigningStage(Stage):
                     self._responses[id] = _Response(ask.signed)
                 samples.append((index, self._responses[id].nonce, query.position - len(ask.prompt)))
         envelope = Envelope(samples=samples, ended=ended, salt=secrets.token_bytes(NONCE_BYTES))
-        return self._advance(number, batch, {}, envelope)
+        return self._advance(number, batch, {}, envelope, self._receive(batch, {}, envelope))
 
     def run(self, message: bytes) -> bytes:
-        with _refusing():
+        runner = self.runner
+        with _failing_as(REFUSED):
             envelope, content = unpack_envelope(message)
-            number, batch, values = unpack_batch(content)
+            number, batch, values = unpack_batch(content, runner.slots + MAX_TOKENS, runner.prompt_vocabulary)
             self._validate(batch, values)
-            return self._advance(number, batch, values, envelope)
+            step = self._receive(batch, values, envelope)
+        with _failing_as(UNUSABLE):
+            return self._advance(number, batch, values, envelope, step)
 
     def finish(self, message: bytes) -> tuple[int, list[Sampled]]:
-        with _refusing():
+        with _failing_as(UNUSABLE):  # The last stage cannot tell whether another one has changed the samples.
             batch, step, own = self._in_flight.popleft()
             envelope, content = unpack_envelope(message)
             number, sampled = unpack_sampled(content)
-            for (token, _), query in zip(sampled, batch.queries, strict=True):
-                if type(token) is not int or not 0 <= token < max(self.runner.vocabulary, query.known + 1):
-                    raise ValueError("a token is outside the vocabulary")
+            self._check_tokens(batch, sampled)
             self._signer.receive_tokens(step, own.statements[0], _tokens(sampled, own), envelope.statements)
         self._finished = replace(own, statements=envelope.statements)
         return number, sampled
@@ -96,15 +100,21 @@ class SigningStage(Stage):
         signature = TokenSignature(nonce=response.nonce, sample=sample, statements=self._finished.statements)
         return replace(chunk, signature=signature)
 
-    def _advance(self, number: int, batch: Batch, values: Activations, envelope: Envelope) -> bytes:
-        """Verifies, computes and signs one step."""
-        step, rows = _step_of(batch, envelope), len(batch.rows)
-        self._signer.receive(step, list(row_links(values, rows)), envelope.statements)
+    def _receive(self, batch: Batch, values: Activations, envelope: Envelope) -> Step:
+        """Adds a batch to the chains of the stage's input, and compares them with the sender's signature."""
+        step = _step_of(batch, envelope)
+        self._signer.receive(step, list(row_links(values, len(batch.rows))), envelope.statements)
+        return step
+
+    def _advance(self, number: int, batch: Batch, values: Activations, envelope: Envelope, step: Step) -> bytes:
+        """Computes and signs one step. It sends nothing that the next stage would refuse, which would make both suspects."""
         output = self._compute(batch, values)
         if isinstance(output, list):
+            self._check_tokens(batch, output)
             envelope = Envelope(statements=self._signer.send_tokens(step, _tokens(output, envelope)))
         else:
-            envelope = replace(envelope, statements=self._signer.send(step, list(row_links(output, rows))))
+            _check_activations(batch, output)
+            envelope = replace(envelope, statements=self._signer.send(step, list(row_links(output, len(batch.rows)))))
         if not self.runner.stage:
             self._in_flight.append((batch, step, envelope))
         return pack_envelope(envelope, self._pack(number, batch, output))
@@ -119,17 +129,36 @@ class SigningStage(Stage):
             raise ValueError("a token is outside the vocabulary")
         if any(a >= b for a, b in pairwise((-1, *batch.wanted, len(batch.rows)))):
             raise ValueError("expected logits for ascending rows")
-        if not len(batch.wanted) == len(batch.queries) <= self.runner.slots + MAX_TOKENS:
-            raise ValueError("expected a query for each of a few rows with logits")
+        if len(batch.wanted) != len(batch.queries):
+            raise ValueError("expected a query for each row with logits")
         if any(query.logprobs > LIMITS.max_logprobs for query in batch.queries):
             raise ValueError("a query has too many logprobs")
-        if any(len(value) != len(batch.rows) or not np.isfinite(value).all() for value in values.values()):
-            raise ValueError("expected finite activations for each row")
+        decoder = self.runner.decoder
+        if values.keys() != {*decoder.entering, *self.runner.passed_on} - {*decoder.leaving}:
+            raise ValueError("expected the activations that cross this cut")
+        _check_activations(batch, values)
+
+    def _check_tokens(self, batch: Batch, sampled: list[Sampled]) -> None:
+        for (token, _), query in zip(sampled, batch.queries, strict=True):
+            if type(token) is not int or not 0 <= token < max(self.runner.vocabulary, query.known + 1):
+                raise ValueError("a token is outside the vocabulary")
+
+
+def _check_activations(batch: Batch, values: Activations) -> None:
+    if any(len(value) != len(batch.rows) or not np.isfinite(value).all() for value in values.values()):
+        raise ComputeError("expected finite activations for each row")
 
 
 def _step_of(batch: Batch, envelope: Envelope) -> Step:
-    if any(batch.queries[index].known != -1 for index, _, _ in envelope.samples):
-        raise ValueError("a token of a response is dictated, not sampled")
+    """Raises ``ValueError`` for samples that no engine makes, with which the response chains could grow without bound."""
+    if any(a >= b for a, b in pairwise((-1, *(index for index, _, _ in envelope.samples)))):
+        raise ValueError("expected samples of ascending queries")
+    for index, nonce, number in envelope.samples:
+        _, position, _ = batch.rows[batch.wanted[index]]
+        if len(nonce) != NONCE_BYTES or number > position:
+            raise ValueError("a response has a malformed nonce, or more tokens than its slot")
+        if batch.queries[index].known != -1:
+            raise ValueError("a token of a response is dictated, not sampled")
     samples = [
         Sample(batch.wanted[index], nonce, number, query_link(batch.queries[index]))
         for index, nonce, number in envelope.samples
@@ -149,10 +178,10 @@ def _tokens(sampled: list[Sampled], envelope: Envelope) -> list[int]:
 
 
 @contextmanager
-def _refusing() -> Iterator[None]:
-    """Turns each error that another stage's message can cause into the refusal by which orchestrators recognize a contradiction."""
+def _failing_as(reason: str) -> Iterator[None]:
+    """Turns each error that another stage's message can cause into one with this ``reason``, by which orchestrators find the suspects."""
     try:
         with parsing("message"):
             yield
     except (ProtocolError, ComputeError, struct.error, zlib.error) as error:
-        raise ProtocolError(f"{REFUSED}: {error!s:.200}") from error
+        raise ProtocolError(f"{reason}: {error!s:.200}") from error

@@ -62,10 +62,15 @@ def _fields_of(instance: Any) -> dict[str, Any]:
     return {field.name: getattr(instance, field.name) for field in fields(instance)}
 
 
-def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
+def unpack_batch(
+    data: bytes, max_queries: float = math.inf, max_mask_bytes: int = _MASK_BYTES_MOST
+) -> tuple[int, Batch, dict[Value, NDArray]]:
+    """Parses a batch. The bounds apply before its masks are decompressed, which can make them a thousand times larger."""
     head, at = _head(data)
     batch = head["work"]
-    batch["queries"] = list(map(_query, batch.pop(_QUERIES)))
+    if len(batch[_QUERIES]) > max_queries:
+        raise ValueError(f"expected at most {max_queries} queries")
+    batch["queries"] = [_query(query, max_mask_bytes) for query in batch.pop(_QUERIES)]
     values = {}
     for vnode, slot, *shape in head["values"]:
         value = values[VNodeId(vnode), slot] = np.frombuffer(data, np.float32, math.prod(shape), at).reshape(shape)
@@ -73,8 +78,8 @@ def unpack_batch(data: bytes) -> tuple[int, Batch, dict[Value, NDArray]]:
     return head["group"], Batch(**batch), values
 
 
-def _query(values: dict[str, Any]) -> TokenQuery:
-    mask = zlib.decompressobj().decompress(base64.b64decode(values.get("mask", "")), _MASK_BYTES_MOST)
+def _query(values: dict[str, Any], max_mask_bytes: int) -> TokenQuery:
+    mask = zlib.decompressobj().decompress(base64.b64decode(values.get("mask", "")), max_mask_bytes)
     values.update(sampling=Sampling(**values["sampling"]), mask=mask)
     return TokenQuery(**values)
 
