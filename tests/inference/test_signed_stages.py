@@ -18,10 +18,10 @@ from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.trust.chains import cut_digest
 from dcnr.trust.responses import ANSWER, ResponseReceipt, wrong_host
 from dcnr.trust.signatures import peer_of, sign
-from dcnr.trust.stages import REFUSED, Pipeline
+from dcnr.trust.stages import REFUSED, UNUSABLE, Pipeline
 from dcnr.workers.serving.chain_links import query_link, row_links
 from dcnr.workers.serving.lying_stage import LyingStage
-from dcnr.workers.serving.signing_stage import UNUSABLE, SigningStage
+from dcnr.workers.serving.signing_stage import SigningStage
 from dcnr.workers.serving.stage_messages import pack_batch, pack_envelope, unpack_batch, unpack_envelope
 from tests.inference import test_constraints as constraints
 from tests.inference import test_speculation as speculation

@@ -113,6 +113,15 @@ def test_a_saboteur_loses_its_stage_and_its_victims_return(saboteur: str, kind: 
     assert club.told[1].distrusted == ()
 
 
+def test_a_stage_that_claims_to_load_cannot_get_its_neighbor_barred_by_crashing_it() -> None:
+    club = Club("abc")
+    club.report(PeerId("b"), "loading")
+    club.look()
+    club.fail("c", "its process has ended with code -9")
+    club.wait(LIMITS.stage_silence_s)
+    assert club.hosts() == [["a", "b", "c"]]
+
+
 def test_two_saboteurs_cannot_take_turns_for_ever() -> None:
     club = Club("abcde")
     for failing in "cad":

@@ -26,6 +26,8 @@ STAGE = "pipeline stage"
 """Signature purpose (domain separator) of a :class:`StageStatement`."""
 REFUSED = "the previous pipeline stage has sent data that is invalid, or not what it has signed"
 """Start of the reason with which a stage fails when it refuses a batch. Either of the two PNodes may be at fault."""
+UNUSABLE = "a pipeline stage has got data that it cannot use"
+"""Start of the reason with which a stage fails for data that an honest neighbor may have passed on, so that any stage may be at fault."""
 _CACHED = 16
 """Number of pipelines, and of verified batches, that are remembered: a gateway gets the same ones with the tokens of many responses."""
 

@@ -42,7 +42,7 @@ from dcnr.protocol.inference import CHECKED, PENDING, WRONG
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import Recipe
 from dcnr.trust.responses import ResponseReceipt
-from dcnr.trust.stages import REFUSED
+from dcnr.trust.stages import REFUSED, UNUSABLE
 from tests.scenarios.stage import ORCHESTRATOR, Stage
 from tests.sim.split_liars.liars import AS_SCHEDULER, KINDS, LyingStage
 
@@ -209,7 +209,7 @@ class Run(Stage):
                 raise Violation("Honest", f"{self._name(data['peer'])} is {kind}")
             self._excluded.add(data["peer"])
             self.counts[kind] += 1
-        elif kind == "serving_failed" and REFUSED in data["reason"]:
+        elif kind == "serving_failed" and data["reason"].startswith((REFUSED, UNUSABLE)):
             hosts = self._hosts[data["serving"]]
             if self._kinds.keys().isdisjoint((process.peer, hosts[hosts.index(process.peer) - 1])):
                 raise Violation("Honest", f"{process.name} contradicts its honest neighbor: {data['reason']}")

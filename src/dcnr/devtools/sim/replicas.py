@@ -24,7 +24,7 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING, auditor_id
 from dcnr.trust.chains import Step
 from dcnr.trust.responses import ANSWER, ResponseReceipt
-from dcnr.trust.stages import REFUSED
+from dcnr.trust.stages import REFUSED, UNUSABLE
 
 _ENDED: Final = "the process that computed the answer has ended"
 _SLOTS: Final = 2
@@ -216,7 +216,7 @@ class ServingProcesses:
                     return output
                 output = replica.stage.run(*output)
             except ProtocolError as error:
-                self.end(host, replica, f"{REFUSED}: {error}")
+                self.end(host, replica, f"{UNUSABLE if replica is first else REFUSED}: {error}")
                 break
             if output and not own:
                 own = output[2][0]

@@ -115,7 +115,7 @@ class AuditQueue:
         if len(waiting) > self._effects.limits.max_response_audits:
             counts = Counter(each.reporter for each in waiting)
             dropped = max(waiting, key=lambda each: (bool(each.obstacle), counts[each.reporter], not each.among_first))
-            self._finish(dropped, FULL)
+            self._finish(dropped, dropped.obstacle or FULL)
         self.reconcile()
 
     def heard(self, peer: PeerId, message: m.AnswerAudited) -> None:

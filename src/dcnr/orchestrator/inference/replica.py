@@ -43,6 +43,8 @@ class Replica:
     """Time of the last ``ServeModel`` message, which renews the replica's lease."""
     state: m.ServingState | None = None
     """The replica's state from the newest heartbeat: that of the first stage, or of a stage that is not ready."""
+    were_ready: set[PeerId] = field(default_factory=set)
+    """The hosts that have reported their stage as ready. From then on, another stage's data can make it fail."""
     _loaded: dict[PeerId, tuple[int, Instant]] = field(default_factory=dict)
     """The percentage that each stage has loaded, and since when."""
 
@@ -87,6 +89,9 @@ class Replica:
     def update(self, states: Sequence[m.ServingState | None], effects: Effects) -> bool:
         """Takes the states of all stages from their heartbeats. Returns whether :meth:`lease` is due."""
         first = states[0]
+        self.were_ready.update(
+            host for host, state in zip(self.hosts, states, strict=True) if state and state.state == "ready"
+        )
         self.state = next((state for state in states if state is None or state.state != "ready"), first)
         if self.ready and first is not None:
             classes = dict.fromkeys(state.serving_class for state in states if state is not None)

@@ -24,6 +24,7 @@ from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, 
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
+from dcnr.trust.stages import REFUSED, UNUSABLE
 
 _YIELDED = "training or another model needs the memory"
 _FIRST_WAVE = 4
@@ -281,8 +282,9 @@ class ReplicaSet:
                 self._dismiss(peer, state.reason or "it has ended by itself")
                 return
             if state is not None and state.state == "failed":
-                self._untrusted.failed(replica, host, state.reason if replica.ready else "")
-                if not (replica.pipeline and replica.ready):
+                has_run = host in replica.were_ready or state.reason.startswith((REFUSED, UNUSABLE))
+                self._untrusted.failed(replica, host, state.reason if has_run else "")
+                if not (replica.pipeline and has_run):
                     self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
                 self._dismiss(peer, state.reason)
                 return

@@ -45,7 +45,7 @@ class UntrustedSplits:
         if not replica.pipeline:
             return
         hosts, suspects = [part.host.peer for part in replica.parts], [host]
-        if REFUSED in reason:
+        if reason.startswith(REFUSED):
             suspects.append(hosts[hosts.index(host) - 1])
         elif reason:
             suspects += (other for other in hosts if other != host)

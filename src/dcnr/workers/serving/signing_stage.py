@@ -22,13 +22,10 @@ from dcnr.inference_types import Answered, Ask, TokenSignature
 from dcnr.json_documents import parsing
 from dcnr.trust.chains import NONCE_BYTES, Sample, Step
 from dcnr.trust.signatures import Signer, Verify
-from dcnr.trust.stages import REFUSED, Pipeline, StageSigner
+from dcnr.trust.stages import REFUSED, UNUSABLE, Pipeline, StageSigner
 from dcnr.workers.serving.chain_links import query_link, row_links
 from dcnr.workers.serving.stage import Activations, Stage
 from dcnr.workers.serving.stage_messages import Envelope, pack_envelope, unpack_batch, unpack_envelope, unpack_sampled
-
-UNUSABLE = "a pipeline stage has got data that it cannot use"
-"""Start of the reason with which a stage fails for data that an honest neighbor may have passed on, so that any stage may be at fault."""
 
 
 @dataclass(slots=True)
