@@ -139,9 +139,15 @@ class Run(Stage):
             receipt = replace(receipt, cuts=tuple(cuts), tokens=tuple(token ^ 1 for token in receipt.tokens))
         return sign(receipt)
 
+    async def _virtual_delay(self, seconds: float) -> None:
+        """Waits for an event of the simulator's timeline, which takes no real time."""
+        reached = asyncio.Event()
+        self.world.after(round(1e6 * seconds), reached.set)
+        await reached.wait()
+
     async def _fault(self, process: Process) -> None:
         world, draw = self.world, self._draw
-        await asyncio.sleep(draw.uniform(0, FAULTS_S))
+        await self._virtual_delay(draw.uniform(0, FAULTS_S))
         other = draw.choice([each for each in world.processes if each is not process])
         faults = {
             "crash": (partial(world.stop, process, "killed"), partial(world.start, process)),
@@ -154,7 +160,7 @@ class Run(Stage):
         self.counts[f"faults: {name}"] += 1
         self._note(f"{name}: {process.name}")
         begin()
-        await asyncio.sleep(draw.uniform(0, FAULT_S))
+        await self._virtual_delay(draw.uniform(0, FAULT_S))
         end()
 
     # --- the client and the invariants ----------------------------------------------------------------------
@@ -175,7 +181,7 @@ class Run(Stage):
 
     async def _request(self, answers: Any, after_s: float, *, calm: bool = False) -> bool:
         """Returns whether a response was complete, and has passed its audits."""
-        await asyncio.sleep(after_s)
+        await self._virtual_delay(after_s)
         draw, parts, complete = self._draw, [], True
         text, seed = [*self._prefix[: draw.randint(0, 6)], draw.randrange(VOCABULARY)], draw.getrandbits(8)
         stream = answers.stream(tuple(text), max_tokens=draw.randint(1, 5), seed=seed, validate=self._validates)
@@ -189,8 +195,8 @@ class Run(Stage):
             self._note(f"a request fails: {error}")
             complete = False
         self.counts["responses" if complete else "failed requests"] += 1
-        while any(check and check.result == PENDING for check, _ in parts):  # noqa: ASYNC110
-            await asyncio.sleep(0.2)
+        while any(check and check.result == PENDING for check, _ in parts):
+            await self._virtual_delay(0.2)
         for check in (check for check, right in parts if not right):
             if self._validates or check is None or check.result == CHECKED:
                 raise Violation("Validated", f"a wrong token was accepted with {check}")

@@ -168,9 +168,8 @@ class ResponseAudits:
         finding, weights = audit.finding, audit.finding.weights
         if evader := finding.evader:
             reason = "has signed another vocabulary than that of the model"
-            if (
-                evader in self._effects.nodes.distrusted
-            ):  # No queue limits these reports, so they must not fill the store.
+            # No queue limits these reports, so they must not fill the store.
+            if evader in self._effects.nodes.distrusted:
                 self._announce(audit, WRONG, f"PNode {evader[:12]} {reason}")
             else:
                 await self._exclude(audit, evader, reason)
