@@ -1,11 +1,14 @@
-"""The command line of an orchestrator whose draws select no training, so that only idle audits find a lie."""
+"""The command line of an orchestrator whose draws select no training, so that only idle audits find a lie. Its sessions wait for
+them however slow the machine is."""
 
 from dcnr.cli import main as cli
+from dcnr.config import LIMITS
 from dcnr.trust.ledger import Ledger
 
 
 def main():
     Ledger.rate = lambda ledger, peer, trusted: 0.0
+    object.__setattr__(LIMITS, "idle_audit_wait_s", 1e6)
     cli.main()
 
 

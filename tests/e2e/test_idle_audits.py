@@ -11,7 +11,8 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from tests.e2e.following import Following
+from dcnr.client.blocking import Client, Run
+from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import assert_bits_of_the_oracle
 from tests.e2e.test_int8_base import ROOM, start_pnode, train
@@ -21,33 +22,53 @@ from tests.waiting import until
 __all__ = ["processes"]
 
 
-@pytest.mark.timeout(400)
-@pytest.mark.parametrize(
-    "parallel",
-    [pytest.param("data", marks=pytest.mark.trial), pytest.param("pipeline", marks=pytest.mark.trial(long=True))],
-)
-def test_120_steps_of_lora_with_a_noisy_pnode_have_the_honest_bits(
-    processes: Processes, tmp_path: Path, parallel: str
-) -> None:
+def community(processes: Processes) -> tuple[str, str, str]:
+    """Returns the address of an orchestrator that draws no audits, and invites for untrusted and for trusted PNodes."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
         patch.setattr(processes._spawner, "main", "tests.e2e.never_drawn")
         address, invite = found_community(processes, "--test")
     trusted = json.loads(CliRunner().invoke(app, ["invite", "--trusted", "--json", "--network", address]).stdout)
-    memory = ("--memory", ROOM) if parallel == "pipeline" else ()
-    liar = start_pnode(processes, "liar", invite, "--misbehave", "noise", *memory)
-    start_pnode(processes, "trusted", trusted["invite"], *memory)
+    return address, invite, trusted["invite"]
+
+
+def assert_caught_without_a_wrong_bit(client: Client, run: Run, liar: str) -> None:
+    def excluded() -> list[str]:
+        return [node.descriptor.peer for node in client.nodes() if node.distrust or node.quarantine]
+
+    until(excluded)
+    until(lambda: liar not in {place.peer for place in run.info().placement})
+    Following(run).until_further_step()
+    run.suspend()
+    assert excluded() == [liar]
+    assert_bits_of_the_oracle(client, run)
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(300)
+def test_lora_with_a_noisy_contributor_has_the_honest_bits(processes: Processes, tmp_path: Path) -> None:
+    """With so many microbatches, the first lie comes within a few steps."""
+    address, untrusted, trusted = community(processes)
+    liar = start_pnode(processes, "liar", untrusted, "--misbehave", "noise")
+    start_pnode(processes, "trusted", trusted)
     with dcnr.connect(address) as client:
         wait_for_nodes(client, 2)
-        run = train(client, tmp_path, batch_size=8, microbatches=4, checkpoint_every=10)
-        if parallel == "pipeline":  # The first trusted PNode is busy with a stage.
-            until(lambda: run.info().placement)
-            start_pnode(processes, "idle", trusted["invite"], *memory)
-        until(
-            lambda: [node.descriptor.peer for node in client.nodes() if node.distrust or node.quarantine] == [liar.peer]
-        )
-        until(lambda: liar.peer not in {place.peer for place in run.info().placement})
-        Following(run).until_further_step()
-        until(lambda: run.info().committed_step >= 120)
-        run.suspend()
-        assert_bits_of_the_oracle(client, run)
+        run = train(client, tmp_path, checkpoint_every=ENDLESS, **WORK_FOR_ALL)
+        assert_caught_without_a_wrong_bit(client, run, liar.peer)
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(400)
+def test_lora_with_a_noisy_stage_has_the_honest_bits(processes: Processes, tmp_path: Path) -> None:
+    """The first lie is in the ninth microbatch of step 3. The auditor is drained at first, so that it gets no stage."""
+    address, untrusted, trusted = community(processes)
+    liar = start_pnode(processes, "liar", untrusted, "--misbehave", "noise", "--memory", ROOM)
+    start_pnode(processes, "trusted", trusted, "--memory", ROOM)
+    auditor = start_pnode(processes, "auditor", trusted, "--memory", ROOM)
+    with dcnr.connect(address) as client:
+        wait_for_nodes(client, 3)
+        client.drain(auditor.peer)
+        run = train(client, tmp_path, batch_size=9, microbatches=9, checkpoint_every=ENDLESS)
+        until(lambda: run.info().placement)
+        client.drain(auditor.peer, on=False)
+        assert_caught_without_a_wrong_bit(client, run, liar.peer)

@@ -12,6 +12,7 @@ from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
 from dcnr.protocol import messages as m
+from dcnr.training.recipe import FEATURES, STREAMED_AUDITS
 from dcnr.trust.ledger import Ledger
 from tests.sim import occasions
 from tests.sim.test_unreachable import works
@@ -98,6 +99,12 @@ def test_an_auditor_that_lags_recomputes_adjacent_intervals_at_once(monkeypatch,
     assert any(data["last"] - data["first"] > 2 for kind, data in events if kind == "audited")
 
 
+def test_a_pnode_that_cannot_preempt_an_audit_gets_no_idle_one(monkeypatch, events):
+    monkeypatch.delitem(FEATURES, STREAMED_AUDITS)
+    finished(pipeline())
+    assert not results(events)
+
+
 def test_a_lying_stage_is_convicted_and_undone():
     stats = finished(pipeline("scaled"))
     assert stats["wrong"]
@@ -146,7 +153,11 @@ def test_busy_pnodes_audit_only_the_drawn_sums(events):
 
 
 @pytest.mark.usefixtures("no_suspicion")
-def test_steps_wait_for_idle_audits_only_within_their_budget_and_blame_nobody(monkeypatch, events):
+@pytest.mark.parametrize(("budget_s", "patience_s", "tried"), [(15.0, 1e6, [1]), (1e6, 2.0, [1, 2])])
+def test_steps_wait_for_idle_audits_only_within_their_budget_and_blame_nobody(
+    monkeypatch, events, budget_s, patience_s, tried
+):
+    """A long session saves up a large budget, which a hanging auditor must not use up in one step."""
     computed, stalled = StepAudit.computed, []
 
     def stalling(audit, signed):
@@ -156,6 +167,6 @@ def test_steps_wait_for_idle_audits_only_within_their_budget_and_blame_nobody(mo
             computed(audit, signed)
 
     monkeypatch.setattr(StepAudit, "computed", stalling)
-    finished(data_parallel(idle_audit_wait_s=15.0, idle_audit_wait_share=0.0))
-    assert (stalled, set(audited_steps(events))) == ([1], {3})
+    finished(data_parallel(idle_audit_wait_s=budget_s, summing_patience_s=patience_s, idle_audit_wait_share=0.0))
+    assert (stalled, set(audited_steps(events))) == (tried, {3})
     assert "contributor_left_out" not in dict(events)

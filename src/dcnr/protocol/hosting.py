@@ -63,7 +63,8 @@ class Tickets(Message):
     batched: bool = False
     """Whether the owner accepts ``ReportBatch``. A ``Done`` may then come late: the owner infers it from the upstream segments."""
     preemptible: bool = False
-    """Whether this is an idle audit, which takes only unused memory, and which the PNode drops when other work arrives."""
+    """Whether this is an idle audit, which takes only unused memory, and which the PNode drops when other work arrives. It needs
+    the feature ``streamed-audits``."""
     contributed: bool = False
     """Whether this PNode is an updater in data-parallel training: it gets gradient sums (``Gather``) instead of microbatches."""
     shelf_token: str = ""

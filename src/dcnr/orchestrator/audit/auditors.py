@@ -23,6 +23,7 @@ from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.protocol.auditing import PREEMPTED
 from dcnr.session.light_pnodes import lacks_torch
+from dcnr.training.recipe import STREAMED_AUDITS
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.verdict import MEMORY, NOBODY, AuditorOutcome
@@ -285,11 +286,13 @@ class Auditors:
         self._running[running.id] = running
 
     def idle(self, requirements: AuditorRequirements) -> list[PeerId]:
-        """The trusted PNodes that meet the requirements for an auditor, and have no other work than audits."""
+        """The trusted PNodes that meet the requirements for an auditor, and have no other work than audits. Older ones are left
+        out: they ignore ``Tickets.preemptible``, so they would shrink or refuse a replica for the sake of an idle audit."""
+        nodes = self._effects.nodes
         return [
             peer
             for peer in self._suitable(requirements)
-            if self.is_trusted(peer) and self._effects.nodes[peer].is_idle()
+            if self.is_trusted(peer) and nodes[peer].is_idle() and STREAMED_AUDITS in nodes[peer].capabilities.features
         ]
 
     def is_free(self, peer: PeerId) -> bool:

@@ -209,19 +209,26 @@ class StepAudit:
             self._newcomers |= {peer for peer in drawn if not self._trust.auditors.is_proven(peer)}
             for audit in self._schedule(list(audits.values())):
                 self._flows.start(self._audit(audit))
-            if any(map(self._trust.is_idle, self._speeds)):
-                ranks = {peer: effects.draw_key() for peer in peers if peer not in drawn}
-                for key in sorted(
-                    (key for key in sums if key not in audits), key=lambda key: ranks[sums[key].receipt.peer]
-                ):
-                    self._backlog[key] = sums[key]
+            self._queue_idle_audits([each for key, each in sums.items() if key not in audits])
         self._start_idle_audits()
         delayed = self._audits and self._only_idle_work() and self._step.waits_for_audits()
         self._delayed_since = effects.awake if delayed else None
 
+    def _queue_idle_audits(self, sums: Sequence[SignedSum]) -> None:
+        """Add sums to the backlog in a random order of their contributors, if a trusted contributor is idle."""
+        if any(map(self._trust.is_idle, self._speeds)):
+            peers = dict.fromkeys(each.receipt.peer for each in sums)
+            ranks = {peer: self._session.effects.draw_key() for peer in peers}
+            for each in sorted(sums, key=lambda each: ranks[each.receipt.peer]):
+                self._backlog[each.receipt.microbatches] = each
+
     def _only_idle_work(self) -> bool:
         """Whether the step has no microbatches and no drawn audits left."""
         return self._assignment.complete and all(audit.idle for audit in self._audits.values())
+
+    def _must_yield(self, auditor: PeerId) -> bool:
+        """Whether an idle audit has to end, because the session cannot wait any longer, or the step or the auditor has other work."""
+        return self._trust.idle_wait_s <= 0 or not self._only_idle_work() or not self._trust.is_idle(auditor)
 
     def _start_idle_audits(self) -> None:
         """Give each idle trusted contributor a sum from the backlog. The rest is dropped when no audit is running."""
@@ -506,12 +513,13 @@ class StepAudit:
         audit.running, speed.progress_at = True, effects.now
         audit.computed, share = None, assignment.audit(auditor, claimed.microbatches)
         while audit.computed is None and assignment.audits(auditor, share):
-            if audit.idle and not (
-                self._trust.idle_wait_s > 0 and self._only_idle_work() and self._trust.is_idle(auditor)
-            ):
+            if audit.idle and self._must_yield(auditor):
                 break
-            if not audit.idle and effects.reached(until):
-                self._step.leave_out(auditor, "it takes too long for an audit")
+            if effects.reached(until):
+                if audit.idle:  # The auditor may hang, and would delay the step again with each further sum.
+                    self._backlog.clear()
+                else:
+                    self._step.leave_out(auditor, "it takes too long for an audit")
                 break
             await self._changed()
         audit.running = False
