@@ -133,6 +133,14 @@ class Community:
     def _verdict(self, reply):
         return self.gateway.request(self.key, f"/v1/checks/{reply['id']}")[1]["result"]
 
+    def check(self, evidence):
+        """Returns the output of `dcnr trust check`, once the weights are copied to the evidence."""
+        while True:
+            command = self.home.start(f"dcnr trust check {evidence[:12]}")
+            command.process.wait()
+            if "still being stored" not in command.screen:
+                return command.finish().screen
+
     def excluded(self):
         return {name for name, node in self.home.call(nodes).items() if node["excluded"]}
 
@@ -152,6 +160,7 @@ def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community
     community.start_gateway()
     first, liar, last = home.call(stages)
     community.restart(liar, f"--misbehave stage:{PERIOD}")
+    home.call(stages)
     until(lambda: all(node["states"] == ["ready"] for node in home.call(nodes).values()))
     assert home.call(stages) == [first, liar, last]
     community.add("fourth", "--misbehave stage:3")
@@ -172,7 +181,7 @@ def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community
     audit = home.call(evidence)
     assert (audit["peer"], len(audit["auditors"])) == (home.call(nodes)[liar]["peer"], 2)
     assert home.call(nodes)[liar]["quarantine"]
-    checked = home.run(f"dcnr trust check {audit['evidence'][:12]}").screen
+    checked = community.check(audit["evidence"])
     assert "PROVEN WRONG" in checked
     report(checked)
 
