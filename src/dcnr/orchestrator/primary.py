@@ -38,7 +38,7 @@ class PrimaryRole:
         self._homes = Homes(parts.effects, parts.sessions, parts.clients.releases)
         if (audits := parts.response_audits) is not None and parts.ledger is not None:
             votes = parts.clients.people.voting.votes
-            audits.withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, votes, audits.publish)
+            audits.withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, votes.fresh, audits.publish)
             parts.ledger.on_read = audits.withheld.ledger_read
 
     def begin(self) -> None:

@@ -14,6 +14,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 
 from dcnr.errors import ProtocolError, Unavailable
+from dcnr.flow import Flow
 from dcnr.ids import PeerId
 from dcnr.json_documents import parsing
 from dcnr.machine import StoreDelete
@@ -21,7 +22,6 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.people.votes import Votes
 from dcnr.trust.responses import WrongResponse
 
@@ -64,11 +64,11 @@ class WithheldFindings:
         effects: Effects,
         distrust: Distrust,
         ledger: StoredLedger,
-        votes: StoredLog[Votes],
+        read_votes: Callable[[], Flow[Votes]],
         publish: Callable[[WrongResponse, int], object],
     ) -> None:
         self._effects, self._distrust, self._ledger = effects, distrust, ledger
-        self._votes, self._publish = votes, publish
+        self._read_votes, self._publish = read_votes, publish
         self._releasing = False
 
     async def exclude(self, vote: str, peer: PeerId, response: str) -> None:
@@ -92,7 +92,7 @@ class WithheldFindings:
     async def _release(self, findings: Mapping[str, tuple[int, PeerId, str]]) -> None:
         self._releasing = True
         try:
-            running = (await self._votes.fresh()).running
+            running = (await self._read_votes()).running
             for key, (vote, _, _) in findings.items():
                 if running is None or running.number != vote:
                     if key.endswith(".evidence"):
