@@ -117,6 +117,14 @@ async def test_the_newest_receipt_is_reported_however_a_response_ends(end, valid
     assert network.signed == [honest(3)]
 
 
+async def test_a_long_response_is_reported_while_it_runs(monkeypatch):
+    monkeypatch.setattr(receipts, "_INTERIM_TOKENS", 1)
+    network = Audited(FIRST)
+    async with network.opened() as answers:
+        await ask(answers)
+    assert network.signed == [honest(1), honest(4), honest(8)]
+
+
 async def test_a_response_fails_over_if_a_later_stage_is_distrusted():
     network = Audited(split := replace(FIRST, later_stages=("middle",)), BUSY)
     async with network.opened() as answers, aclosing(answers.stream(PROMPT, max_tokens=8)) as stream:

@@ -125,6 +125,7 @@ class Community:
         body = {"model": "current", "messages": question, "max_tokens": 8, "temperature": 0}
         status, reply = self.gateway.request(self.key, "/v1/chat/completions", PATIENCE_S, **body)
         assert status == 200, reply
+        assert len(reply["uncertified"]) == 3
         arrived_at = time.monotonic()
         until(lambda: self._verdict(reply) != "pending")
         text = reply["choices"][0]["message"]["content"]

@@ -52,6 +52,7 @@ def tokenizer() -> Any:
 class Piece(Answered):
     fingerprint: str = "weights-class"
     untrusted_peer: str = ""
+    later_stages: tuple[str, ...] = ()
     check: Check | None = None
 
 

@@ -252,6 +252,24 @@ def test_a_pnode_of_another_serving_class_is_shown_as_unaudited_until_another_ca
     )
 
 
+def test_a_response_stays_pending_until_a_late_auditor_finds_it_wrong() -> None:
+    village = Village([MIB], [WHOLE], auditor_patience_s=60.0)
+    replies = village.report(lie := village.response(village.hosts[0]), wait=True)
+    village.run_till(lambda: bool(replies))
+    assert replies[0].result == "pending"
+    village.restart(village.pnodes[0], memory_bytes=SMALL)
+    assert village.verdict(lie).result == "wrong"
+
+
+def test_an_interim_report_excludes_a_liar_but_counts_as_no_response() -> None:
+    village = Village([SMALL], [WHOLE])
+    village.report(village.response(village.hosts[0]), interim=True)
+    village.run_for(10.0)
+    assert village.excluded() == {village.replica.peer: "distrusted"}
+    nodes = village.ask(m.ListNodes())[0].nodes
+    assert {(node.responses_reported, node.responses_checked) for node in nodes} == {(0, 0)}
+
+
 def test_the_advice_for_an_unaudited_model_helps() -> None:
     village = Village([MIB], [WHOLE])
     trusted, advice = village.pnodes[0], village.told[0].unaudited
@@ -352,7 +370,7 @@ def test_the_status_tells_of_a_response_that_is_too_long_for_the_auditor() -> No
     assert not village.ask(m.GetStatus())[0].unaudited
     village.report(village.response())
     (model,) = village.ask(m.GetStatus())[0].unaudited
-    assert re.match(r"for conversations of 4 tokens, .* `--memory", model.reason)
+    assert re.match(r"for conversations of 4 tokens, .* --memory", model.reason)
     assert not village.told[-1].unaudited, "shorter responses are still validated"
 
 

@@ -272,6 +272,7 @@ class Answers:
                     yield replace(new, finish=completion.finish, check=check)
                     if chunk.finish or completion.finish:
                         return
+                    self._reports.report_interim(response, completion.ballot)
         except TimeoutError:
             self._record_failure(replica, completion, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
         except (Unavailable, Refused, ProtocolError) as error:
@@ -441,7 +442,9 @@ class _Completion:
         self.serving_class, self._scored_by_replica = replica.serving_class, 0
         # The stages of a split model may differ in their classes.
         fingerprint = "-".join(id[:FINGERPRINT_DIGITS] for id in (replica.serving, *replica.serving_class.split("+")))
-        self.origin = TokenChunk(fingerprint=fingerprint, peer=replica.peer, certified=not replica.audited)
+        self.origin = TokenChunk(
+            fingerprint=fingerprint, peer=replica.peer, later_stages=replica.later_stages, certified=not replica.audited
+        )
         max_tokens = min(self.request.max_tokens, self.room(replica) - len(self.request.prompt))
         return replace(
             self.remaining(),

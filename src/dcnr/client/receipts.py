@@ -17,6 +17,8 @@ from dcnr.trust.signatures import Verify
 _FOLLOWED_MOST = 256
 """Number of open long polls from which a client follows only required audits. It exceeds the capacity of an orchestrator's queues, so that
 optional audits that never run do not hide the verdicts of those that do."""
+_INTERIM_TOKENS, _INTERIM_FACTOR = 256, 4
+"""Length at which a running response is first reported, and its growth until each further report. A wrong one may have no stop token."""
 
 
 @dataclass(slots=True)
@@ -31,6 +33,7 @@ class ReplicaResponse:
     receipt: m.Signed | None = None
     """The replica's receipt for all ``tokens``. Without :attr:`Ask.signed`, it only comes with the last chunk."""
     check: Check = field(default_factory=lambda: Check(PENDING))
+    interim_reports: int = 0
 
     def accept_tokens(self, chunk: m.Answered, verify: Verify) -> None:
         """Adds a chunk's tokens. Raises :class:`ProtocolError` if they must not be used."""
@@ -80,6 +83,13 @@ class ReceiptReports:
         for task in (*self._deliveries, *self._polls):
             task.cancel()
 
+    def report_interim(self, response: ReplicaResponse, ballot: str) -> None:
+        """Reports a running response if it has become long. If it is wrong, its PNode is distrusted, which ends it."""
+        due_tokens = _INTERIM_TOKENS * _INTERIM_FACTOR**response.interim_reports
+        if response.receipt is not None and len(response.tokens) >= due_tokens:
+            response.interim_reports += 1
+            self._deliver(response.replica, m.ReportAnswer(receipt=response.receipt, ballot=ballot, interim=True))
+
     def report(self, response: ReplicaResponse, *, required: bool, ballot: str) -> asyncio.Task[None] | None:
         """Reports a response that has ended. Returns the task that ends with its verdict; ``None`` = it stays unchecked."""
         check = response.check
@@ -87,9 +97,7 @@ class ReceiptReports:
             check.result, check.reason = UNCHECKED, "its PNode has not signed it"
             return None
         report = m.ReportAnswer(receipt=response.receipt, required=required, ballot=ballot)
-        delivery = asyncio.create_task(self._send(response.replica, report), name="response receipt")
-        self._deliveries.add(delivery)
-        delivery.add_done_callback(self._deliveries.discard)
+        delivery = self._deliver(response.replica, report)
         if not required and len(self._polls) >= _FOLLOWED_MOST:
             check.result, check.reason = UNCHECKED, "too many responses wait for their audits"
             return None
@@ -106,6 +114,12 @@ class ReceiptReports:
         self._polls.add(poll)
         poll.add_done_callback(self._polls.discard)
         return poll
+
+    def _deliver(self, replica: m.Replica, report: m.ReportAnswer) -> asyncio.Task[m.AnswerReported]:
+        delivery = asyncio.create_task(self._send(replica, report), name="response receipt")
+        self._deliveries.add(delivery)
+        delivery.add_done_callback(self._deliveries.discard)
+        return delivery
 
     async def _send(self, replica: m.Replica, report: m.ReportAnswer) -> m.AnswerReported:
         """Sends a report, again while no orchestrator replies. A failure becomes the verdict ``unchecked``."""

@@ -30,9 +30,11 @@ class TokenChunk(Answered):
     peer: PeerId = PeerId("")
     """The PNode that generated this chunk; '' = several together."""
     certified: bool = True
-    """Whether that PNode is trusted, that is, certified by an operator. A share of the responses of others is audited."""
+    """Whether all PNodes that computed this chunk are trusted, that is, certified by an operator."""
     check: Check | None = field(default=None, compare=False)
     """The audit of this chunk's tokens; ``None`` = it has no tokens of an untrusted PNode."""
+    later_stages: tuple[PeerId, ...] = ()
+    """The PNodes after ``peer``, if the model is split."""
 
     @property
     def untrusted_peer(self) -> str:

@@ -216,7 +216,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 drafted=chunk.drafted,
                 accepted=chunk.accepted,
                 fingerprint=chunk.fingerprint,
-                untrusted=frozenset({chunk.untrusted_peer} - {""}),
+                untrusted=frozenset((chunk.untrusted_peer, *chunk.later_stages) if chunk.untrusted_peer else ()),
                 checks=frozenset([chunk.check] if chunk.check else ()),
             )
             if text.stopped:

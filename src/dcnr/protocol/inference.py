@@ -58,6 +58,8 @@ class ReportAnswer(Message):
     """Number of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
     reporter: str = ""
     """The calling member, which the server fills in unless a standby forwards the report. Each member's reports are audited separately."""
+    interim: bool = False
+    """Whether the completion is still running, and will be reported again. This report does not count as a response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -113,7 +113,9 @@ class AuditorSet:
         largest_first = sorted(nodes, key=lambda node: -node.capabilities.memory_bytes)
         obstacles = [(node.descriptor.peer, self.obstacle(node, needs)) for node in largest_first]
         if not obstacles:
-            return f"no trusted PNode is connected: certify one with at least {_option(self._least_bytes(needs))}"
+            return (
+                f"no trusted PNode is connected: start or certify one with at least {_option(self._least_bytes(needs))}"
+            )
         if not all(obstacle for _, obstacle in obstacles):
             return ""
         return "; ".join(f"trusted PNode {peer[:12]} {obstacle}" for peer, obstacle in obstacles[:_OBSTACLES_SHOWN])
@@ -164,7 +166,7 @@ class AuditorSet:
 
     def _memory_advice(self, node: Node, needs: AuditNeeds) -> str:
         size_bytes = node.capabilities.memory_bytes + max(self.missing_bytes(node, needs), 0)
-        return f"has too little free memory, restart it with at least {_option(size_bytes)}"
+        return f"has too little free memory to audit, give it at least {_option(size_bytes)}"
 
     def _fits_replica(self, node: Node, needs: AuditNeeds) -> bool:
         """Whether a PNode can load a whole replica, which audits without reading its disk, and serves too."""
@@ -229,4 +231,4 @@ class AuditorSet:
 
 
 def _option(size_bytes: int) -> str:
-    return f"`--memory {-(-size_bytes // _MIB)}MiB`"
+    return f"--memory {-(-size_bytes // _MIB)}MiB"

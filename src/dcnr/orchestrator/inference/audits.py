@@ -56,6 +56,7 @@ class _Audit:
 
     finding: Finding
     queued: QueuedAudit
+    interim: bool
     distrust_keys: dict[PeerId, str] = field(default_factory=dict)
     polls: list[Callable[[None], None]] = field(default_factory=list)
 
@@ -106,14 +107,15 @@ class ResponseAudits:
         audit = self._running[report]
         if message.required and audit.queued.priority is not Priority.REQUIRED:
             self._queue.prioritize(audit.queued, Priority.REQUIRED)
-        return await self._poll(audit) if message.wait else m.AnswerReported()
+        return await self._poll(audit, required=message.required) if message.wait else m.AnswerReported()
 
     def _knows(self, report: _Report) -> bool:
         return report in self._running or report in self._verdicts
 
     def _start(self, response: ResponseReceipt, message: m.ReportAnswer, model: AuditorSet) -> None:
         effects, nodes, reporter = self._effects, self._effects.nodes, message.reporter
-        nodes.responses_reported.update(host for host in response.hosts if host in nodes)
+        if not message.interim:
+            nodes.responses_reported.update(host for host in response.hosts if host in nodes)
         drawn = int(effects.draw_key(), 16) < effects.limits.response_audit_share * 2**128
         untrusted = (host for host in response.hosts if not self._auditors.is_trusted(host))
         passed = {host: nodes.responses_passed.get(host, Counter())[reporter] for host in untrusted}
@@ -130,10 +132,10 @@ class ResponseAudits:
             among_first=any(count + running[host] < NEWCOMER_RESPONSES for host, count in passed.items()),
         )
         finding = Finding(response=response, signed=message.receipt, weights=model.weights, ballot=message.ballot)
-        audit = self._running[queued.id, reporter] = _Audit(finding=finding, queued=queued)
+        audit = self._running[queued.id, reporter] = _Audit(finding=finding, queued=queued, interim=message.interim)
         effects.flows.start(self._audit(audit))
 
-    async def _poll(self, audit: _Audit) -> m.AnswerReported:
+    async def _poll(self, audit: _Audit, *, required: bool) -> m.AnswerReported:
         def wait(then: Callable[[None], None]) -> None:
             audit.polls.append(then)
             self._effects.after(VERDICT_POLL_S, lambda: audit.polls.pop(0)(None))
@@ -141,7 +143,7 @@ class ResponseAudits:
         await Asked(wait)
         # The audit goes on waiting for an auditor, but no person should.
         obstacle = audit.queued.obstacle
-        undecided = m.AnswerReported(result=UNCHECKED if obstacle else PENDING, reason=obstacle)
+        undecided = m.AnswerReported(result=UNCHECKED if obstacle and required else PENDING, reason=obstacle)
         return self._verdicts.get(audit.report, undecided)
 
     def _announce(self, audit: _Audit, result: str, reason: str = "") -> None:
@@ -205,7 +207,7 @@ class ResponseAudits:
                     queued.excluded.add(auditor)
                 await self._effects.pause(self._effects.limits.resend_after_s)
                 continue
-            if not queued.disputed:
+            if not (queued.disputed or audit.interim):
                 self._count(audit, passed=not result.wrong)
             queued.excluded |= {auditor, nodes[auditor].operator} if trusted and result.wrong != auditor else {auditor}
             if trusted and result.wrong and result.wrong not in audit.distrust_keys:

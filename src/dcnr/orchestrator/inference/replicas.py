@@ -286,7 +286,8 @@ class ReplicaSet:
                 self._untrusted.failed(replica, host, state.reason if has_run else "")
                 if not (replica.pipeline and has_run):
                     self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
-                self._dismiss(peer, state.reason)
+                unproven = f"nobody is accused, but the stage on PNode {host[:12]} reports that {state.reason}"
+                self._dismiss(peer, unproven if replica.pipeline and has_run else state.reason)
                 return
             states.append(state)
         if (first := states[0]) is not None and not replica.parts:

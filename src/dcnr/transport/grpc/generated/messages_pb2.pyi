@@ -1984,18 +1984,20 @@ class TokenSignature(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., vocabulary: _Optional[int] = ..., nonce: _Optional[bytes] = ..., sample: _Optional[int] = ..., statements: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
-    __slots__ = ("receipt", "wait", "required", "ballot", "reporter")
+    __slots__ = ("receipt", "wait", "required", "ballot", "reporter", "interim")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     REPORTER_FIELD_NUMBER: _ClassVar[int]
+    INTERIM_FIELD_NUMBER: _ClassVar[int]
     receipt: Signed
     wait: bool
     required: bool
     ballot: str
     reporter: str
-    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ...) -> None: ...
+    interim: bool
+    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: bool = ...) -> None: ...
 
 class AnswerReported(_message.Message):
     __slots__ = ("result", "reason")
