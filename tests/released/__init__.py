@@ -25,6 +25,7 @@ Of ``4a2353c1``, version 0.4.0, which offers everything that the earlier ones di
 - ``routes-4a2353c1.json``: the form of its gateway's responses, also about documents, and the metrics of its orchestrators and PNodes.
 - ``store-4a2353c1.tar.gz`` and ``.json``: a store with a Qwen3.5 in Q4_K_M, a finished and a suspended LoRA session in the numeric class
   of every CPU, an adapter release, two documents and a removed one.
+- ``evidence-4a2353c1.bin``: the evidence of a wrong response, with the model's weights, as its `dcnr trust check --save` wrote it.
 - ``proto/baseline.binpb``, in the root: its messages and services.
 
 ``source*.tar.xz`` are the packages of these and of ``da49331``, to run their processes. Nothing is ever removed from these files.
