@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from dcnr.client import receipts
+from dcnr.client.connect import AsyncClient
 from dcnr.completions.ports import Prompt
 from dcnr.completions.text_stream import CompletionParams, complete
-from dcnr.errors import Unavailable, Unreachable
+from dcnr.errors import NotOwner, Unavailable, Unreachable
 from dcnr.gateway.ballots import answer_pair
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
@@ -115,6 +116,23 @@ async def test_the_newest_receipt_is_reported_however_a_response_ends(end, valid
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(anext(stream), 0.001)
     assert network.signed == [honest(3)]
+
+
+async def test_receipts_go_to_the_orchestrator_that_has_named_the_replicas():
+    subscribed, owner = Audited(FIRST), Audited()
+    subscribed.answers[m.ReadSession] = NotOwner("the other one owns it")
+    subscribed.answers[m.SessionQuery] = owner.answers[m.ReadSession] = m.SessionList(sessions=())
+    toolkit = replace(subscribed.toolkit(), open_calls={"a:1": subscribed, "b:1": owner}.get)
+    async with AsyncClient("a:1,b:1", toolkit, LIMITS) as client, client.answers("it") as answers:
+        await answers.model()
+        await client.expect(m.ReadSession(session="s"), m.SessionList)
+        assert client.address == "b:1"
+        assert tokens(await ask(answers, validate=True)) == honest()
+        assert (subscribed.signed, owner.signed) == ([honest()], [])
+
+        subscribed.answers[m.ReportAnswer] = Unreachable("it is gone")
+        await ask(answers, validate=True)
+        assert owner.signed == [honest()]
 
 
 async def test_a_long_response_is_reported_while_it_runs(monkeypatch):

@@ -207,7 +207,7 @@ def test_a_standbys_finding_accuses_the_wrong_stage_and_a_plain_receipt_nobody()
 
     plain = replace(lie, stages=None)
     deliver(plain)
-    assert (village.verdict(plain).result, village.excluded()) == ("unchecked", {})
+    assert (village.report(plain)[0].kind, village.excluded()) == ("Unavailable", {})
     statement = lie.stages.statements[1]
     forged = sign(community.signer_of(lie.peer), stages.STAGE, statement.body)
     (refusal,) = village.report(replace(lie, stages=replace(lie.stages, statements=(lie.stages.statements[0], forged))))
@@ -258,6 +258,15 @@ def test_a_response_stays_pending_until_a_late_auditor_finds_it_wrong() -> None:
     village.run_till(lambda: bool(replies))
     assert replies[0].result == "pending"
     village.restart(village.pnodes[0], memory_bytes=SMALL)
+    assert village.verdict(lie).result == "wrong"
+
+
+def test_a_restarted_orchestrator_lets_a_report_be_repeated_until_it_knows_the_model() -> None:
+    village = Village([SMALL], [WHOLE])
+    lie = village.response(village.hosts[0])
+    village.restart(village.orchestrator)
+    assert village.report(lie, wait=True)[0].kind == "Unavailable"
+    village.follow("words")
     assert village.verdict(lie).result == "wrong"
 
 

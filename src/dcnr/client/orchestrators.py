@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, nullcontext
 from typing import TypeVar
 
@@ -51,13 +51,14 @@ class OrchestratorPool:
             await self.expect(GetStatus(), Status)
         return self.data
 
-    async def expect(self, message: Message, kind: type[Reply]) -> Reply:
-        """Make a unary call. Raises :class:`ProtocolError` if the reply is not of ``kind``, and a :class:`Refusal`'s error."""
+    async def expect(self, message: Message, kind: type[Reply], prefer: str = "") -> Reply:
+        """Make a unary call. Raises :class:`ProtocolError` if the reply is not of ``kind``, and a :class:`Refusal`'s error.
+        ``prefer``: the address of the orchestrator to ask first, in place of the current one."""
         tried: set[str] = set()
         while True:
-            address = self.address
+            address = prefer if prefer and not tried else self.address
             try:
-                reply = await self._calls.call(message)
+                reply = await self._connection(address)[0].call(message)
                 if isinstance(reply, Refusal):
                     raise _error_of(reply)
             except (Unreachable, NotOwner) as error:
@@ -93,8 +94,11 @@ class OrchestratorPool:
             new = reply.sessions[0].owner_addresses
             self._addresses = [*new, *(a for a in self._addresses if a not in new)]
 
-    async def stream(self, message: Message, watched: bool = False) -> AsyncGenerator[Message]:
-        """Make a streaming call. A :class:`Refusal` raises its error. ``watched``: ping an orchestrator that is silent for half a lease."""
+    async def stream(
+        self, message: Message, watched: bool = False, on_begin: Callable[[str], None] | None = None
+    ) -> AsyncGenerator[Message]:
+        """Make a streaming call. A :class:`Refusal` raises its error. ``watched``: ping an orchestrator that is silent for half a lease.
+        ``on_begin`` gets the address of the orchestrator that replies."""
         tried: set[str] = set()
         if watched and len(self._addresses) == 1 and not self._asked_for_others:
             await self._learn_others()
@@ -109,6 +113,8 @@ class OrchestratorPool:
                     async for reply in replies:
                         if isinstance(reply, Refusal):
                             raise _error_of(reply)
+                        if on_begin and not begun:
+                            on_begin(address)
                         begun = True
                         yield reply
             except (Unreachable, NotOwner) as error:

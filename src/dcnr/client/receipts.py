@@ -122,12 +122,12 @@ class ReceiptReports:
         return delivery
 
     async def _send(self, replica: m.Replica, report: m.ReportAnswer) -> m.AnswerReported:
-        """Sends a report, again while no orchestrator replies. A failure becomes the verdict ``unchecked``."""
+        """Sends a report, again while no orchestrator replies or knows the model. A failure becomes the verdict ``unchecked``."""
         limits, loop = self._client.limits, asyncio.get_running_loop()
         end = loop.time() + limits.client_patience_s
         while True:
             try:
-                return await self._client.expect(report, m.AnswerReported)
+                return await self._client.expect(report, m.AnswerReported, prefer=self._replicas.orchestrator)
             except DCNRError as error:
                 if isinstance(error, ProtocolError):  # The signature is wrong.
                     self._replicas.reject(replica)

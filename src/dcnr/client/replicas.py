@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -35,9 +35,11 @@ class InferenceRequests(Protocol):
 
     def verify_signature(self, key: bytes, signature: bytes, data: bytes) -> bool: ...
 
-    async def expect(self, message: m.Message, kind: type[Reply]) -> Reply: ...
+    async def expect(self, message: m.Message, kind: type[Reply], prefer: str = "") -> Reply: ...
 
-    def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]: ...
+    def stream(
+        self, message: m.Message, watched: bool = False, on_begin: Callable[[str], None] | None = None
+    ) -> AsyncGenerator[m.Message]: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +108,8 @@ class ReplicaTracker:
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
         self.last_reason = ""
         """The newest :attr:`reason` since a replica was ready. It stays while a PNode tries to load the model again."""
+        self.orchestrator = ""
+        """Address of the orchestrator that has named the replicas, and so audits their responses."""
         self.updated_at = 0.0
         """Event loop time of the orchestrator's newest update."""
         self.moved_at = 0.0
@@ -206,7 +210,8 @@ class ReplicaTracker:
         pause_s = limits.redial_first_s
         while True:
             try:
-                async with aclosing(self._client.stream(self._request, watched=True)) as stream:
+                stream = self._client.stream(self._request, watched=True, on_begin=self._subscribed)
+                async with aclosing(stream):
                     async for update in stream:
                         assert isinstance(update, m.Replicas)
                         pause_s = limits.redial_first_s
@@ -219,6 +224,9 @@ class ReplicaTracker:
                 return
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, limits.redial_most_s)
+
+    def _subscribed(self, address: str) -> None:
+        self.orchestrator = address
 
     def _apply(self, update: m.Replicas) -> None:
         self.updated_at, known = asyncio.get_running_loop().time(), self._progress()

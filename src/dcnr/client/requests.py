@@ -82,17 +82,19 @@ class Requests:
     async def close(self) -> None:
         await self._orchestrators.close()
 
-    async def expect(self, message: m.Message, kind: type[Reply]) -> Reply:
+    async def expect(self, message: m.Message, kind: type[Reply], prefer: str = "") -> Reply:
         """Sends a request, and returns its reply of type ``kind``: see :meth:`OrchestratorPool.expect`."""
-        return await self._orchestrators.expect(message, kind)
+        return await self._orchestrators.expect(message, kind, prefer)
 
     async def document(self, message: m.Message) -> dict[str, Any]:
         """Sends a request whose reply is a JSON object, and returns that."""
         return dict(json.loads((await self.expect(message, m.Document)).json))
 
-    def stream(self, message: m.Message, watched: bool = False) -> AsyncGenerator[m.Message]:
+    def stream(
+        self, message: m.Message, watched: bool = False, on_begin: Callable[[str], None] | None = None
+    ) -> AsyncGenerator[m.Message]:
         """Sends a request, and streams its replies: see :meth:`OrchestratorPool.stream`."""
-        return self._orchestrators.stream(message, watched)
+        return self._orchestrators.stream(message, watched, on_begin)
 
     # --- queries -------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from dcnr.errors import ProtocolError, UsageError
+from dcnr.errors import ProtocolError, Unavailable, UsageError
 from dcnr.flow import Asked, Flow
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256, sha256_of
 from dcnr.membership.identity import peer_of
@@ -89,15 +89,18 @@ class ResponseAudits:
     # --- clients --------------------------------------------------------------------------------------------
 
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
-        """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong."""
+        """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong, and
+        :class:`Unavailable` for an unknown model, because after a restart the report may arrive before the client's subscription."""
         if message.ballot and not is_vote_number(message.ballot):
             raise UsageError(f"ballot: expected the number of a vote, found {message.ballot!r:.40}")
         report = sha256_of(message.receipt.body), message.reporter
         if not self._knows(report):
             response = await self._verified(message.receipt)
             model = self._queue.models.get(response.model)
-            if model is None or response.audit or not response.tokens:
-                return m.AnswerReported(result=UNCHECKED, reason="it is no response of a model that is served here")
+            if model is None:
+                raise Unavailable("it is no response of a model that is served here")
+            if response.audit or not response.tokens:
+                return m.AnswerReported(result=UNCHECKED, reason="it is not the receipt of a response")
             if all(map(self._auditors.is_trusted, response.hosts)):
                 return m.AnswerReported(result=CHECKED)
             if not self._knows(report):  # The verification may have waited for the store.
