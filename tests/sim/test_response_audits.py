@@ -341,13 +341,25 @@ def test_required_audits_come_first_but_no_member_starves_the_others(monkeypatch
     flood = [village.report(village.response(), required=True, wait=True, reporter="greedy") for _ in range(15)]
     village.report(drawn := village.response(), reporter="modest")
     village.report(awaited := village.response(), required=True, reporter="patient")
-    assert [reply.reason for replies in flood for reply in replies] == [audit_queue.FULL] * 2
+    assert village.nodes()[village.replica.peer].responses_reported == 1 + 17 - 2, "two find the queue full"
     assert awaited.to_bytes() in audited_next(2)
     assert drawn.to_bytes() not in audited_next(2)
     village.run_for(VERDICT_POLL_S)
-    assert flood[10] == [m.AnswerReported(result="pending")]
+    assert flood[10] == flood[-1] == [m.AnswerReported(result="pending")]
     assert drawn.to_bytes() in audited_next(2)
     assert sum(not one.urgent for _, _, one in village.sent if isinstance(one, m.AuditAnswer)) == 2
+
+
+def test_a_required_audit_waits_for_room_in_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    village = Village([SMALL], [WHOLE], max_response_audits=1)
+    with monkeypatch.context() as busy:
+        busy.setattr(audit_queue, "BATCH_AUDITS", 0)
+        village.report(village.response(), required=True)
+        replies = village.report(second := village.response(), required=True, wait=True)
+        village.run_till(lambda: bool(replies))
+    assert replies[0].result == "pending"
+    assert village.verdict(second, required=True).result == "checked"
+    assert village.nodes()[village.replica.peer].responses_reported == 2
 
 
 def test_a_liars_own_reports_neither_end_its_probation_nor_cancel_an_audit() -> None:

@@ -22,7 +22,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.audit_queue import AuditQueue, Priority, QueuedAudit
+from dcnr.orchestrator.inference.audit_queue import FULL, AuditQueue, Priority, QueuedAudit
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -184,10 +184,19 @@ class ResponseAudits:
             pinned.append(weights.step)
             reason = await self._ask_auditors(audit)
             pinned.remove(weights.step)
+            if reason == FULL and audit.queued.priority is Priority.REQUIRED:
+                self._defer(audit)
+                return
         self._announce(audit, CHECKED if finding.verdict == PASSED else UNCHECKED, reason)
         await self._conclude(audit, reason)
         del self._running[audit.report]
         self._effects.after(_VERDICT_TTL_S, partial(self._verdicts.__delitem__, audit.report))
+
+    def _defer(self, audit: _Audit) -> None:
+        """Forgets a required audit for which the queue has no room. Its client holds the tokens back, and its next poll reports it anew."""
+        nodes = self._effects.nodes
+        del self._running[audit.report]
+        nodes.responses_reported -= Counter(audit.finding.response.hosts)
 
     async def _ask_auditors(self, audit: _Audit) -> str:
         """Asks one auditor after another until they decide. Returns why the last one has given no result, or ''."""
