@@ -10,7 +10,7 @@ from dcnr.client import receipts
 from dcnr.client.connect import AsyncClient
 from dcnr.completions.ports import Prompt
 from dcnr.completions.text_stream import CompletionParams, complete
-from dcnr.errors import NotOwner, Unavailable, Unreachable
+from dcnr.errors import NotOwner, Unavailable, Unreachable, UsageError
 from dcnr.gateway.ballots import answer_pair
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
@@ -210,6 +210,25 @@ async def test_if_nothing_can_check_a_trusted_replica_answers_or_the_request_fai
     assert len(alone.questions) == (0 if unaudited else 1)
     async with beside.opened() as answers:
         assert {chunk.peer for chunk in await ask(answers, validate=True) if chunk.tokens} == {BUSY.peer}
+
+
+@pytest.mark.parametrize("after", [0, 4])
+async def test_a_request_that_an_untrusted_replica_calls_invalid_is_answered_elsewhere(after):
+    network = Audited(FIRST, BUSY, lie={"tokens": (91,)})
+    network.breaks[FIRST.peer] = [(after, UsageError("a pretext"))]
+    async with network.opened() as answers:
+        assert tokens(await ask(answers, validate=True)) == honest()
+
+
+@pytest.mark.parametrize("replicas", [(FIRST,), (FIRST, SECOND), (FIRST, BUSY)])
+async def test_an_invalid_request_fails_if_no_other_replica_accepts_it_and_delays_no_later_one(replicas):
+    network = Audited(*replicas)
+    network.breaks = {one.peer: [(0, UsageError("the grammar is invalid"))] for one in replicas}
+    async with network.opened() as answers:
+        with pytest.raises(UsageError, match="the grammar is invalid"):
+            await ask(answers)
+        assert len(network.questions) == len(replicas)
+        assert not answers._failures
 
 
 async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_others():

@@ -11,7 +11,7 @@ import heapq
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
-from typing import Self
+from typing import NamedTuple, Self
 
 from dcnr.client.receipts import ReceiptReports, ReplicaResponse
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
@@ -242,7 +242,9 @@ class Answers:
         completion.finish = ""
         error = Unavailable(f"the response of an untrusted replica was {check.result}: {check.reason}")
         self._record_failure(replica, completion, error, response.asked_at)
-        if response.receipt and check.result != WRONG:
+        if check.result == WRONG:
+            completion.rejection = None
+        elif response.receipt:
             completion.unchecked[identity(replica)] = check.reason or check.result
             # The audit may have been dropped because the replica is being replaced.
             await self._replicas.changed(self._client.limits.heartbeat_interval_s)
@@ -277,6 +279,11 @@ class Answers:
             self._record_failure(replica, completion, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
         except (Unavailable, Refused, ProtocolError) as error:
             self._record_failure(replica, completion, error, asked_at)
+        except DCNRError as error:
+            if not replica.audited or completion.rejection is not None:
+                raise
+            # A liar may blame the request. There is no backoff, with which an invalid request would stall those of others.
+            completion.rejection, completion.lost = _Rejection(identity(replica), error), error
         finally:
             routed.end(loop.time())
 
@@ -322,6 +329,10 @@ class Answers:
             self._router.retain(self._replicas.ready)
             known = (*self._replicas.ready, *self._replicas.loading)
             allowed = [one for one in known if not self._obstacle(one, completion)]
+            if rejection := completion.rejection:
+                allowed = [one for one in allowed if identity(one) != rejection.replica and one.state == "ready"]
+                if not allowed:
+                    raise rejection.error
             if known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
                 raise Unavailable(
                     f"only untrusted PNodes serve {self._target!r} now, and {self._obstacle(known[0], completion)}"
@@ -398,6 +409,13 @@ class Answers:
             self._replicas.avoid(replica.peer)
 
 
+class _Rejection(NamedTuple):
+    """An untrusted replica's claim that a request is invalid, which counts if another replica repeats it, or if there is none."""
+
+    replica: tuple[PeerId, str]
+    error: DCNRError
+
+
 @dataclass(slots=True, kw_only=True)
 class _Completion:
     """The state of one request and its completion so far, which survives a failover."""
@@ -411,6 +429,7 @@ class _Completion:
     end_detector: EndDetector | None
     unchecked: dict[tuple[PeerId, str], str] = field(default_factory=dict)
     """For each replica whose tokens could not be validated, the reason."""
+    rejection: _Rejection | None = None
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)
