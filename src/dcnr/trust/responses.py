@@ -37,7 +37,7 @@ def served_id(
     return sha256_of(json_bytes([*parts, source] if source else parts))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class ResponseReceipt:
     """A replica's statement that it sampled ``tokens`` after ``prompt`` with these weights and settings."""
 
@@ -111,6 +111,10 @@ class ResponseReceipt:
         )
 
     def to_bytes(self) -> bytes:
+        return self._serialized
+
+    @cached_property
+    def _serialized(self) -> bytes:
         # ``asdict`` would copy each token, for each streamed signature.
         values = field_values(self, optional=("stages", "cuts"))
         values["sampling"] = field_values(self.sampling)
