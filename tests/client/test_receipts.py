@@ -164,6 +164,14 @@ async def test_without_validation_the_verdict_follows_the_tokens(lie, most, resu
         assert (check.result, len(network.signed)) == (result, 1)
 
 
+async def test_no_check_stays_pending_after_its_client_is_closed():
+    network = Audited(FIRST)
+    network.verdict = m.AnswerReported(result=PENDING)
+    async with network.opened() as answers:
+        check = (await ask(answers))[0].check
+    assert check.result == UNCHECKED
+
+
 @pytest.mark.parametrize("first", [FIRST, OLD])
 @pytest.mark.parametrize("rule", [False, True])
 async def test_a_wrong_response_is_never_released_and_waits_for_another_replica(rule, first):

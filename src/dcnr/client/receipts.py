@@ -74,12 +74,15 @@ class ReceiptReports:
     def __init__(self, client: InferenceRequests, replicas: ReplicaTracker) -> None:
         self._client, self._replicas = client, replicas
         self._deliveries: set[asyncio.Task[m.AnswerReported]] = set()
-        self._polls: set[asyncio.Task[None]] = set()
+        self._polls: dict[asyncio.Task[None], Check] = {}
 
     async def close(self) -> None:
         """Waits briefly until the receipts are delivered, but for no verdict."""
         if self._deliveries:
             await asyncio.wait(self._deliveries, timeout=self._client.limits.dial_timeout_s)
+        for check in self._polls.values():
+            if check.result == PENDING:
+                check.result, check.reason = UNCHECKED, "the connection to the orchestrator was closed before its verdict"
         for task in (*self._deliveries, *self._polls):
             task.cancel()
 
@@ -111,8 +114,8 @@ class ReceiptReports:
             check.result, check.reason = reply.result, reply.reason
 
         poll = asyncio.create_task(follow(), name="response verdict")
-        self._polls.add(poll)
-        poll.add_done_callback(self._polls.discard)
+        self._polls[poll] = check
+        poll.add_done_callback(self._polls.pop)
         return poll
 
     def _deliver(self, replica: m.Replica, report: m.ReportAnswer) -> asyncio.Task[m.AnswerReported]:
