@@ -9,6 +9,7 @@ from dcnr.devtools.sim.releases import a_release
 from dcnr.devtools.sim.run import dataset
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
+from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.placement.search import solve
 from dcnr.planning.candidates import usable
@@ -30,7 +31,7 @@ TIGHT = NEEDS.fixed + NEEDS.least + 4000
 class Club(Stage):
     """A subscriber of the last orchestrator keeps a release loaded on the first PNode. A session begins after 20 s."""
 
-    def __init__(self, *sizes, orchestrators=1, preemptible=True, **recipe):
+    def __init__(self, *sizes, orchestrators=1, preemptible=True, certified=None, **recipe):
         recipe = Recipe(steps=12, batch_size=2, microbatches=2, **recipe)
         super().__init__(
             pnodes=len(sizes),
@@ -39,6 +40,7 @@ class Club(Stage):
             client_at_s=20.0,
             compute_s=0.5,
             orchestrators=orchestrators,
+            certified=certified,
             graph=mlp(4, [256], 4),
         )
         self.world.planner = solve
@@ -77,6 +79,18 @@ def test_a_kept_model_yields_to_a_contributor_and_does_not_evict_it():
     club.run_to_end()
     assert club.changes() == ["added", "ended"]
     club.run_till(lambda: is_ready(club.told))
+
+
+@pytest.mark.parametrize("trusted_bytes", [TIGHT, TIGHT - 6000], ids=["replica", "auditor"])
+def test_no_auditor_of_a_kept_model_takes_the_memory_that_training_needs(trusted_bytes):
+    club = Club(trusted_bytes, 3 * TIGHT, certified=1, gradient_bits=8)
+    trusted, untrusted = club.pnodes
+    assert [bool(one.model.audits) for one in trusted.servings.values()] == [trusted_bytes < TIGHT]
+    club.kill(untrusted)  # It comes back as one that serves, but cannot train this model.
+    untrusted.capabilities = replace(untrusted.capabilities, numeric_class=INT8_CLASS, contributing_class="")
+    club.start(untrusted)
+    club.run_to_end()
+    assert club.client.ended == "finished"
 
 
 def test_a_kept_model_stays_beside_training_that_has_room():

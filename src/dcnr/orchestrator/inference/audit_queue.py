@@ -193,7 +193,7 @@ class AuditQueue:
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
             model.served = self._served.get(id)
-            model.refresh()
+            model.refresh(has_audits=model in audited)
             if model.served is not None or model in audited:
                 model.needed_at = effects.now
             elif effects.now - model.needed_at > effects.limits.response_finish_s and not model.leases:
@@ -298,5 +298,6 @@ class AuditQueue:
             elif loaded := [node for node in able if model.state_on(node, needs)]:
                 model.keep(loaded[0].descriptor.peer)
             else:
-                self._load(model, (node for node in able if node.descriptor.peer not in claimed), needs)
+                taken = {*claimed, *served.yielded}
+                self._load(model, (node for node in able if node.descriptor.peer not in taken), needs)
         return reason

@@ -208,14 +208,19 @@ class AuditorSet:
         if self.leases.pop(peer, None) is not None:
             self.effects.send(peer, m.EndServing(serving=auditor_id(self.weights.id)))
 
-    def refresh(self) -> None:
-        """Renews the leases, and ends those that are lost, have failed or have not been needed for a while."""
-        now, limits = self.effects.now, self.effects.limits
+    def reserved_bytes(self) -> dict[PeerId, int]:
+        """The memory of each streaming auditor."""
+        return {peer: lease.state.reserved_bytes for peer, lease in self.leases.items() if lease.state}
+
+    def refresh(self, *, has_audits: bool) -> None:
+        """Renews the leases, and ends those that are lost, have failed, have not been needed for a while, or are in the way."""
+        now, limits, served = self.effects.now, self.effects.limits, self.served
         self._failed = {peer: failure for peer, failure in self._failed.items() if failure[0] > now}
         for peer, lease in list(self.leases.items()):
             node = self.effects.nodes.usable(peer)
-            unneeded = now - lease.needed_at > limits.serving_ttl_s or (self.served and self.served.making_room)
-            if node is None or not node.available or unneeded:
+            unneeded = now - lease.needed_at > limits.serving_ttl_s
+            yields = served is not None and (served.making_room or (peer in served.yielded and not has_audits))
+            if node is None or not node.available or unneeded or yields:
                 self.end(peer)
                 continue
             state = lease.state_on(node)

@@ -233,13 +233,15 @@ class ServedModels:
         return [served for served in self._served.values() if served not in used]
 
     def kept(self) -> Counter[PeerId]:
-        """The bytes that yield to other work on each PNode: those of splits for speed and of idle replica sets, spares first."""
+        """The bytes that yield to other work on each PNode: those of splits for speed, and of idle replica sets with their auditors, spares first."""
         kept, nodes, idle = Counter[PeerId](), self._effects.nodes, self._idle()
         for served in self._served.values():
             for replica in reversed(served.offered if served in idle else served.speed_split.offered()):
                 for host in replica.hosts:
                     if state := replica.state_on(nodes[host]):
                         kept[host] += state.reserved_bytes
+            if served in idle and (auditors := self.audits.models.get(served.weights.id)):
+                kept.update(auditors.reserved_bytes())
         return kept
 
     async def make_room(self, session: SessionId, problem: Problem) -> bool:

@@ -75,7 +75,7 @@ class ReplicaSet:
     """Number of replicas that batch jobs have asked for, whatever the load is."""
     _claimed: Collection[PeerId] = ()
     """PNodes whose memory other work needs, which get no stage of a split for speed."""
-    _yielded: Collection[PeerId] = ()
+    yielded: Collection[PeerId] = ()
     """PNodes whose memory this model version leaves to other work."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which a replica failed: the end of their backoff, and the reason."""
@@ -158,9 +158,9 @@ class ReplicaSet:
 
     def yield_memory(self, peers: Collection[PeerId], *, idle: bool) -> None:
         """Keeps the split for speed off these PNodes until the next call, and all replicas if the model is ``idle``."""
-        self._claimed, self._yielded = peers, peers if idle else ()
+        self._claimed, self.yielded = peers, peers if idle else ()
         for peer, replica in list(self.replicas.items()):
-            if any(host in self._yielded for host in replica.hosts):
+            if any(host in self.yielded for host in replica.hosts):
                 self._dismiss(peer, _YIELDED)
 
     def release(self) -> None:
@@ -377,7 +377,7 @@ class ReplicaSet:
     def recent_failures(self) -> dict[PeerId, str]:
         """The failure reasons of the PNodes that are still in their backoff, or whose memory was yielded."""
         self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
-        return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(self._yielded, _YIELDED)
+        return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(self.yielded, _YIELDED)
 
     def load_another(self, suitable: Collection[PeerId]) -> bool:
         """Adds a replica for an audit on one of these PNodes, if possible. It is ended later like any other that is not needed."""
