@@ -270,6 +270,17 @@ def test_a_restarted_orchestrator_lets_a_report_be_repeated_until_it_knows_the_m
     assert village.verdict(lie).result == "wrong"
 
 
+def test_an_auditor_makes_room_for_a_whole_replica_on_its_own_pnode() -> None:
+    village = Village([memory(SERVED, "int8", LIMITS).fixed + 60 * MIB], [WHOLE])
+    trusted, untrusted = village.pnodes
+    (served,) = village.orchestrator.machine._models._served.values()
+    served.reject(trusted.peer, "its replica has failed", LIMITS.serving_retry_s)
+    village.run_for(5.0)
+    assert (village.auditors(), [one.peer for one in village.told[-1].replicas]) == ([trusted], [untrusted.peer])
+    village.run_for(LIMITS.serving_retry_s + 2 * LIMITS.rebalance_every_s)
+    assert (village.auditors(), [one.peer for one in village.told[-1].replicas]) == ([], [trusted.peer])
+
+
 def test_an_interim_report_excludes_a_liar_but_counts_as_no_response() -> None:
     village = Village([SMALL], [WHOLE])
     village.report(village.response(village.hosts[0]), interim=True)

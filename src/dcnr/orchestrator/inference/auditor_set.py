@@ -182,6 +182,8 @@ class AuditorSet:
     def load(self, node: Node, needs: AuditNeeds) -> bool:
         """Has a PNode without an :meth:`obstacle` load the model. ``False`` = it cannot yet, because other processes have the memory."""
         peer, now = node.descriptor.peer, self.effects.now
+        if self.served is not None and self.served.making_room:
+            return False
         if self.served is not None and self._fits_replica(node, needs):
             loads = self.served.load_another([peer])
         elif loads := self.missing_bytes(node, needs) <= 0:

@@ -86,7 +86,7 @@ class ReplicaSet:
     _compared_at: Instant = Instant(0.0)
     _search_at: Instant = Instant(0.0)
     _made_room_at: float = -math.inf
-    """The last time at which a split with untrusted stages was ended for a trusted replica."""
+    """The last time at which an untrusted replica was ended for a trusted one."""
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
@@ -336,7 +336,7 @@ class ReplicaSet:
         elif longer := self._longer(ready[longest].context):
             self._add(longer)
         elif not trusted:
-            self._add_trusted_split(signing)
+            self._move_to_trusted()
         elif not signing and (split := self._untrusted.faster(rivals, {*omitted, *self._avoided, *self._claimed})):
             self._add(split)
         elif spare is None:
@@ -347,19 +347,26 @@ class ReplicaSet:
             if isinstance(candidate, Node):
                 self._add(candidate)
 
-    def _add_trusted_split(self, signing: Replica | None) -> None:
-        """Splits a model that only untrusted PNodes serve between trusted ones. An idle ``signing`` split makes room for that."""
+    def _move_to_trusted(self) -> None:
+        """Splits a model that only untrusted PNodes serve between trusted ones. If those only suffice with the memory of the model's
+        auditors and stages, its single idle replica ends to make room."""
         layout, need, effects = self.weights.layout, self.weights.need, self.effects
         if split := divide(layout, need, effects, stage_rooms(need, effects, self._omitted())):
             self._add(split)
-        elif signing and not signing.load and len(self.replicas) == 1:
-            free = stage_rooms(need, effects, self.recent_failures(), [signing.serving, auditor_id(need.serving)])
-            # An attempt fails if another orchestrator leases the auditor too.
-            if effects.now - self._made_room_at > effects.limits.serving_renewal_s and divide(
-                layout, need, effects, free
-            ):
-                self._made_room_at = effects.now
-                self._dismiss(signing.peer, "trusted PNodes suffice now")
+            return
+        replica, *others = self.replicas.values()
+        # An attempt fails if another orchestrator leases the auditor too.
+        if others or replica.load or effects.now - self._made_room_at <= effects.limits.serving_renewal_s:
+            return
+        omitted = {*self.recent_failures(), *self._avoided}
+        free = stage_rooms(need, effects, omitted, [replica.serving, auditor_id(need.serving)])
+        before, whole_bytes = (
+            stage_rooms(need, effects, omitted),
+            need.size_bytes - effects.limits.serving_overhead_bytes,
+        )
+        if any(before[peer] < whole_bytes <= free[peer] for peer in free) or divide(layout, need, effects, free):
+            self._made_room_at = effects.now
+            self._dismiss(replica.peer, "trusted PNodes suffice now")
 
     def _omitted(self) -> set[PeerId]:
         """The PNodes that get no stage of a further split."""
