@@ -21,7 +21,7 @@ from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
-from dcnr.orchestrator.inference import audit_queue, models
+from dcnr.orchestrator.inference import audit_queue, class_mismatches, models
 from dcnr.orchestrator.inference.auditor_set import AuditorSet
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.people.votes import Votes
@@ -250,6 +250,17 @@ def test_a_pnode_of_another_serving_class_is_shown_as_unaudited_until_another_ca
         [village.pnodes[2].peer],
         "",
     )
+
+
+@pytest.mark.trial
+def test_honest_pnodes_of_another_serving_class_go_on_serving_and_only_a_few_are_tried() -> None:
+    village = Village([SMALL], [WHOLE] * (class_mismatches.MISMATCHES_MOST + 1))
+    village.change_heartbeats(village.pnodes[0], lambda states: (replace(one, serving_class="new") for one in states))
+    updates_before = len(village.told) - 1
+    village.run_for(20.0)
+    assert all(any(one.state == "ready" for one in update.replicas) for update in village.told[updates_before:])
+    assert village.lines.count("orchestrator tells: replica_added") == class_mismatches.MISMATCHES_MOST
+    assert "has the serving class new" in village.told[-1].unaudited
 
 
 def test_a_response_stays_pending_until_a_late_auditor_finds_it_wrong() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from dcnr.ids import PeerId
@@ -12,9 +12,10 @@ from dcnr.membership.roster import Node
 from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.inference_memory import InferenceMemory, kv_capacity
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.class_mismatches import ClassMismatches
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica
-from dcnr.orchestrator.inference.replica_placement import choose_pnode, room_on, unfit
+from dcnr.orchestrator.inference.replica_placement import room_on, unfit
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import AUDITOR_PREFIX, auditor_id
@@ -23,8 +24,6 @@ from dcnr.trust.responses import ResponseReceipt
 
 _FREE_PER_BATCH_BYTE = 4
 """Beyond its minimum, an auditor takes a quarter of its PNode's free memory."""
-_REJECTED_S = 600.0
-"""Time for which a model is not served by a PNode that was replaced because of its serving class."""
 _MIB = 2**20
 _OBSTACLES_SHOWN = 3
 
@@ -72,6 +71,7 @@ class AuditorSet:
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
+    _mismatches: ClassMismatches = field(default_factory=ClassMismatches)
 
     def state_on(self, node: Node, needs: AuditNeeds) -> m.ServingState | None:
         """The state of the process with which a PNode would audit: its streaming auditor, or else its whole replica; ``None`` = neither."""
@@ -121,29 +121,15 @@ class AuditorSet:
         return "; ".join(f"trusted PNode {peer[:12]} {obstacle}" for peer, obstacle in obstacles[:_OBSTACLES_SHOWN])
 
     def replace_other_classes(self, replica: Replica, trusted: Iterable[Node], needs: AuditNeeds) -> None:
-        """Ends a replica with an untrusted host whose serving class no trusted auditor has, if another PNode can take that host's place.
-        The class is only the host's claim, with which a liar would avoid all audits."""
-        effects, need, served, classes = self.effects, self.weights.need, self.served, set()
-        assert served is not None
+        """Has other PNodes take the place of a replica's hosts whose serving class no loaded auditor has."""
+        assert self.served is not None
+        classes = set()
         for node in trusted:
             if (state := self.state_on(node, needs)) is not None and state.serving_class:
                 classes.add(state.serving_class)
                 self.keep(node.descriptor.peer)
-        for host in replica.hosts:
-            state = replica.state_on(effects.nodes[host])
-            if (
-                not classes
-                or effects.nodes[host].operator
-                or not state
-                or state.state != "ready"
-                or state.serving_class in classes
-            ):
-                continue
-            taken = {*replica.hosts, *served.recent_failures()}
-            smaller = replace(need, size_bytes=min(need.size_bytes, state.reserved_bytes))
-            if isinstance(choose_pnode(smaller, effects, taken, {}, trusted=False), Node):
-                served.reject(host, "no trusted PNode has its serving class", _REJECTED_S)
-                return
+        if classes:
+            self._mismatches.resolve(self.served, replica, classes)
 
     # --- memory ---------------------------------------------------------------------------------------------
 

@@ -387,7 +387,7 @@ class ReplicaSet:
         return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(self.yielded, _YIELDED)
 
     def load_another(self, suitable: Collection[PeerId]) -> bool:
-        """Adds a replica for an audit on one of these PNodes, if possible. It is ended later like any other that is not needed."""
+        """Adds a replica on one of these PNodes, if possible, to audit or as a substitute. It is ended later like any other that is not needed."""
         without = {*self.replicas, *(peer for peer in self.effects.nodes if peer not in suitable)}
         candidate = choose_pnode(self.weights.need, self.effects, without, {}, trusted=False)
         if isinstance(candidate, Node):
