@@ -13,7 +13,6 @@ from dcnr.model.analysis import analyse
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import AUDITOR_PREFIX
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS
 from dcnr.trust.stages import REFUSED, Pipeline, layout_digest
 from tests.orchestrator.test_replicas import LIMITS, Bench
@@ -40,8 +39,7 @@ class Club(Bench):
         """Reconciles. An auditor takes 400 MiB, and stages take nothing."""
         for node in self.effects.nodes.values():
             node.servings = tuple(
-                replace(state, reserved_bytes=400 << 20 if state.serving.startswith(AUDITOR_PREFIX) else 0)
-                for state in node.servings
+                replace(state, reserved_bytes=400 << 20 if state.is_auditor else 0) for state in node.servings
             )
             node.foreign_bytes = sum(state.reserved_bytes for state in node.servings)
         super().look()

@@ -29,6 +29,7 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import VERDICT_POLL_S
 from dcnr.session.log import signed_to_json
 from dcnr.session.release import weights_key
+from dcnr.training.dataset import TokenizerRef
 from dcnr.training.recipe import FEATURES, STREAMED_AUDITS, Recipe
 from dcnr.trust import stages
 from dcnr.trust.evidence import open_sealed
@@ -236,6 +237,23 @@ def test_a_receipt_that_no_auditor_would_recompute_is_wrong(change: dict[str, An
     assert {village.verdict(replace(village.response(), **change)).result for _ in range(2)} == {"wrong"}
     assert sum("/distrusted/" in key for key in village.world.store.objects) == 1
     assert village.excluded() == {village.replica.peer: "distrusted"}
+
+
+def test_nobody_is_distrusted_for_either_vocabulary_of_a_session_whose_dataset_was_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    village = Village([SMALL], [WHOLE])
+    served = village.orchestrator.machine._models
+    (before,) = served._served.values()
+    served.gone(*served._subscriptions["words", ""].followers)
+
+    async def resolve(*_: Any) -> Any:
+        return replace(before.weights, tokenizer=TokenizerRef(kind="file", sha256="2" * 64, vocab=90))
+
+    monkeypatch.setattr(served, "_resolve", resolve)
+    village.follow("words")
+    verdicts = [village.verdict(replace(village.response(), vocabulary=size)).result for size in (0, 90)]
+    assert (verdicts, village.excluded()) == (["unchecked", "checked"], {})
 
 
 @pytest.mark.trial

@@ -26,7 +26,6 @@ NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
 UNTRUSTED_SPLIT_GAIN = 1.5
 """Measured speedup over trusted replicas with which a split with untrusted stages is kept, and gets requests."""
-AUDITOR_PREFIX = AUDIT
 
 CHECKED = "checked"
 """Verdict on a response that a trusted PNode has recomputed with the same result, or that only trusted PNodes have computed."""
@@ -42,7 +41,7 @@ VERDICT_POLL_S = 5.0
 
 def auditor_id(model: str) -> str:
     """The id under which a PNode reports its streaming auditor of the model with this served id."""
-    return AUDITOR_PREFIX + model
+    return AUDIT + model
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,7 +17,6 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import AUDITOR_PREFIX
 from dcnr.training.recipe import STREAMED_AUDITS
 
 BATCH_AUDITS = 16
@@ -192,7 +191,7 @@ class AuditQueue:
         for id, served in self._served.items():
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
-            model.served = self._served.get(id)
+            model.follow(self._served.get(id))
             model.refresh(has_audits=model in audited)
             if model.served is not None or model in audited:
                 model.needed_at = effects.now
@@ -262,7 +261,7 @@ class AuditQueue:
 
     def _is_busy(self, node: Node) -> bool:
         """Whether a PNode trains, or has people's requests. Those of a split replica are only reported by its first stage."""
-        own = (state.open + state.waiting for state in node.servings if not state.serving.startswith(AUDITOR_PREFIX))
+        own = (state.open + state.waiting for state in node.servings if not state.is_auditor)
         replicas = (replica for served in self._served.values() for replica in served.offered)
         return node.trains or any(own) or any(node.descriptor.peer in each.hosts and each.load for each in replicas)
 

@@ -18,7 +18,7 @@ from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.replica_placement import room_on, unfit
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import AUDITOR_PREFIX, auditor_id
+from dcnr.protocol.inference import auditor_id
 from dcnr.training.recipe import MIN_TOKENS, STREAMED_AUDITS
 from dcnr.trust.responses import ResponseReceipt
 
@@ -69,9 +69,19 @@ class AuditorSet:
     grown_at: Instant = Instant(0.0)
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
+    former_vocabulary: int | None = None
+    """The vocabulary with which this version was served before it changed. Replicas that still run sign that one."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
     _mismatches: ClassMismatches = field(default_factory=ClassMismatches)
+
+    def follow(self, served: ReplicaSet | None) -> None:
+        """Takes the version's current replica set. Auditors start again if that samples from another vocabulary."""
+        self.served = served
+        if served is not None and served.weights.vocabulary != self.weights.vocabulary:
+            self.former_vocabulary, self.weights = self.weights.vocabulary, served.weights
+            for peer in list(self.leases):
+                self.end(peer)
 
     def state_on(self, node: Node, needs: AuditNeeds) -> m.ServingState | None:
         """The state of the process with which a PNode would audit: its streaming auditor, or else its whole replica; ``None`` = neither."""
@@ -105,7 +115,7 @@ class AuditorSet:
             return "is too old to audit a model that it does not serve, upgrade it"
         if peer in self._failed:
             return f"could not load its auditor: {self._failed[peer][1]}"
-        auditors_bytes = sum(one.reserved_bytes for one in node.servings if one.serving.startswith(AUDITOR_PREFIX))
+        auditors_bytes = sum(one.reserved_bytes for one in node.servings if one.is_auditor)
         return self._memory_advice(node, needs) if self.missing_bytes(node, needs) > auditors_bytes else ""
 
     def why_not(self, nodes: Iterable[Node], needs: AuditNeeds) -> str:

@@ -103,6 +103,8 @@ class ResponseAudits:
                 return m.AnswerReported(result=UNCHECKED, reason="it is not the receipt of a response")
             if all(map(self._auditors.is_trusted, response.hosts)):
                 return m.AnswerReported(result=CHECKED)
+            if response.vocabulary == model.former_vocabulary:
+                return m.AnswerReported(result=UNCHECKED, reason="the model's vocabulary has changed meanwhile")
             if not self._knows(report):  # The verification may have waited for the store.
                 self._start(response, message, model)
         if report in self._verdicts:

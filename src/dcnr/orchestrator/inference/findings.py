@@ -59,7 +59,7 @@ class Finding:
     @property
     def evader(self) -> PeerId:
         """The PNode that has signed what no auditor would recompute: another vocabulary than the model's, or a token beyond it; or ''."""
-        if self.response.vocabulary != (0 if self.weights.tokenizer is None else self.weights.tokenizer.vocab):
+        if self.response.vocabulary != self.weights.vocabulary:
             return self.response.peer
         return PeerId("") if self._can_sample(self.response) else self.response.hosts[-1]
 

@@ -54,6 +54,11 @@ class ModelVersion:
             self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.source.id
         )
 
+    @property
+    def vocabulary(self) -> int:
+        """Number of token ids that replicas may sample; 0 = all. For a session, it can change when the dataset is deleted."""
+        return 0 if self.tokenizer is None else self.tokenizer.vocab
+
     @cached_property
     def states(self) -> dict[VNodeId, Sha256]:
         return {vnode: state.sha256 for vnode, state in self.manifest.states.items()}

@@ -122,7 +122,7 @@ class Replica:
                 ),
                 precision=weights.precision,
                 time_to_live_s=effects.limits.serving_ttl_s,
-                vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
+                vocabulary=weights.vocabulary,
                 tokenizer="" if weights.tokenizer is None else weights.tokenizer.sha256,
                 name=weights.name,
                 parts=self.parts,
@@ -155,7 +155,7 @@ def new_replica(weights: ModelVersion, candidate: Node | Split) -> Replica:
         pipeline = Pipeline(
             model=weights.id,
             nonce=serving,
-            vocabulary=0 if weights.tokenizer is None else weights.tokenizer.vocab,
+            vocabulary=weights.vocabulary,
             hosts=tuple(hosts),
             ends=tuple(accumulate(len(part.vnodes) for part in parts)),
             layout=layout_digest(weights.layout.vnodes),
