@@ -251,3 +251,19 @@ def test_an_auditor_fits_where_a_replica_does_not_and_leaves_a_large_pnode_its_m
     assert describe_replica(states(large)["audit-one"]) == "preparing to audit the responses of 'tiny'"
     large.do(replace(READY, serving="audit-one", open=1), Pause(on=True))
     assert large.take(StopServing) == [StopServing(serving="audit-one", patience_s=0.0)]
+
+
+def test_an_idle_auditor_grows_into_the_memory_of_a_replica_that_has_ended():
+    definition = canonical_json(llama(layers=24, dim=2048, heads=32, vocab=49152, context=131072).definition())
+    replica = replace(MODEL, definition=definition, precision="int8", time_to_live_s=1e6)
+    lab = Lab(memory_bytes=4 << 30).link()
+    lab.deliver(replica)
+    lab.deliver(replace(replica, serving="audit-two", audits="two"))
+    lab.do(READY, replace(READY, serving="audit-two"))
+    before = states(lab)["audit-two"].context
+    lab.wait(LIMITS.kv_cache_restore_s)
+    assert not lab.take(StopServing)
+    lab.deliver(m.EndServing(serving="one"))
+    lab.do(Served(serving="one", state="ended"))
+    assert [stop.serving for stop in lab.take(StopServing)] == ["one", "audit-two"]
+    assert states(lab)["audit-two"].context > before

@@ -54,7 +54,7 @@ class _Reservation:
     context: int = 0
     """Longest sequence for which the process has memory, in tokens."""
     shrunk: bool = False
-    """Whether training or an adapter had some of the memory when the KV cache was sized."""
+    """Whether training or an adapter had some of the memory when the KV cache was sized. An auditor always counts as shrunk."""
 
     def usable_bytes(self, free_bytes: int) -> int:
         """The free memory by which the process is sized. Beyond its minimum, an auditor takes half of what a replica would."""
@@ -196,7 +196,7 @@ class LocalReplicas:
                 continue
             free_bytes = memory.reserved_bytes + self._hosts.free_bytes()
             if memory.needs.cache_bytes(memory.usable_bytes(free_bytes)) > _LEAST_GROWTH * memory.cache_bytes:
-                memory.shrunk = False
+                memory.shrunk = bool(memory.message.audits)
                 self._resize(memory, free_bytes)
 
     def _resize(self, memory: _Reservation, free_bytes: int) -> None:
@@ -353,7 +353,7 @@ class LocalReplicas:
         if is_new:
             headroom = hosts.headroom_bytes() if hosts.trains_int8() else 0
             self._reserve(memory, max(free - own_bytes - headroom, least))
-            memory.shrunk = self._training and not model.message.parts
+            memory.shrunk = bool(model.message.audits) or (self._training and not model.message.parts)
         elif own_bytes:
             self._shrink(memory, own_bytes - free)
         model.memory, model.adapter_bytes = memory, own_bytes
