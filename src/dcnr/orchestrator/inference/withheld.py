@@ -51,7 +51,8 @@ def renew_distrust(effects: Effects, distrust: Distrust, keys: Iterable[str]) ->
     if findings := list(filter(None, map(_parse, keys))):
         distrust.take(keys)
     for _, peer, response in findings:
-        if effects.nodes.distrusted_s(peer) < effects.limits.quarantine_first_s / 2:
+        expiring = effects.nodes.distrusted_s(peer) < effects.limits.quarantine_first_s / 2
+        if expiring and not distrust.is_cleared(peer, response):  # The listing may be older than the withdrawal.
             effects.flows.start(distrust.begin(peer, response))
     distrust.ledger_read(keys)
 

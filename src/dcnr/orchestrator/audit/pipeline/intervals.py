@@ -68,7 +68,7 @@ class Intervals:
         self._waiting: deque[Interval] = deque()
         self._snapshots = 0
         self.backlog: list[Audit] = []
-        """Idle audits of step ranges whose drawn audits are over, oldest first. Hosts still keep their states and tensors."""
+        """Idle audits of the hosts that the draws have not selected, oldest first. Hosts still keep their states and tensors."""
         self.current: Interval | None = None
         """The range of steps whose audits are running now, or whose receipts are being stored for them."""
         self.ended = False
