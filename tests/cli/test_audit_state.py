@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import nullcontext
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +23,7 @@ def nodes(monkeypatch):
     for number, state in enumerate(("ready", "ready", "loading", "failed"), 1):
         crowd.servings[number] = (m.ServingState(serving=auditor_id("id"), state=state, name="small"),)
     status, nodes = asyncio.run(crowd.status()), asyncio.run(crowd.nodes())
+    status = replace(status, split_warnings=(f"The split has failed because of {nodes[3].descriptor.peer[:12]}",))
     net = SimpleNamespace(status=lambda: status, nodes=lambda: nodes, sessions=tuple)
     for command in ("status", "nodes"):
         monkeypatch.setattr(f"dcnr.cli.{command}.open_client", lambda _: nullcontext(net))
@@ -32,6 +34,7 @@ def test_status_names_the_auditors_and_the_models_without_one():
     shown = dcnr("status")
     assert "machine-1, machine-2\n" in shown.stdout
     assert "responses of 'big': add a trusted PNode" in shown.stderr
+    assert "has failed because of machine-3" in shown.stderr
     assert json.loads(dcnr("status", "--json").stdout)["unaudited"] == [
         {"name": "big", "reason": "add a trusted PNode"}
     ]

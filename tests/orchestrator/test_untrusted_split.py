@@ -142,6 +142,18 @@ def test_without_a_spare_the_same_pnodes_try_again_apart_if_possible(names: str,
     assert ({"b", "c"} in map(set, pairwise(hosts * 2))) == neighbors
 
 
+def test_the_status_names_the_suspects_of_a_failed_split_until_a_spare_replaces_one() -> None:
+    club = Club("abc")
+    assert club.models.split_warnings() == ()
+    club.fail("c", REFUSED)
+    club.wait(LIMITS.stage_silence_s, club.load)
+    (warning,) = club.models.split_warnings()
+    assert "one of the PNodes c, b. Nobody is accused: add a PNode" in warning
+    club.join("d", memory_bytes=THIRD << 20)
+    club.fail("c", REFUSED)
+    assert club.models.split_warnings() == ()
+
+
 def test_a_stage_that_never_finishes_loading_is_replaced() -> None:
     club = Club("abcd")
     for progress in (0.1, 0.2, 0.201):
@@ -157,6 +169,7 @@ def test_a_first_stage_that_ignores_clients_is_replaced_if_there_is_a_spare(name
     club.wait(2.0)
     club.follow(2, avoid=("a",))
     assert club.hosts() == [[first, "b", "c"]]
+    assert ["first stage, PNode a" in warning for warning in club.models.split_warnings()] == [True] * (first == "a")
 
 
 @pytest.mark.parametrize(("tokens_per_s", "stays"), [(9.0, True), (1.0, False)])

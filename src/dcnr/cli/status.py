@@ -34,7 +34,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         nodes = net.nodes()
     names = Names(nodes, ids=Verbose.on)
     warnings = [*standbys.warnings(now), *_pnode_warnings(nodes)]
-    warnings += [printable(names.in_text(model.warning)) for model in now.unaudited]
+    warnings += [printable(names.in_text(warning)) for warning in now.serving_warnings]
     auditors = [
         info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
     ]

@@ -46,7 +46,10 @@ class ReplicaResponse:
         if chunk.logprobs and tuple(one.token for one in chunk.logprobs) != chunk.tokens:
             raise self._violation("has sent the logprobs of other tokens")
         if request.signed:
-            self.receipt = streamed_receipt(request, self.replica, tokens, chunk.signature, verify)
+            try:
+                self.receipt = streamed_receipt(request, self.replica, tokens, chunk.signature, verify)
+            except ProtocolError as error:  # A first stage has verified the others' statements, so it is at fault.
+                raise self._violation(f"has sent tokens without valid signatures: {error}") from error
         self.tokens = tokens
 
     def accept_finish(self, last: m.Answered) -> None:

@@ -500,4 +500,5 @@ class OrchestratorMachine:
             features=tuple(FEATURES),
             unaudited=self._models.unaudited(),
             splits=self._models.comparisons(),
+            split_warnings=self._models.split_warnings(),
         )

@@ -178,3 +178,9 @@ class Status(Message):
     """At a standby that does not reach the store: that store with its addresses, as a phrase that follows "waits for" in messages."""
     splits: tuple[SplitComparison, ...] = ()
     unaudited: tuple[UnauditedModel, ...] = ()
+    split_warnings: tuple[str, ...] = ()
+    """For each model whose split with untrusted stages keeps failing: the suspects, and what would help."""
+
+    @property
+    def serving_warnings(self) -> tuple[str, ...]:
+        return *(model.warning for model in self.unaudited), *self.split_warnings

@@ -128,7 +128,7 @@ class DashboardState:
                 yield f"{name} {'has failed' if info.state == 'failed' else 'is suspended'}: {info.reason}"
             elif run.ongoing and run.full:
                 yield f"The checkpoints of {name} wait for space: {run.full}"
-        yield from (model.warning for model in status.unaudited)
+        yield from status.serving_warnings
         if not any(one["state"] in PRESENT for one in machines.values()):
             yield "No machine takes work: `dcnr join` or `dcnr pnode` adds one."
 

@@ -170,6 +170,9 @@ class ServedModels:
         by_name = {name: m.UnauditedModel(name=name, reason=reason) for name, reason in reasons if reason}
         return tuple(by_name.values())
 
+    def split_warnings(self) -> tuple[str, ...]:
+        return tuple(filter(None, (served.split_warning for served in self._served.values())))
+
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
             self._served[weights.id] = ReplicaSet(

@@ -140,6 +140,18 @@ class ReplicaSet:
         return not self.replicas and self.effects.now - self._made_room_at < self.effects.limits.stage_silence_s
 
     @property
+    def split_warning(self) -> str:
+        """The operator's warning if a split with untrusted stages fails, and no spare PNode can replace a suspect; or ''."""
+        replicas = self.replicas.values()
+        if suspects := self._untrusted.irreplaceable_suspects(replicas):
+            problem = f"has failed because of one of the PNodes {', '.join(peer[:12] for peer in suspects)}"
+        elif replicas and all(one.pipeline and one.peer in self._avoided for one in replicas):
+            problem = f"gives a client no valid responses from its first stage, PNode {next(iter(self.replicas))[:12]}"
+        else:
+            return ""
+        return f"The split of {self.weights.name!r} {problem}. Nobody is accused: add a PNode that can take a stage."
+
+    @property
     def _context(self) -> int:
         """The longest context of any replica; 0 = there is none."""
         return max((replica.context for replica in self.replicas.values()), default=0)

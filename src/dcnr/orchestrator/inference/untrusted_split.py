@@ -27,6 +27,8 @@ _FAILURES_MOST: Final = 32
 _SEARCHED_SUSPECTS: Final = 8
 _MEMORY_S: Final = 3600.0
 """Time for which a failed pipeline counts against its suspects, and a disappointing one against the forecasts."""
+_WARNING_S: Final = 600.0
+"""Time for which the status names the suspects of a failed pipeline that has no substitute."""
 _FEATURES: Final = frozenset({SIGNED_TOKENS, GGUF_FORMAT.feature})
 """The features of a signing stage. Only the native kernels give an auditor's bits on every machine."""
 
@@ -99,6 +101,14 @@ class UntrustedSplits:
             return True
         self._boasted_until = self._effects.now + _MEMORY_S
         return False
+
+    def irreplaceable_suspects(self, replicas: Collection[Replica]) -> tuple[PeerId, ...]:
+        """The suspects of the last pipeline that has recently failed for an unproven reason, unless one of them is replaced or gone."""
+        effects = self._effects
+        recent = (group for at, group in reversed(self._failures) if effects.now - at < _WARNING_S and len(group) > 1)
+        suspects = next(recent, ())
+        replaced = any(not replica.hosts.keys() >= set(suspects) for replica in replicas)
+        return suspects if not replaced and all(map(effects.nodes.usable, suspects)) else ()
 
     def _groups(self) -> list[tuple[PeerId, ...]]:
         return [group for at, group in self._failures if self._effects.now - at < _MEMORY_S]
