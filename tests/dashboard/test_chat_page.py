@@ -179,3 +179,9 @@ async def test_an_untrusted_answer_is_unchecked_and_later_checked_or_wrong_with_
         model.check.result = "pending"  # The browser has stored the verdict.
         await page.reload()
         await shows(page, "has got the same result")
+
+        model.says, model.check, model.go_on = "Endless", Check("wrong"), asyncio.Event()
+        await page.get_by_label("Your message").fill("More")
+        await page.keyboard.press("Enter")
+        await page.get_by_role("button", name="Answer again", disabled=False).wait_for()
+        await model.computes(0)

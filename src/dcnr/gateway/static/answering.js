@@ -65,6 +65,7 @@ async function complete(chat, messages, fields, signal, show) {
     for await (const chunk of events(await ask("v1/chat/completions", { body, signal }))) {
       if (chunk.error) throw chunk.error;
       answer = extended(answer, chunk);
+      if (answer.check?.result === "wrong") return answer; // Another machine would only continue the wrong text.
       if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
       finish = chunk.choices[0].finish_reason;
       show(answer);
@@ -96,10 +97,12 @@ export function useAnswering({ chat, chats, save }) {
 
   async function answer(messages, fields) {
     save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED }] });
-    request.current = new AbortController();
+    const controller = new AbortController();
+    request.current = controller;
     const show = (partial) => setWriting({ ...partial, id: chat.id });
     show(EMPTY);
-    const whole = await complete(chat, messages, fields, request.current.signal, show);
+    const whole = await complete(chat, messages, fields, controller.signal, show);
+    controller.abort(); // A wrong answer may still be streaming.
     const kept = newest.current.find((one) => one.id === chat.id); // It may have been deleted or changed meanwhile.
     if (kept) save({ ...kept, messages: [...messages, whole] });
     setWriting(null);
