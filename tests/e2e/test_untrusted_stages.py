@@ -195,3 +195,22 @@ def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community
         f"under the charter's rule, the fourth's lie was answered again. The auditor's PNode took {peak_bytes >> 20} MiB"
     )
     assert peak_bytes < community.auditor_bytes + BESIDE_SERVING
+
+
+@pytest.mark.trial(long=True)
+def test_a_first_stage_that_aborts_its_wrong_responses_is_excluded(community):
+    home = community.home
+    for name in ("one", "two", "three"):
+        community.add(name)
+    community.add("auditor", trusted=True)
+    community.start_gateway()
+    liar, *honest = home.call(stages)
+    community.restart(liar, "--misbehave aborting")
+    home.call(stages)
+    until(lambda: all(node["states"] == ["ready"] for node in home.call(nodes).values()))
+    assert home.call(stages) == [liar, *honest]
+    community.add("spare")
+    home.run("dcnr charter propose --validate-responses")
+    until(lambda: community.gateway.request(community.person, "/api/v1/serving")[1]["validates"])
+    assert community.chat(0)[1] == "checked"
+    assert community.excluded() == {liar}

@@ -187,6 +187,7 @@ def nodes(
         elif info.distrust and not info.excluded:
             until = moment(time.time() + info.distrust_s)
             remark(f"PNode {info.descriptor.peer} gets no inference requests until {until}: {info.distrust}")
+            remark("Evidence needs a second auditor with free memory, and for a ballot also the end of its vote")
 
 
 def _slower_sessions(net: Client, infos: Sequence[NodeInfo]) -> list[str]:

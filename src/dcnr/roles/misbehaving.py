@@ -98,7 +98,8 @@ class LyingServingProcesses(ServingProcesses):
     _responses = 0
 
     async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
-        vocabulary = self._ready(ask.serving).vocabulary
+        replica = self._ready(ask.serving)
+        vocabulary = replica.vocabulary
         self._responses += 1
         aborts, lies = (is_due(self._settings["misbehave"], kind, self._responses) for kind in (ABORTING, RESPONSES))
 
@@ -111,7 +112,7 @@ class LyingServingProcesses(ServingProcesses):
                 answered = Answered.FromString(chunk)
                 if aborts and answered.finish:
                     raise Unavailable("this PNode has broken off its response")
-                if aborts or lies:
+                if (aborts or lies) and not replica.model.pipeline:  # Otherwise its stage lies, before it signs.
                     answered.tokens[:] = [falsified(token) for token in answered.tokens]
                     for scored, token in zip(answered.logprobs, answered.tokens, strict=False):
                         scored.token = token

@@ -123,9 +123,8 @@ class AuditorSet:
         largest_first = sorted(nodes, key=lambda node: -node.capabilities.memory_bytes)
         obstacles = [(node.descriptor.peer, self.obstacle(node, needs)) for node in largest_first]
         if not obstacles:
-            return (
-                f"no trusted PNode is connected: start or certify one with at least {_option(self._least_bytes(needs))}"
-            )
+            least = _option(self._least_bytes(needs))
+            return f"no trusted PNode is connected: start one with at least {least} and an invite from `dcnr invite --trusted`"
         if not all(obstacle for _, obstacle in obstacles):
             return ""
         return "; ".join(f"trusted PNode {peer[:12]} {obstacle}" for peer, obstacle in obstacles[:_OBSTACLES_SHOWN])

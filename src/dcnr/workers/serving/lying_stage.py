@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import count
 
 from dcnr.inference.model_runner import Batch, ModelRunner
-from dcnr.pnode.audit.misbehavior_names import FRAMING, STAGE, is_due
+from dcnr.pnode.audit.misbehavior_names import ABORTING, FRAMING, RESPONSES, STAGE, is_due
 from dcnr.trust.chains import Step
 from dcnr.trust.signatures import Signer, Verify
 from dcnr.trust.stages import Pipeline
@@ -38,14 +38,14 @@ class LyingStage(SigningStage):
         return super()._advance(number, batch, values, envelope, step)
 
     def _compute(self, batch: Batch, values: Activations) -> StageOutput:
-        return self._falsify(STAGE, batch, super()._compute(batch, values))
+        return self._falsify((STAGE, RESPONSES, ABORTING), batch, super()._compute(batch, values))
 
     def _pack(self, number: int, batch: Batch, output: StageOutput) -> bytes:
-        return super()._pack(number, batch, self._falsify(FRAMING, batch, output))
+        return super()._pack(number, batch, self._falsify((FRAMING,), batch, output))
 
-    def _falsify(self, kind: str, batch: Batch, output: StageOutput) -> StageOutput:
+    def _falsify(self, kinds: Sequence[str], batch: Batch, output: StageOutput) -> StageOutput:
         for index, nonce, _ in self._envelope.samples:
-            if not is_due(self._periods, kind, self._numbers[nonce]):
+            if not any(is_due(self._periods, kind, self._numbers[nonce]) for kind in kinds):
                 continue
             if isinstance(output, list):
                 token, logprobs = output[index]
