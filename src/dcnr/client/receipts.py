@@ -85,10 +85,7 @@ class ReceiptReports:
             await asyncio.wait(self._deliveries, timeout=self._client.limits.dial_timeout_s)
         for check in self._polls.values():
             if check.result == PENDING:
-                check.result, check.reason = (
-                    UNCHECKED,
-                    "the connection to the orchestrator was closed before its verdict",
-                )
+                check.result, check.reason = UNCHECKED, "the connection was closed before the verdict"
         for task in (*self._deliveries, *self._polls):
             task.cancel()
 

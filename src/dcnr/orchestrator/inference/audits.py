@@ -186,7 +186,7 @@ class ResponseAudits:
             pinned.append(weights.step)
             reason = await self._ask_auditors(audit)
             pinned.remove(weights.step)
-            if reason == FULL and audit.queued.priority is Priority.REQUIRED:
+            if reason == FULL and audit.queued.priority is Priority.REQUIRED and not finding.results:
                 self._defer(audit)
                 return
         self._announce(audit, CHECKED if finding.verdict == PASSED else UNCHECKED, reason)
