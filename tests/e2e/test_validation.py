@@ -14,6 +14,7 @@ from dcnr.protocol import messages as m
 from dcnr.roles.text_models import UncachedGenerator
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
+from tests.waiting import until
 
 
 async def uncached(address, *, validate):
@@ -46,3 +47,23 @@ def test_without_a_trusted_pnode_text_is_marked_as_unchecked_or_refused(tmp_path
             asyncio.run(uncached(local.address, validate=False))
         net.drain(trusted, on=False)
         assert asyncio.run(uncached(local.address, validate=True)) == expected
+
+
+async def validated_fingerprint(address, model):
+    async with dcnr.AsyncClient(address) as net, net.answers(model) as answers:
+        (chunk,) = [chunk async for chunk in answers.stream((1,), max_tokens=1, validate=True) if chunk.tokens]
+    return chunk.fingerprint
+
+
+@pytest.mark.trial
+def test_a_session_is_served_under_another_id_when_its_vocabulary_changes_with_its_dataset(tmp_path):
+    (tmp_path / "text.txt").write_text("Some words to learn. " * 100)
+    padded = dcnr.templates.gpt(layers=1, dim=32, heads=2, vocab=320, context=16)
+    with LocalNetwork(tmp_path / "network", 1, 1) as local, dcnr.connect(local.address) as net:
+        dataset = net.add_data(tmp_path / "text.txt", tokenizer="bytes")
+        run = net.train(padded, data=dataset, steps=1)
+        run.wait()
+        before = asyncio.run(validated_fingerprint(local.address, run.id))
+        assert asyncio.run(validated_fingerprint(local.address, run.id)) == before
+        net.delete_data(dataset)
+        until(lambda: asyncio.run(validated_fingerprint(local.address, run.id)) != before)

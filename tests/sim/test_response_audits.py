@@ -242,18 +242,23 @@ def test_a_receipt_that_no_auditor_would_recompute_is_wrong(change: dict[str, An
 def test_nobody_is_distrusted_for_either_vocabulary_of_a_session_whose_dataset_was_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    village = Village([SMALL], [WHOLE])
-    served = village.orchestrator.machine._models
+    village = Village([SMALL, SMALL], [WHOLE])
+    served, former = village.orchestrator.machine._models, village.response()
     (before,) = served._served.values()
     served.gone(*served._subscriptions["words", ""].followers)
 
     async def resolve(*_: Any) -> Any:
-        return replace(before.weights, tokenizer=TokenizerRef(kind="file", sha256="2" * 64, vocab=90))
+        tokenizer = TokenizerRef(kind="file", sha256="2" * 64, vocab=90)
+        return replace(before.weights, tokenizer=tokenizer, dataset_deleted=True)
 
     monkeypatch.setattr(served, "_resolve", resolve)
-    village.follow("words")
-    verdicts = [village.verdict(replace(village.response(), vocabulary=size)).result for size in (0, 90)]
-    assert (verdicts, village.excluded()) == (["unchecked", "checked"], {})
+    (village.replica,) = village.follow("words")[-1].replicas
+    verdicts = [village.verdict(each).result for each in (former, replace(village.response(), vocabulary=90))]
+    assert (verdicts, village.excluded()) == (["checked", "checked"], {})
+
+    assert village.verdict(replace(village.response(village.hosts[0]), vocabulary=90)).result == "wrong"
+    village.run_till(lambda: bool(village.evidence()))
+    assert village.evidence()[0].session == before.weights.source.id
 
 
 @pytest.mark.trial

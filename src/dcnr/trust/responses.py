@@ -14,7 +14,7 @@ from functools import cached_property
 from typing import Any
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, Sha256, VNodeId, is_sha256, sha256_of
+from dcnr.ids import PeerId, SessionId, Sha256, VNodeId, is_sha256, sha256_of
 from dcnr.inference_types import Ask, Constraint, Sampling, TokenSignature
 from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
@@ -26,6 +26,8 @@ from dcnr.trust.stages import Pipeline, StageProof
 
 ANSWER = "answer"
 """Signature purpose (domain separator) of a :class:`ResponseReceipt`."""
+WITHOUT_DATASET = " without dataset"
+"""Suffix of the source in :func:`served_id` for a session whose dataset was deleted, because that can change its vocabulary."""
 
 
 def served_id(
@@ -321,6 +323,11 @@ class WrongResponse:
     def others(self) -> tuple[ResponseReceipt, ...]:
         """Parsed receipts of the auditors."""
         return tuple(ResponseReceipt.from_bytes(receipt.body) for receipt in self.auditors)
+
+    @property
+    def session(self) -> SessionId:
+        """The id under which the store has the weights."""
+        return SessionId(self.source.removesuffix(WITHOUT_DATASET))
 
     @property
     def accused(self) -> PeerId:

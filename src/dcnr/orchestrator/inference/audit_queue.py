@@ -191,7 +191,7 @@ class AuditQueue:
         for id, served in self._served.items():
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
-            model.follow(self._served.get(id))
+            model.served = self._served.get(id)
             model.refresh(has_audits=model in audited)
             if model.served is not None or model in audited:
                 model.needed_at = effects.now

@@ -69,19 +69,9 @@ class AuditorSet:
     grown_at: Instant = Instant(0.0)
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
-    former_vocabulary: int | None = None
-    """The vocabulary with which this version was served before it changed. Replicas that still run sign that one."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
     _mismatches: ClassMismatches = field(default_factory=ClassMismatches)
-
-    def follow(self, served: ReplicaSet | None) -> None:
-        """Takes the version's current replica set. Auditors start again if that samples from another vocabulary."""
-        self.served = served
-        if served is not None and served.weights.vocabulary != self.weights.vocabulary:
-            self.former_vocabulary, self.weights = self.weights.vocabulary, served.weights
-            for peer in list(self.leases):
-                self.end(peer)
 
     def state_on(self, node: Node, needs: AuditNeeds) -> m.ServingState | None:
         """The state of the process with which a PNode would audit: its streaming auditor, or else its whole replica; ``None`` = neither."""

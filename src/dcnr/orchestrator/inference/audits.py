@@ -103,8 +103,6 @@ class ResponseAudits:
                 return m.AnswerReported(result=UNCHECKED, reason="it is not the receipt of a response")
             if all(map(self._auditors.is_trusted, response.hosts)):
                 return m.AnswerReported(result=CHECKED)
-            if response.vocabulary == model.former_vocabulary:
-                return m.AnswerReported(result=UNCHECKED, reason="the model's vocabulary has changed meanwhile")
             if not self._knows(report):  # The verification may have waited for the store.
                 self._start(response, message, model)
         if report in self._verdicts:
@@ -335,7 +333,7 @@ class ResponseAudits:
             flops=0,
             result=FAILED,
             auditors=tuple(other.peer for other in evidence.others),
-            evidence=self._auditors.archive.keep_answer(evidence, SessionId(evidence.source), size_bytes),
+            evidence=self._auditors.archive.keep_answer(evidence, evidence.session, size_bytes),
         )
         self._auditors.settle([work])
         return work.evidence

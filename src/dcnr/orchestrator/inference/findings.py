@@ -90,7 +90,7 @@ class Finding:
                     definition=weights.definition,
                     rewrites=weights.source.record.rewrites,
                     precision=weights.precision,
-                    source=weights.source.id,
+                    source=weights.origin,
                     states=weights.states,
                 )
         return None

@@ -22,7 +22,7 @@ from dcnr.orchestrator.inference.splitting import ModelLayout, layout_of
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.release import Release
 from dcnr.training.dataset import TokenizerRef
-from dcnr.trust.responses import served_id
+from dcnr.trust.responses import WITHOUT_DATASET, served_id
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -39,6 +39,8 @@ class ModelVersion:
     """The release with these weights, or from which the session started."""
     released: bool
     """Whether the weights are those of the release, which never change."""
+    dataset_deleted: bool = False
+    """Whether the session's dataset is gone, so that its vocabulary is taken to be that of the model."""
     _precisions: dict[str, ModelVersion] = field(default_factory=dict, init=False)
 
     def in_precision(self, precision: str) -> ModelVersion:
@@ -50,13 +52,16 @@ class ModelVersion:
     @cached_property
     def id(self) -> str:
         """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
-        return served_id(
-            self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.source.id
-        )
+        return served_id(self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.origin)
+
+    @property
+    def origin(self) -> str:
+        """The part of :attr:`id` that determines the tokenizer and the vocabulary."""
+        return self.source.id + WITHOUT_DATASET if self.dataset_deleted else self.source.id
 
     @property
     def vocabulary(self) -> int:
-        """Number of token ids that replicas may sample; 0 = all. For a session, it can change when the dataset is deleted."""
+        """Number of token ids that replicas may sample; 0 = all."""
         return 0 if self.tokenizer is None else self.tokenizer.vocab
 
     @cached_property

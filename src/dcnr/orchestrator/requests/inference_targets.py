@@ -60,13 +60,16 @@ class InferenceTargets:
         if pinned and wanted not in kept:
             raise NotFound(f"session {source.id[:12]} has no checkpoint of step {wanted!r}, only of {', '.join(kept)}")
         step, manifest = kept[wanted] if pinned else readable[-1]
+        tokenizer = await releases.tokenizer(source.record, source.written) if release is None else release.tokenizer
+        from_dataset = release is None and tokenizer is not None
         return ModelVersion(
             effects=self._effects,
             source=source,
             step=step,
             manifest=manifest,
             precision=precision,
-            tokenizer=await releases.tokenizer(source.record, source.written) if release is None else release.tokenizer,
+            tokenizer=tokenizer,
+            dataset_deleted=from_dataset and await self._effects.dataset(source.record.dataset) is None,
             release=release or releases.base(source.record),
             released=release is not None,
         )
