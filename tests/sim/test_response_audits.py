@@ -286,6 +286,18 @@ def test_honest_pnodes_of_another_serving_class_go_on_serving_and_only_a_few_are
     assert "has the serving class new" in village.told[-1].unaudited
 
 
+@pytest.mark.trial
+def test_a_pnode_that_was_replaced_for_its_class_serves_again_when_nothing_else_can() -> None:
+    village = Village([WHOLE], [WHOLE])
+    trusted, untrusted = village.pnodes
+    village.change_heartbeats(trusted, lambda states: (replace(one, serving_class="new", waiting=3) for one in states))
+    village.run_for(2 * LIMITS.stage_silence_s)
+    assert village.lines.count("orchestrator tells: replica_ended") == 1
+    village.kill(trusted)
+    village.run_for(10.0)
+    assert [one.peer for one in village.told[-1].replicas] == [untrusted.peer]
+
+
 def test_a_response_stays_pending_until_a_late_auditor_finds_it_wrong() -> None:
     village = Village([MIB], [WHOLE], auditor_patience_s=60.0)
     replies = village.report(lie := village.response(village.hosts[0]), wait=True)

@@ -79,6 +79,8 @@ class ReplicaSet:
     """PNodes whose memory this model version leaves to other work."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which a replica failed: the end of their backoff, and the reason."""
+    _rejected_at: dict[PeerId, Instant] = field(default_factory=dict)
+    """The PNodes of ``_failed`` that could serve, but were replaced; each with the time of that."""
     _avoided: dict[PeerId, Instant] = field(default_factory=dict)
     """PNodes that did not respond to a client, each with the time until which its replica is not counted as capacity."""
     _needed_at: Instant = Instant(0.0)
@@ -163,7 +165,8 @@ class ReplicaSet:
                 self._avoided[peer] = Instant(self.effects.now + self.effects.limits.serving_retry_s)
 
     def reject(self, host: PeerId, reason: str, for_s: float) -> None:
-        """Ends the replicas on a PNode, and places none there for some time."""
+        """Ends the replicas on a PNode, and places none there for some time, unless no other PNode can serve."""
+        self._rejected_at[host] = self.effects.now
         self._failed[host] = Instant(self.effects.now + for_s), reason
         for peer in [peer for peer, replica in self.replicas.items() if host in replica.hosts]:
             self._dismiss(peer, reason)
@@ -244,11 +247,20 @@ class ReplicaSet:
         self.reason = candidate if isinstance(candidate, str) else ""
         if not isinstance(candidate, str):
             self._add(candidate)
-        elif not self.replicas and self.weights.need.model not in self.former:
-            self._end_orphans()
+        elif not self.replicas:
+            self._readmit_rejected()
+            if self.weights.need.model not in self.former:
+                self._end_orphans()
         # A search looks at every PNode, of which there may be thousands.
         self._search_at = Instant(max(self._search_at, effects.now) + len(effects.nodes) // 100 * 0.1)
         return not isinstance(candidate, str)
+
+    def _readmit_rejected(self) -> None:
+        """Lets the rejected PNodes serve again, except those whose substitutes may still wait for the memory of ending stages."""
+        for peer, rejected_at in list(self._rejected_at.items()):
+            if self.effects.now - rejected_at >= self.effects.limits.stage_silence_s:
+                del self._rejected_at[peer]
+                self._failed.pop(peer, None)
 
     def _end_orphans(self) -> None:
         """Ends the stages that this orchestrator leased before its restart, for their memory. Leases of other orchestrators stay."""
