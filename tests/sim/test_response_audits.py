@@ -327,6 +327,22 @@ def test_an_auditor_makes_room_for_a_whole_replica_on_its_own_pnode() -> None:
     assert (village.auditors(), [one.peer for one in village.told[-1].replicas]) == ([], [trusted.peer])
 
 
+@pytest.mark.trial
+def test_an_auditor_finishes_its_audits_before_it_makes_room() -> None:
+    village = Village([memory(SERVED, "int8", LIMITS).fixed + 60 * MIB], [STAGE, STAGE])
+    (served,) = village.orchestrator.machine._models._served.values()
+    served.reject(village.pnodes[0].peer, "its replica has failed", 20.0)
+    village.run_for(15.0)
+    (village.replica,) = village.told[-1].replicas
+    village.hosts = [village.by_id[peer] for peer in (village.replica.peer, *village.replica.later_stages)]
+    held = village.hold_audits()
+    village.report(response := village.response())
+    village.run_for(2 * LIMITS.rebalance_every_s)
+    village.compute(*held[0])
+    assert village.verdict(response).result == "checked"
+    village.run_till(lambda: [one.audited for one in village.told[-1].replicas] == [False])
+
+
 def test_an_interim_report_excludes_a_liar_but_counts_as_no_response() -> None:
     village = Village([SMALL], [WHOLE])
     village.report(village.response(village.hosts[0]), interim=True)

@@ -151,7 +151,9 @@ class AuditQueue:
             self._watch(audit)
         trusted = self._trusted()
         claimed = self._schedule_waiting(trusted, every_audit=every_audit)
+        due = {each.model for each in self._audits if each.priority is not Priority.OPTIONAL and not each.obstacle}
         for id, served in self._served.items():
+            served.has_due_audits = self.models[id] in due
             served.unaudited = self._prepare(self.models[id], served, trusted, claimed)
         if not self._timer_set and (self._audits or any(model.leases for model in self.models.values())):
             self._timer_set = True

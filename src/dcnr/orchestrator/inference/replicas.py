@@ -69,6 +69,8 @@ class ReplicaSet:
     """The reason why no further replica could be added."""
     unaudited: str = ""
     """Why nothing can audit one of the untrusted replicas, and what would help."""
+    has_due_audits: bool = False
+    """Whether required or drawn audits of responses still need the model's auditors."""
     inherited_load: int = 0
     """Number of requests on the previous model version. This set needs capacity for as many before it takes over."""
     batch_replicas: int = 0
@@ -379,8 +381,10 @@ class ReplicaSet:
             self._add(split)
             return
         replica, *others = self.replicas.values()
+        if others or replica.load or self.has_due_audits:
+            return
         # An attempt fails if another orchestrator leases the auditor too.
-        if others or replica.load or effects.now - self._made_room_at <= effects.limits.serving_renewal_s:
+        if effects.now - self._made_room_at <= effects.limits.serving_renewal_s:
             return
         omitted = {*self.recent_failures(), *self._avoided}
         free = stage_rooms(need, effects, omitted, [replica.serving, auditor_id(need.serving)])
