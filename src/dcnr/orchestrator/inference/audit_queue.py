@@ -125,7 +125,15 @@ class AuditQueue:
         if answered:
             self.reconcile()
 
-    def too_long(self, served: ReplicaSet) -> str:
+    def recent_trouble(self, served: ReplicaSet) -> str:
+        """Why recent responses of a model are not audited although it has an auditor, and what would help; or ''. Any member's reports
+        can cause that, so it only warns operators, and refuses no request."""
+        model = self.models.get(served.weights.id)
+        if model is None or all(replica.trusted(self._effects) for replica in served.offered):
+            return ""
+        return self._too_long(served) or model.refusal_warning
+
+    def _too_long(self, served: ReplicaSet) -> str:
         """Why no PNode can audit a waiting response of a model because of its length, and what would help; or ''."""
         context = max((replica.context for replica in served.offered), default=0)
         stuck = (each for each in self._audits if each.model.served is served and each.obstacle and not each.disputed)

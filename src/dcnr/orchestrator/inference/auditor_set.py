@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -26,6 +27,8 @@ _FREE_PER_BATCH_BYTE = 4
 """Beyond its minimum, an auditor takes a quarter of its PNode's free memory."""
 _MIB = 2**20
 _OBSTACLES_SHOWN = 3
+_REFUSALS_WARNED = 3
+"""Number of audits in a row on which an auditor must have given up for a warning. A single response may be the cause itself."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,9 +72,18 @@ class AuditorSet:
     grown_at: Instant = Instant(0.0)
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
+    refusals: deque[str] = field(default_factory=lambda: deque(maxlen=_REFUSALS_WARNED))
+    """Why the newest audits have got no result from their auditors, since the last one that has."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
     _mismatches: ClassMismatches = field(default_factory=ClassMismatches)
+
+    @property
+    def refusal_warning(self) -> str:
+        """The operator's warning if auditors have loaded the model, but give no results; or ''."""
+        if len(self.refusals) < _REFUSALS_WARNED:
+            return ""
+        return f"the last {_REFUSALS_WARNED} audits have failed ({self.refusals[-1]}): restart that PNode, or add a trusted one"
 
     def state_on(self, node: Node, needs: AuditNeeds) -> m.ServingState | None:
         """The state of the process with which a PNode would audit: its streaming auditor, or else its whole replica; ``None`` = neither."""

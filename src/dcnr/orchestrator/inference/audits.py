@@ -217,8 +217,11 @@ class ResponseAudits:
                 failures[auditor] += 1
                 if failures[auditor] == _ATTEMPTS:
                     queued.excluded.add(auditor)
+                    if not finding.results:
+                        queued.model.refusals.append(queued.refusal)
                 await self._effects.pause(self._effects.limits.resend_after_s)
                 continue
+            queued.model.refusals.clear()
             if not (queued.disputed or audit.interim):
                 self._count(audit, passed=not result.wrong)
             queued.excluded |= {auditor, nodes[auditor].operator} if trusted and result.wrong != auditor else {auditor}

@@ -165,8 +165,10 @@ class ServedModels:
         return tuple(each.served.speed_split.comparison(each.name) for each in self._subscriptions.values())
 
     def unaudited(self) -> tuple[m.UnauditedModel, ...]:
-        """The models with untrusted replicas that nothing can audit, or with a recent response that is too long for that."""
-        reasons = ((each.weights.name, each.unaudited or self.audits.too_long(each)) for each in self._served.values())
+        """The models with untrusted replicas that nothing can audit, or whose recent responses could not be audited."""
+        reasons = (
+            (each.weights.name, each.unaudited or self.audits.recent_trouble(each)) for each in self._served.values()
+        )
         by_name = {name: m.UnauditedModel(name=name, reason=reason) for name, reason in reasons if reason}
         return tuple(by_name.values())
 
