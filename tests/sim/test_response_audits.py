@@ -316,6 +316,17 @@ def test_a_restarted_orchestrator_lets_a_report_be_repeated_until_it_knows_the_m
     assert village.verdict(lie).result == "wrong"
 
 
+def test_steady_reports_do_not_keep_an_orchestrator_auditing_a_model_that_it_no_longer_serves() -> None:
+    """A standby also gets the reports about the store's replicas."""
+    village = Village([SMALL], [WHOLE], response_finish_s=5.0)
+    served = village.orchestrator.machine._models
+    served.gone(*served._subscriptions["words", ""].followers)
+    for _ in range(2):
+        assert village.verdict(village.response()).result == "checked"
+        village.run_for(3.0)
+    assert village.report(village.response())[0].kind == "Unavailable"
+
+
 def test_an_auditor_makes_room_for_a_whole_replica_on_its_own_pnode() -> None:
     village = Village([memory(SERVED, "int8", LIMITS).fixed + 60 * MIB], [WHOLE])
     trusted, untrusted = village.pnodes

@@ -203,9 +203,9 @@ class AuditQueue:
         for id, model in list(self.models.items()):
             model.served = self._served.get(id)
             model.refresh(has_audits=model in audited)
-            if model.served is not None or model in audited:
-                model.needed_at = effects.now
-            elif effects.now - model.needed_at > effects.limits.response_finish_s and not model.leases:
+            if model.served is not None:
+                model.served_at = effects.now
+            elif not (model.takes_reports or model in audited or model.leases):
                 del self.models[id]
 
     def _rank(self, audit: QueuedAudit) -> tuple[Priority, int]:

@@ -67,8 +67,8 @@ class AuditorSet:
     effects: Effects
     weights: ModelVersion
     served: ReplicaSet | None = None
-    needed_at: Instant = Instant(0.0)
-    """The last time at which the model version was served, or had an audit."""
+    served_at: Instant = Instant(0.0)
+    """The last time at which this orchestrator had a replica set of the model version."""
     grown_at: Instant = Instant(0.0)
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
@@ -77,6 +77,11 @@ class AuditorSet:
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
     _mismatches: ClassMismatches = field(default_factory=ClassMismatches)
+
+    @property
+    def takes_reports(self) -> bool:
+        """Whether a replica that this orchestrator has named may still finish a response."""
+        return self.served is not None or self.effects.now - self.served_at <= self.effects.limits.response_finish_s
 
     @property
     def refusal_warning(self) -> str:

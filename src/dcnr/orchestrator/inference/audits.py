@@ -97,7 +97,7 @@ class ResponseAudits:
         if not self._knows(report):
             response = await self._verified(message.receipt)
             model = self._queue.models.get(response.model)
-            if model is None:
+            if model is None or not model.takes_reports:
                 raise Unavailable("it is no response of a model that is served here")
             if response.audit or not response.tokens:
                 return m.AnswerReported(result=UNCHECKED, reason="it is not the receipt of a response")
