@@ -210,7 +210,8 @@ async def test_only_keepalives_come_until_the_verdict(meanwhile):
     ],
 )
 async def test_if_nothing_can_check_a_trusted_replica_answers_or_the_request_fails(unaudited, verdict, why):
-    alone, beside = Audited(FIRST, unaudited=unaudited), Audited(FIRST, BUSY, unaudited=unaudited)
+    first = replace(FIRST, unaudited=unaudited)
+    alone, beside = Audited(first, unaudited=unaudited), Audited(first, BUSY, unaudited=unaudited)
     alone.verdict = beside.verdict = verdict
     async with alone.opened() as answers:
         with pytest.raises(Unavailable, match=f"cannot be validated: {why}"):
@@ -239,10 +240,17 @@ async def test_an_invalid_request_fails_if_no_other_replica_accepts_it_and_delay
         assert not answers._failures
 
 
-async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_others():
-    network = Audited(replace(FIRST, serving_class="own", waiting=1), SECOND, unaudited="none has the class own")
+@pytest.mark.parametrize("state", ["ready", "loading"])
+async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_others(state):
+    odd = replace(FIRST, serving_class="own", unaudited="none has the class own")
+    network = Audited(odd, replace(SECOND, state=state), unaudited=odd.unaudited)
     async with network.opened() as answers:
-        assert tokens(await ask(answers, validate=True)) == honest()
+        await answers.model()
+        asking = asyncio.create_task(ask(answers, validate=True))
+        await news()
+        network.tell(odd, SECOND)
+        assert tokens(await asking) == honest()
+    assert len(network.questions) == 1
 
 
 async def test_wrong_responses_at_once_do_not_make_a_first_stage_count_as_unreachable():

@@ -369,9 +369,7 @@ class Answers:
             return ""
         if completion.trusted_only:
             return "they must not read this request. Ask again when a trusted one has loaded the model, or ask without documents"
-        # ``unaudited`` may be about another kind of replica, such as one that claims its own serving class.
-        kinds = {(one.serving_class, bool(one.pipeline)) for one in self._replicas.ready if one.audited}
-        why = completion.unchecked.get(identity(replica), "" if len(kinds) > 1 else self._replicas.unaudited)
+        why = completion.unchecked.get(identity(replica), replica.unaudited)
         return f"their response cannot be validated: {why}" if completion.validate and why else ""
 
     def _backoff_until(self, replica: m.Replica) -> float:

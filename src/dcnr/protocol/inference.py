@@ -142,6 +142,8 @@ class Replica(Message):
     """The PNodes of the pipeline stages after the first. Replicas on the same PNode compete for its cores."""
     pipeline: bytes = b""
     """The :attr:`ServeModel.pipeline` of a split replica with an untrusted stage."""
+    unaudited: str = ""
+    """Why nothing can audit this untrusted replica, and what would help; '' = something can."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -162,7 +162,7 @@ class AuditQueue:
         due = {each.model for each in self._audits if each.priority is not Priority.OPTIONAL and not each.obstacle}
         for id, served in self._served.items():
             served.has_due_audits = self.models[id] in due
-            served.unaudited = self._prepare(self.models[id], served, trusted, claimed)
+            self._prepare(self.models[id], served, trusted, claimed)
         if not self._timer_set and (self._audits or any(model.leases for model in self.models.values())):
             self._timer_set = True
             effects.after(effects.limits.heartbeat_interval_s, self._tick)
@@ -292,21 +292,20 @@ class AuditQueue:
 
     def _prepare(
         self, model: AuditorSet, served: ReplicaSet, trusted: Sequence[Node], claimed: Collection[PeerId]
-    ) -> str:
-        """Keeps an auditor loaded for each untrusted replica. Returns why one of them has none, or ''."""
-        reason = ""
+    ) -> None:
+        """Keeps an auditor loaded for each untrusted replica, or records why it has none."""
         for replica in served.offered:
+            replica.unaudited = ""
             if replica.trusted(self._effects):
                 continue
             serving_class = replica.state.serving_class if replica.state and replica.ready else None
             needs = AuditNeeds(split=bool(replica.parts), serving_class=serving_class)
             able = self._able(model, trusted, needs)
             if not able:
-                reason = model.why_not(trusted, needs)
+                replica.unaudited = model.why_not(trusted, needs)
                 model.replace_other_classes(replica, trusted, needs)
             elif loaded := [node for node in able if model.state_on(node, needs)]:
                 model.keep(loaded[0].descriptor.peer)
             else:
                 taken = {*claimed, *served.yielded}
                 self._load(model, (node for node in able if node.descriptor.peer not in taken), needs)
-        return reason

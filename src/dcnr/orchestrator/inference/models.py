@@ -390,6 +390,7 @@ class ServedModels:
             prefill_tokens=0 if state is None else state.prefill_tokens,
             later_stages=tuple(replica.hosts)[1:],
             pipeline=replica.pipeline,
+            unaudited=replica.unaudited,
         )
 
 
@@ -405,5 +406,5 @@ def _for_older_client(update: m.Replicas) -> m.Replicas:
 def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change every subscriber must hear of. Loads change all the time, and only matter for routing."""
     progress = int(20 * replica.progress)
-    abilities = replica.serving_class, replica.context, replica.audited
+    abilities = replica.serving_class, replica.context, replica.audited, replica.unaudited
     return replica.serving, replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0

@@ -43,6 +43,8 @@ class Replica:
     """Time of the last ``ServeModel`` message, which renews the replica's lease."""
     state: m.ServingState | None = None
     """The replica's state from the newest heartbeat: that of the first stage, or of a stage that is not ready."""
+    unaudited: str = ""
+    """Why nothing can audit this untrusted replica, and what would help."""
     were_ready: set[PeerId] = field(default_factory=set)
     """The hosts that have reported their stage as ready. From then on, another stage's data can make it fail."""
     _loaded: dict[PeerId, tuple[int, Instant]] = field(default_factory=dict)

@@ -67,8 +67,6 @@ class ReplicaSet:
     _untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
-    unaudited: str = ""
-    """Why nothing can audit one of the untrusted replicas, and what would help."""
     has_due_audits: bool = False
     """Whether required or drawn audits of responses still need the model's auditors."""
     inherited_load: int = 0
@@ -132,6 +130,11 @@ class ReplicaSet:
     def offered(self) -> list[Replica]:
         """The replicas that clients are told of."""
         return [*self.replicas.values(), *self.speed_split.offered()]
+
+    @property
+    def unaudited(self) -> str:
+        """Why nothing can audit one of the untrusted replicas, and what would help; or ''."""
+        return next((replica.unaudited for replica in self.offered if replica.unaudited), "")
 
     @property
     def failing(self) -> bool:

@@ -2044,7 +2044,7 @@ class FollowReplicas(_message.Message):
     def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ..., validates: bool = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages", "pipeline")
+    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages", "pipeline", "unaudited")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -2063,6 +2063,7 @@ class Replica(_message.Message):
     PREFILL_TOKENS_FIELD_NUMBER: _ClassVar[int]
     LATER_STAGES_FIELD_NUMBER: _ClassVar[int]
     PIPELINE_FIELD_NUMBER: _ClassVar[int]
+    UNAUDITED_FIELD_NUMBER: _ClassVar[int]
     serving: str
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -2081,7 +2082,8 @@ class Replica(_message.Message):
     prefill_tokens: int
     later_stages: _containers.RepeatedScalarFieldContainer[str]
     pipeline: bytes
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ...) -> None: ...
+    unaudited: str
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ...) -> None: ...
 
 class Replicas(_message.Message):
     __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate")
