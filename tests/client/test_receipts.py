@@ -240,6 +240,38 @@ async def test_an_invalid_request_fails_if_no_other_replica_accepts_it_and_delay
         assert not answers._failures
 
 
+async def test_a_disproved_rejection_does_not_end_a_request_that_waits_for_a_spare():
+    network = Audited(FIRST, BUSY)
+    network.breaks = {FIRST.peer: [(0, UsageError("a pretext"))], BUSY.peer: [(3, Unreachable("it is lost"))]}
+    async with network.opened() as answers:
+        stream = answers.stream(PROMPT, max_tokens=8, seed=3)
+        chunks = [await anext(stream) for _ in range(3)]
+        network.tell(FIRST, replica("spare", state="loading"))
+        await news()
+        wait_for_change = answers.replicas.changed
+
+        async def load_spare(within_s):
+            network.tell(FIRST, replica("spare"))
+            await wait_for_change(within_s)
+
+        answers.replicas.changed = load_spare
+        assert tokens(chunks + [chunk async for chunk in stream]) == honest()
+
+
+@pytest.mark.parametrize("serves_others", [False, True])
+async def test_a_replica_that_calls_every_request_invalid_is_reported(serves_others):
+    network = Audited(FIRST)
+    async with network.opened() as answers:
+        for _ in range(3):
+            network.breaks[FIRST.peer] = [(0, UsageError("a pretext"))]
+            with pytest.raises(UsageError):
+                await ask(answers)
+            if serves_others:
+                await ask(answers)
+        await news()
+    assert any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas)) != serves_others
+
+
 @pytest.mark.parametrize("state", ["ready", "loading"])
 async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_others(state):
     odd = replace(FIRST, serving_class="own", unaudited="none has the class own")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
@@ -30,6 +31,8 @@ _LONG_TOKENS = 512
 """Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
+_REJECTIONS = 3
+"""Number of requests in a row that an untrusted replica may call invalid before the orchestrator is asked for another one."""
 _KEEPALIVE = TokenChunk(fingerprint="")
 
 
@@ -85,6 +88,8 @@ class Answers:
         self._replicas = ReplicaTracker(client, target, precision, replicas)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}
         """Backoff state of each model replica that has failed this client's requests, by PNode and weights."""
+        self._rejections = Counter[PeerId]()
+        """Number of requests that each untrusted PNode has called invalid since it has finished one."""
         self._router = Router()
         self._failover = _FailoverQueue()
         self._reports = ReceiptReports(client, self._replicas)
@@ -259,6 +264,8 @@ class Answers:
             async with aclosing(self._verified_chunks(response)) as chunks:
                 async for chunk in chunks:
                     self._failures.pop(identity(replica), None)
+                    if chunk.finish:
+                        del self._rejections[replica.peer]
                     completion.heard_at = loop.time()
                     routed.received(chunk.tokens, completion.heard_at)
                     new = completion.append(chunk)
@@ -282,8 +289,7 @@ class Answers:
         except DCNRError as error:
             if not replica.audited or completion.rejection is not None:
                 raise
-            # A liar may blame the request. There is no backoff, with which an invalid request would stall those of others.
-            completion.rejection, completion.lost = _Rejection(identity(replica), error), error
+            self._record_rejection(replica, completion, error)
         finally:
             routed.end(loop.time())
 
@@ -330,10 +336,11 @@ class Answers:
             known = (*self._replicas.ready, *self._replicas.loading)
             allowed = [one for one in known if not self._obstacle(one, completion)]
             if rejection := completion.rejection:
-                allowed = [one for one in allowed if identity(one) != rejection.replica and one.state == "ready"]
-                if not allowed:
+                allowed = [one for one in allowed if identity(one) != rejection.replica]
+                disproved = len(completion.given) > rejection.after_tokens
+                if not disproved and not any(one.state == "ready" for one in allowed):
                     raise rejection.error
-            if known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
+            elif known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
                 raise Unavailable(
                     f"only untrusted PNodes serve {self._target!r} now, and {self._obstacle(known[0], completion)}"
                 )
@@ -386,6 +393,14 @@ class Answers:
             return min(fitting, key=self._router.open_requests)
         return self._router.choose(fitting, request, now, self._replicas.updated_at)
 
+    def _record_rejection(self, replica: m.Replica, completion: _Completion, error: DCNRError) -> None:
+        """Notes that an untrusted replica blames the request. It gets no backoff, with which an invalid request would stall those of others."""
+        completion.rejection, completion.lost = _Rejection(identity(replica), error, len(completion.given)), error
+        self._rejections[replica.peer] += 1
+        if self._rejections[replica.peer] >= _REJECTIONS:
+            del self._rejections[replica.peer]
+            self._replicas.avoid(replica.peer)
+
     def _record_failure(self, replica: m.Replica, completion: _Completion, error: DCNRError, asked_at: float) -> None:
         """Backs off from a replica. Repeated failures are reported: the orchestrator cannot see that this client does not reach a PNode."""
         limits, now = self._client.limits, asyncio.get_running_loop().time()
@@ -412,6 +427,8 @@ class _Rejection(NamedTuple):
 
     replica: tuple[PeerId, str]
     error: DCNRError
+    after_tokens: int
+    """The length of the completion at the time of the claim. Another replica disproves it with one more token."""
 
 
 @dataclass(slots=True, kw_only=True)
