@@ -143,6 +143,16 @@ async def test_a_long_response_is_reported_while_it_runs(monkeypatch):
     assert network.signed == [honest(1), honest(4), honest(8)]
 
 
+@pytest.mark.parametrize(("lie", "result"), [({}, PENDING), ({"tokens": (91,)}, WRONG)])
+async def test_the_audit_of_a_beginning_can_only_mark_a_response_as_wrong(lie, result, monkeypatch):
+    monkeypatch.setattr(receipts, "_INTERIM_TOKENS", 4)
+    network = Audited(FIRST, lie=lie)
+    async with network.opened() as answers, aclosing(answers.stream(PROMPT, max_tokens=8, seed=3)) as stream:
+        chunks = [await anext(stream) for _ in range(5)]
+        await news()
+        assert chunks[0].check.result == result
+
+
 async def test_a_response_fails_over_if_a_later_stage_is_distrusted():
     network = Audited(split := replace(FIRST, later_stages=("middle",)), BUSY)
     async with network.opened() as answers, aclosing(answers.stream(PROMPT, max_tokens=8)) as stream:

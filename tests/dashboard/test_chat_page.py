@@ -185,3 +185,12 @@ async def test_an_untrusted_answer_is_unchecked_and_later_checked_or_wrong_with_
         await page.keyboard.press("Enter")
         await page.get_by_role("button", name="Answer again", disabled=False).wait_for()
         await model.computes(0)
+
+        model.check = Check("pending")
+        await page.get_by_role("button", name="Answer again").click()
+        await shows(page, "Not checked yet.", "Stop")
+        model.check.result = "wrong"  # No further chunk arrives.
+        await page.get_by_role("button", name="Answer again", disabled=False).wait_for()
+        await model.computes(0)
+        actions = page.locator(".message.assistant").last.locator(".actions button")
+        assert await actions.all_inner_texts() == ["Write a better one", "Copy"]

@@ -10,7 +10,7 @@ from dcnr.completions.outputs import Check
 from dcnr.errors import DCNRError, ProtocolError, Unavailable
 from dcnr.inference_types import LENGTH, STOP
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import PENDING, UNCHECKED
+from dcnr.protocol.inference import PENDING, UNCHECKED, WRONG
 from dcnr.trust.responses import ResponseReceipt, streamed_receipt
 from dcnr.trust.signatures import Verify
 
@@ -94,7 +94,7 @@ class ReceiptReports:
         due_tokens = _INTERIM_TOKENS * _INTERIM_FACTOR**response.interim_reports
         if response.receipt is not None and len(response.tokens) >= due_tokens:
             response.interim_reports += 1
-            self._deliver(response.replica, m.ReportAnswer(receipt=response.receipt, ballot=ballot, interim=True))
+            self._follow(response, m.ReportAnswer(receipt=response.receipt, ballot=ballot, interim=True))
 
     def report(self, response: ReplicaResponse, *, required: bool, ballot: str) -> asyncio.Task[None] | None:
         """Reports a response that has ended. Returns the task that ends with its verdict; ``None`` = it stays unchecked."""
@@ -102,10 +102,19 @@ class ReceiptReports:
         if response.receipt is None:
             check.result, check.reason = UNCHECKED, "its PNode has not signed it"
             return None
-        report = m.ReportAnswer(receipt=response.receipt, required=required, ballot=ballot)
-        delivery = self._deliver(response.replica, report)
-        if not required and len(self._polls) >= _FOLLOWED_MOST:
-            check.result, check.reason = UNCHECKED, "too many responses wait for their audits"
+        return self._follow(response, m.ReportAnswer(receipt=response.receipt, required=required, ballot=ballot))
+
+    def _follow(self, response: ReplicaResponse, report: m.ReportAnswer) -> asyncio.Task[None] | None:
+        """Sends a report, and starts the task that waits for its verdict, unless too many do."""
+        check, delivery = response.check, self._deliver(response.replica, report)
+
+        def conclude(result: str, reason: str) -> None:
+            # A wrong beginning makes the whole response wrong, but a right one says nothing about the rest.
+            if result == WRONG or (check.result == PENDING and not report.interim):
+                check.result, check.reason = result, reason
+
+        if not report.required and len(self._polls) >= _FOLLOWED_MOST:
+            conclude(UNCHECKED, "too many responses wait for their audits")
             return None
 
         async def follow() -> None:
@@ -114,7 +123,7 @@ class ReceiptReports:
                 reply = await self._send(response.replica, replace(report, wait=True))
                 if not reply.result:
                     reply = m.AnswerReported(result=UNCHECKED, reason="the orchestrator is too old to tell: upgrade it")
-            check.result, check.reason = reply.result, reply.reason
+            conclude(reply.result, reply.reason)
 
         poll = asyncio.create_task(follow(), name="response verdict")
         self._polls[poll] = check

@@ -1,5 +1,6 @@
 // Gets the model's answer in a conversation: searches the documents, streams the completion, and saves the result.
 
+import { useChecks } from "./checks.js";
 import { ask, events } from "./live.js";
 import { referencesOf } from "./sources.js";
 import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
@@ -73,6 +74,7 @@ async function complete(chat, messages, fields, signal, show) {
     if (!finish) throw new Error("the connection broke before the answer was complete");
     return finish === "length" ? { ...answer, note: "The answer has reached its length limit." } : answer;
   } catch (error) {
+    if (signal.reason?.check) return { ...answer, check: signal.reason.check };
     return signal.aborted ? { ...answer, note: "Stopped." } : { ...answer, error: error.message };
   }
 }
@@ -86,6 +88,12 @@ export function useAnswering({ chat, chats, save }) {
   newest.current = chats;
   const stop = () => request.current?.abort();
   useEffect(() => stop, []);
+  function stopIfWrong(updated) {
+    const check = writing && updated(writing).check;
+    if (check?.result === "wrong") request.current.abort({ check });
+  }
+  // The stream stalls when its machine is excluded, so no chunk brings that verdict.
+  useChecks(writing ? [writing] : [], stopIfWrong, writing);
   useLayoutEffect(() => {
     function keep() {
       if (writing?.id !== chat.id) return;

@@ -19,8 +19,9 @@ const fetchCheck = (id) =>
     .catch(({ status }) => ({ id, result: status === 404 ? "unchecked" : "pending" }));
 
 // Polls the pending checks of `answers` in turns, because each poll counts against the person's limits. `onVerdict`
-// gets a function that returns an answer with its new `check`, or else the same object.
-export function useChecks(answers, onVerdict) {
+// gets a function that returns an answer with its new `check`, or else the same object. Each change of `progress`
+// postpones the next poll.
+export function useChecks(answers, onVerdict, progress) {
   const ids = answers.filter((one) => one.check?.result === "pending").map((one) => one.check.id);
   const newest = useRef();
   const turn = useRef(0);
@@ -40,7 +41,7 @@ export function useChecks(answers, onVerdict) {
     return () => {
       ended = true;
     };
-  }, [ids.join()]);
+  }, [ids.join(), progress]);
 }
 
 // The note below an answer with the field `uncertified`. `children` are offered if it is wrong.

@@ -70,8 +70,9 @@ export function Question({ me, draft, message, busy, onEdit }) {
 function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
   const [better] = useDraft(me, draft, null);
   const correctable = message.rating === "bad" || better !== null;
+  const isWrong = message.check?.result === "wrong"; // The model has not said that, and its note offers the retry.
   const ratings = {
-    ...(isGenerated(message) && { good: "Good", bad: "Bad" }),
+    ...(isGenerated(message) && !isWrong && { good: "Good", bad: "Bad" }),
     better: better === null ? "Write a better one" : "Continue your answer",
   };
   const rate = ([rating, text]) => html`
@@ -86,7 +87,7 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     <div class="actions">
       ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
       ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
-      ${isLast && html`<button disabled=${busy} onClick=${() => onRedo()}>Retry</button>`}
+      ${isLast && !isWrong && html`<button disabled=${busy} onClick=${() => onRedo()}>Retry</button>`}
     </div>`;
 }
 
