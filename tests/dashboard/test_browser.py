@@ -106,7 +106,9 @@ async def test_the_table_of_machines_and_the_picture_of_their_exchanges():
         await pictured(page, "#1 with #3")
         crowd.unaudited = (m.UnauditedModel(name="big", reason="add a trusted PNode"),)
         crowd.responses[1] = {"responses_reported": 1200, "responses_checked": 0}
+        crowd.responses[0] = {"responses_reported": 3, "responses_checked": 2, "responses_wrong": 1}
         await shows(page, "responses of 'big': add a trusted PNode", "0 of 1,200 responses checked")
+        await shows(page, "2 of 3 responses checked, 1 wrong")
 
         crowd.names, crowd.servings = [f"machine-{number}" for number in range(300)], {}
         crowd.use_data_parallelism()

@@ -641,7 +641,7 @@ def test_a_name_that_is_gone_is_refused() -> None:
 @pytest.mark.parametrize(
     ("changed", "reason"),
     [
-        ({"memory_bytes": 10}, "1 PNode: less memory than the "),
+        ({"memory_bytes": 10}, "1 PNode: less free memory than the "),
         ({"features": ()}, "1 PNode: too old to serve models, upgrade it"),
         ({"node_types": ("linear 1",)}, "1 PNode: without the node types of this model"),
     ],

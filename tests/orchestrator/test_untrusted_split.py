@@ -144,14 +144,46 @@ def test_without_a_spare_the_same_pnodes_try_again_apart_if_possible(names: str,
 
 def test_the_status_names_the_suspects_of_a_failed_split_until_a_spare_replaces_one() -> None:
     club = Club("abc")
-    assert club.models.split_warnings() == ()
+    assert club.models.replica_warnings() == ()
     club.fail("c", REFUSED)
     club.wait(LIMITS.stage_silence_s, club.load)
-    (warning,) = club.models.split_warnings()
+    (warning,) = club.models.replica_warnings()
     assert "one of the PNodes c, b. Nobody is accused: add a PNode" in warning
     club.join("d", memory_bytes=THIRD << 20)
     club.fail("c", REFUSED)
-    assert club.models.split_warnings() == ()
+    assert club.models.replica_warnings() == ()
+
+
+def test_the_status_tells_of_a_model_that_has_lost_its_only_replica() -> None:
+    club = Club("abc")
+    club.effects.nodes[PeerId("b")].quarantine = "it has lied"
+    club.wait(LIMITS.stage_silence_s, club.look)
+    (warning,) = club.models.replica_warnings()
+    assert warning.startswith("Nothing serves 'words'")
+    assert "1 PNode: quarantined" in warning
+    club.join("d", memory_bytes=THIRD << 20)
+    club.load()
+    assert club.models.replica_warnings() == ()
+
+
+def test_the_status_tells_that_no_replica_may_read_the_documents(monkeypatch: pytest.MonkeyPatch) -> None:
+    club = Club("abc")
+    charter = replace(club.effects.community.charter, trusted_documents=True)
+    monkeypatch.setattr(type(club.effects.community), "charter", property(lambda _: charter), raising=False)
+    (warning,) = club.models.replica_warnings()
+    assert warning.startswith("Questions about documents fail")
+    club.join("server", operator="o", memory_bytes=WHOLE << 20)
+    club.wait(LIMITS.rebalance_every_s, club.load)
+    assert club.models.replica_warnings() == ()
+
+
+def test_the_end_of_a_split_names_the_stage_that_was_paused(monkeypatch: pytest.MonkeyPatch) -> None:
+    club, events = Club("abc"), {}
+    monkeypatch.setattr(club.effects, "emit", lambda kind, _, data: events.update({kind: data}))
+    node = club.effects.nodes[PeerId("b")]
+    node.leaving, node.servings = True, ()
+    club.models.reconcile()
+    assert events["replica_ended"]["reason"] == "PNode b, which has a later stage, is paused or leaves"
 
 
 def test_a_stage_that_never_finishes_loading_is_replaced() -> None:
@@ -169,7 +201,7 @@ def test_a_first_stage_that_ignores_clients_is_replaced_if_there_is_a_spare(name
     club.wait(2.0)
     club.follow(2, avoid=("a",))
     assert club.hosts() == [[first, "b", "c"]]
-    assert ["first stage, PNode a" in warning for warning in club.models.split_warnings()] == [True] * (first == "a")
+    assert ["first stage, PNode a" in warning for warning in club.models.replica_warnings()] == [True] * (first == "a")
 
 
 @pytest.mark.parametrize(("tokens_per_s", "stays"), [(9.0, True), (1.0, False)])

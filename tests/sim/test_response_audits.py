@@ -190,6 +190,7 @@ def test_only_the_wrong_stage_is_excluded_and_a_second_auditor_convicts_it(stage
     assert village.verdict(village.response()).result == "checked"
     assert village.verdict(village.response(liar)).result == "wrong"
     assert village.excluded() == {liar.peer: "distrusted"}
+    assert {peer: one.responses_wrong for peer, one in village.nodes().items() if one.responses_wrong} == {liar.peer: 1}
     village.run_till(lambda: bool(village.evidence()))
     assert (village.excluded(), village.evidence()[0].accused) == ({liar.peer: "quarantined"}, liar.peer)
 
@@ -367,6 +368,7 @@ def test_an_interim_report_excludes_a_liar_but_counts_as_no_response() -> None:
 def test_the_advice_for_an_unaudited_model_helps() -> None:
     village = Village([MIB], [WHOLE])
     trusted, advice = village.pnodes[0], village.told[0].unaudited
+    assert village.orchestrator.machine._pnodes.idle(trusted.peer).startswith("needed to audit 'words'")
     assert village.ask(m.GetStatus())[0].unaudited == (m.UnauditedModel(name="words", reason=advice),)
     assert village.verdict(response := village.response(), required=True) == m.AnswerReported(
         result="unchecked", reason=advice

@@ -106,6 +106,7 @@ def nodes(
                     "auditing": [asdict(serving) for serving in info.servings if serving.is_auditor],
                     "responses_reported": info.responses_reported,
                     "responses_checked": info.responses_checked,
+                    "responses_wrong": info.responses_wrong,
                     "contributions": [asdict(contribution) for contribution in info.contributions],
                     "trusted": not info.untrusted,
                     "excluded": info.excluded,
@@ -175,7 +176,8 @@ def nodes(
             remark(f"PNode {info.descriptor.peer} is {describe_replica(serving)}")
         if info.responses_reported:
             checked = f"{info.responses_checked:,} of {info.responses_reported:,}"
-            remark(f"PNode {info.descriptor.peer}: {checked} responses were checked by an audit")
+            wrong = f", which found {info.responses_wrong:,} wrong" if info.responses_wrong else ""
+            remark(f"PNode {info.descriptor.peer}: {checked} responses were checked by an audit{wrong}")
         for part in info.contributions:
             if not part.computes:
                 remark(
@@ -187,7 +189,9 @@ def nodes(
         elif info.distrust and not info.excluded:
             until = moment(time.time() + info.distrust_s)
             remark(f"PNode {info.descriptor.peer} gets no inference requests until {until}: {info.distrust}")
-            remark("Evidence needs a second auditor with free memory, and for a ballot also the end of its vote")
+            remark(
+                f"Evidence against PNode {info.descriptor.peer} needs a second auditor with free memory, and for a ballot also the end of its vote"
+            )
 
 
 def _slower_sessions(net: Client, infos: Sequence[NodeInfo]) -> list[str]:

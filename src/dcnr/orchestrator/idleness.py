@@ -30,7 +30,7 @@ def why_idle(
             name = owner.record.name or owner.effects.model_name(owner.record) or owner.record.network_name
             reasons.append(f"not used by {name!r}: {reason}")
     reasons += [
-        f"not used to serve {name!r}: it has less memory than the {mb(size_bytes)} that the model needs"
+        f"not used to serve {name!r}: it has less memory than the {mb(size_bytes)} that the whole model needs"
         for name, size_bytes in served
         if node.capabilities.memory_bytes < size_bytes and not (group or node.servings)
     ]

@@ -500,5 +500,5 @@ class OrchestratorMachine:
             features=tuple(FEATURES),
             unaudited=self._models.unaudited(),
             splits=self._models.comparisons(),
-            split_warnings=self._models.split_warnings(),
+            replica_warnings=self._models.replica_warnings(),
         )

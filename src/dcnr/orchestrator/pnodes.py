@@ -421,6 +421,9 @@ class PNodes:
         reason = why_idle(peer, node, self.sessions.owners.values(), self.models.sizes(), group=group)
         if peer in self.effects.nodes.distrusted and not (reason or group or node.quarantine):
             return "not used to serve models at the moment, because its results differ from those of others"
+        if node.operator and not (group or node.servings or node.trains) and (unaudited := self.models.unaudited()):
+            needed = f"needed to audit {unaudited[0].name!r}, but unable to: `dcnr status` says what would help"
+            return f"{needed}; {reason}" if reason else needed
         return reason
 
     def info(self, peer: PeerId, node: Node) -> m.NodeInfo:
@@ -461,6 +464,7 @@ class PNodes:
             distrust_s=distrust_s,
             responses_reported=self.effects.nodes.responses_reported[peer],
             responses_checked=self.effects.nodes.responses_checked[peer],
+            responses_wrong=self.effects.nodes.responses_wrong[peer],
             operator=node.operator,
             untrusted=excluded or not trusts(self.effects, node),
             excluded=excluded,

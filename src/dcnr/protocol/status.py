@@ -68,6 +68,8 @@ class NodeInfo(Message):
     """Number of the PNode's responses that clients have reported to this orchestrator since its start."""
     responses_checked: int = 0
     """Number of the reported responses that an auditor has recomputed."""
+    responses_wrong: int = 0
+    """Number of the checked responses in which the auditor has contradicted this PNode."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -178,9 +180,9 @@ class Status(Message):
     """At a standby that does not reach the store: that store with its addresses, as a phrase that follows "waits for" in messages."""
     splits: tuple[SplitComparison, ...] = ()
     unaudited: tuple[UnauditedModel, ...] = ()
-    split_warnings: tuple[str, ...] = ()
-    """For each model whose split with untrusted stages keeps failing: the suspects, and what would help."""
+    replica_warnings: tuple[str, ...] = ()
+    """For each requested model that has no replica, a failing split, or none that may read documents: the cause, and what would help."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:
-        return *(model.warning for model in self.unaudited), *self.split_warnings
+        return *(model.warning for model in self.unaudited), *self.replica_warnings

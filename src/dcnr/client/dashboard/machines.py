@@ -44,6 +44,7 @@ def machine(info: m.NodeInfo, runs: Mapping[str, WatchedRun], credit: m.Credit |
         row["gpu_gflops"] = _speed(offered.accelerator_gflops)
     if info.responses_reported:
         row |= {"responses": info.responses_reported, "responses_checked": info.responses_checked}
+        row["responses_wrong"] = info.responses_wrong
     if credit is not None:
         row |= {"validated_flops": credit.flops, "audits": credit.passed, "quarantines": credit.quarantines}
     return row

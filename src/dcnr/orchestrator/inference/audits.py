@@ -223,18 +223,20 @@ class ResponseAudits:
                 continue
             queued.model.refusals.clear()
             if not (queued.disputed or audit.interim):
-                self._count(audit, passed=not result.wrong)
+                self._count(audit, result.wrong)
             queued.excluded |= {auditor, nodes[auditor].operator} if trusted and result.wrong != auditor else {auditor}
             if trusted and result.wrong and result.wrong not in audit.distrust_keys:
                 queued.disputed, queued.priority = True, Priority.DRAWN
                 await self._exclude(audit, result.wrong, "has computed something else than a trusted auditor")
         return ""
 
-    def _count(self, audit: _Audit, *, passed: bool) -> None:
+    def _count(self, audit: _Audit, wrong: PeerId) -> None:
+        """Counts an audited response. ``wrong``: the PNode that its auditor contradicts; '' = none."""
         nodes = self._effects.nodes
         hosts = [host for host in audit.finding.response.hosts if host in nodes]
         nodes.responses_checked.update(hosts)
-        if not passed:
+        if wrong:
+            nodes.responses_wrong.update(host for host in hosts if host == wrong)
             return
         for host in hosts:
             by_reporter = nodes.responses_passed.setdefault(host, Counter())

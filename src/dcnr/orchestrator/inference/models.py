@@ -172,8 +172,8 @@ class ServedModels:
         by_name = {name: m.UnauditedModel(name=name, reason=reason) for name, reason in reasons if reason}
         return tuple(by_name.values())
 
-    def split_warnings(self) -> tuple[str, ...]:
-        return tuple(filter(None, (served.split_warning for served in self._served.values())))
+    def replica_warnings(self) -> tuple[str, ...]:
+        return tuple(filter(None, map(_replica_warning, self._served.values())))
 
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
@@ -392,6 +392,23 @@ class ServedModels:
             pipeline=replica.pipeline,
             unaudited=replica.unaudited,
         )
+
+
+def _replica_warning(served: ReplicaSet) -> str:
+    """The operator's warning if the replicas of a model cannot answer all requests; or ''."""
+    effects, name, replicas = served.effects, served.weights.name, served.replicas.values()
+    if warning := served.split_warning:
+        return warning
+    if not replicas:
+        is_missed = served.reason and not served.yielded and any(node.usable for node in effects.nodes.values())
+        return f"Nothing serves {name!r}: {served.reason}. Add a PNode, or give one more memory." if is_missed else ""
+    trusted_documents = effects.community is not None and effects.community.charter.trusted_documents
+    if trusted_documents and not any(replica.trusted(effects) for replica in replicas):
+        return (
+            f"Questions about documents fail, because the charter keeps them from the untrusted PNodes that serve {name!r}. "
+            "Add a trusted PNode, or give one more memory."
+        )
+    return ""
 
 
 def _for_older_client(update: m.Replicas) -> m.Replicas:

@@ -182,5 +182,5 @@ def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
     if PAGED_KV_CACHE not in node.capabilities.features:
         size_bytes += need.older_extra_bytes
     if free < size_bytes:
-        return f"less memory than the {mb(size_bytes)} that the model needs for inference"
+        return f"less free memory than the {mb(size_bytes)} that the model needs for inference"
     return ""

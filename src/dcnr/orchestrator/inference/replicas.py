@@ -217,7 +217,7 @@ class ReplicaSet:
         self.speed_split.reconcile(list(staying.values()), excluded, batch_job=self.batch_replicas > 0)
         if ready:
             for peer in [peer for peer in self.replicas if self._leaves(peer)]:
-                self._dismiss(peer, "it is paused or leaves")
+                self._dismiss_leaving(peer)
         if 0 < self._context < context_before and (longer := self._longer(self._context)):
             self._add(longer)  # At once, so that clients wait for it instead of cutting their responses short.
             return
@@ -302,7 +302,7 @@ class ReplicaSet:
                 return
             state = replica.state_on(node)
             if state is None and node.leaving:  # Clients and standbys would wait for it as for one that loads.
-                self._dismiss(peer, "it is paused or leaves")
+                self._dismiss_leaving(peer)
                 return
             if state is not None and state.state == "ending" and not node.leaving:
                 # It can only restart after its last requests, which may take minutes.
@@ -480,6 +480,11 @@ class ReplicaSet:
     def _dismiss(self, peer: PeerId, reason: str) -> None:
         self.effects.emit("replica_ended", None, {"peer": peer, "model": self.weights.name, "reason": reason})
         self._end(self.replicas.pop(peer))
+
+    def _dismiss_leaving(self, peer: PeerId) -> None:
+        host = next(host for host in self.replicas[peer].hosts if self.effects.nodes[host].leaving)
+        subject = "it" if host == peer else f"PNode {host[:12]}, which has a later stage,"
+        self._dismiss(peer, f"{subject} is paused or leaves")
 
     def _end(self, replica: Replica) -> None:
         if replica.parts:

@@ -27,8 +27,11 @@ export const ranked = (state) =>
 const NONE = html`<${Empty}>There is no machine here.<//>`;
 const gflops = (machine) => Math.max(machine.gflops, machine.gpu_gflops ?? 0);
 const device = (machine) => (machine.gpu ? `GPU ${machine.gpu}` : `CPU ${machine.architecture}`);
-const checked = (machine) =>
-  machine.responses && `${number(machine.responses_checked)} of ${count(machine.responses, "response")} checked`;
+function checked({ responses, responses_checked: audited, responses_wrong: wrong }) {
+  if (!responses) return undefined;
+  const text = `${number(audited)} of ${count(responses, "response")} checked`;
+  return wrong ? `${text}, ${number(wrong)} wrong` : text;
+}
 const Bar = ({ machine, part, whole, title }) => html`
   <span class="bar" title=${title}>
     <span style=${{ width: `${(100 * part) / (whole || 1)}%`, background: colour(machine.colour) }} />
