@@ -12,7 +12,9 @@ from dcnr.cli.conversation import ChatSettings, Conversation
 from dcnr.cli.show.conversing import Terminal
 from dcnr.completions.outputs import Check
 from dcnr.errors import UsageError
+from dcnr.membership.names import Names
 from dcnr.platform.loop_thread import LoopThread
+from tests.dashboard.crowd import Crowd
 from tests.gateway.serving import Model, Network
 
 
@@ -42,7 +44,7 @@ def test_reasoning_is_neither_printed_nor_remembered_as_the_answer(think, monkey
     model, loop = Model(says="<think>Let me see.</think>\n\nYes", chat_template="<think>"), LoopThread()
     monkeypatch.setattr("sys.stdin", io.StringIO("One?\nTwo?\n"))
     try:
-        Terminal(loop, conversation(model, max_tokens=50, think=think)).talk()
+        Terminal(loop, conversation(model, max_tokens=50, think=think), Names()).talk()
     finally:
         loop.stop()
     printed = capsys.readouterr()
@@ -55,13 +57,16 @@ def test_reasoning_is_neither_printed_nor_remembered_as_the_answer(think, monkey
     ("result", "said"), [("pending", ": unchecked"), ("checked", ": checked by a trusted"), ("wrong", "'One?' wrong")]
 )
 def test_the_terminal_says_whether_an_untrusted_response_was_checked(result, said, monkeypatch, capsys):
-    model, loop = Model(untrusted_peer="a" * 40, check=Check(result)), LoopThread()
+    (node,) = asyncio.run(Crowd(pnodes=1).nodes())
+    model, loop = Model(untrusted_peer=node.descriptor.peer, check=Check(result)), LoopThread()
     monkeypatch.setattr("sys.stdin", io.StringIO("One?\n"))
     try:
-        Terminal(loop, conversation(model)).talk()
+        Terminal(loop, conversation(model), Names([node])).talk()
     finally:
         loop.stop()
-    assert said in capsys.readouterr().err
+    shown = capsys.readouterr().err
+    assert said in shown
+    assert "written by machine-0," in shown
 
 
 async def test_a_stopped_answer_is_remembered_as_far_as_it_came():

@@ -73,10 +73,12 @@ def chat(
         from dcnr.cli.show.conversing import Terminal
         from dcnr.inference.chat.output import has_thinking_switch, reasoning_markers
         from dcnr.inference.chat.templates import no_template_warning
+        from dcnr.membership.names import Names
         from dcnr.roles.client import connect
 
         with connect(address) as net:
             target = with_hub(net, name or default_model(net), yes, CONTEXT)
+            names = Names(net.nodes())
         settings = ChatSettings(
             system=system,
             max_tokens=max_tokens,
@@ -93,7 +95,7 @@ def chat(
             if sys.stdin.isatty():
                 switch = ". Thinking is off: --think turns it on" if has_thinking_switch(template) and not think else ""
                 warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends{switch}")
-            Terminal(loop, conversation).talk()
+            Terminal(loop, conversation, names).talk()
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from dcnr.completions.outputs import Check
 from dcnr.completions.text_stream import TextChunk
 from dcnr.errors import DCNRError
 from dcnr.inference_types import LENGTH
-from dcnr.membership.names import invented
+from dcnr.membership.names import Names
 from dcnr.platform.loop_thread import LoopThread
 from dcnr.platform.terminal import strip_controls
 from dcnr.protocol.inference import CHECKED, PENDING, WRONG
@@ -26,9 +26,9 @@ STOPPED = "stopped"
 class Terminal:
     """Chat loop that reads messages from a terminal or a pipe, and prints the responses."""
 
-    def __init__(self, loop: LoopThread, conversation: Conversation) -> None:
+    def __init__(self, loop: LoopThread, conversation: Conversation, names: Names) -> None:
         self._loop = loop
-        self._conversation = conversation
+        self._conversation, self._names = conversation, names
         self._interactive = sys.stdin.isatty()
         self._pending: dict[Check, str] = {}
         """The audits whose verdicts were not seen yet, each with the user's message."""
@@ -96,7 +96,7 @@ class Terminal:
         if shown.line_end or not self._interactive:
             sys.stdout.write("\n")
             sys.stdout.flush()
-        _remark(shown.summary)
+        _remark(shown.summary(self._names))
         self._pending |= dict.fromkeys(shown.checks, question)
         if self._conversation.forgotten > forgotten:
             _remark("the first messages are forgotten: the model cannot read more at once")
@@ -150,8 +150,7 @@ class _StreamedResponse:
         """Newline to print before an error message, if part of the response is on the screen."""
         return "\n" if self._written else ""
 
-    @property
-    def summary(self) -> str:
+    def summary(self, names: Names) -> str:
         """Status line with the response's length and decode speed, which excludes the time to first token."""
         text = f"{self._tokens} token{'s' if self._tokens != 1 else ''}"
         if self._reasoning_tokens:
@@ -160,9 +159,9 @@ class _StreamedResponse:
         if self._last_s > self._first_s and not checked:  # Validated tokens arrive all at once.
             text += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
         text += {STOPPED: ", stopped", LENGTH: ", truncated at the token limit"}.get(self.finish, "")
-        names = " and ".join(map(invented, sorted(self._untrusted)))
+        writers = strip_controls(" and ".join(names.of(peer[:12]) for peer in sorted(self._untrusted)))
         state = "checked by a trusted PNode" if checked else "unchecked"
-        return text + (f", written by {names}, which no operator certifies: {state}" if names else "")
+        return text + (f", written by {writers}, which no operator certifies: {state}" if writers else "")
 
 
 def _busy() -> AbstractContextManager[object]:
