@@ -30,7 +30,7 @@ from dcnr.protocol.inference import VERDICT_POLL_S
 from dcnr.session.log import signed_to_json
 from dcnr.session.release import weights_key
 from dcnr.training.dataset import TokenizerRef
-from dcnr.training.recipe import FEATURES, STREAMED_AUDITS, Recipe
+from dcnr.training.recipe import FEATURES, SIGNED_TOKENS, STREAMED_AUDITS, Recipe
 from dcnr.trust import stages
 from dcnr.trust.evidence import open_sealed
 from dcnr.trust.responses import ResponseReceipt
@@ -298,6 +298,20 @@ def test_a_pnode_that_was_replaced_for_its_class_serves_again_when_nothing_else_
     village.kill(trusted)
     village.run_for(10.0)
     assert [one.peer for one in village.told[-1].replicas] == [untrusted.peer]
+
+
+@pytest.mark.trial
+def test_a_stage_of_another_class_serves_until_a_spare_can_sign_in_its_place() -> None:
+    village = Village([SMALL], [STAGE, STAGE, MIB])
+    (first, odd), spare = village.hosts, village.pnodes[3]
+    village.restart(spare, memory_bytes=STAGE, features=tuple(name for name in FEATURES if name != SIGNED_TOKENS))
+    village.change_heartbeats(odd, lambda states: (replace(one, serving_class="own") for one in states))
+    village.run_for(5.0)
+    assert "orchestrator tells: replica_ended" not in village.lines
+    village.restart(spare, features=tuple(FEATURES))
+    village.run_for(5.0)
+    (replica,) = village.told[-1].replicas
+    assert ({replica.peer, *replica.later_stages}, replica.unaudited) == ({first.peer, spare.peer}, "")
 
 
 def test_a_response_stays_pending_until_a_late_auditor_finds_it_wrong() -> None:

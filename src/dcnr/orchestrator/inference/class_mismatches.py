@@ -7,13 +7,10 @@ substitute's class is unknown until it has loaded the model. So each PNode is tr
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import replace
 from typing import Final
 
 from dcnr.ids import Incarnation, PeerId
-from dcnr.membership.roster import Node
 from dcnr.orchestrator.inference.replica import Replica
-from dcnr.orchestrator.inference.replica_placement import choose_pnode
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 
 MISMATCHES_MOST: Final = 4
@@ -41,13 +38,11 @@ class ClassMismatches:
             return
         if len(mismatched) >= MISMATCHES_MOST or not all(other.ready for other in others):
             return
-        taken = {*replica.hosts, *served.recent_failures(), *mismatched}
+        unusable = {*served.recent_failures(), *mismatched}
         if not replica.parts:  # It goes on serving while its substitute loads.
-            served.load_another(effects.nodes.keys() - taken)
-        elif state := replica.state_on(effects.nodes[host]):
-            stage = replace(served.weights.need, size_bytes=state.reserved_bytes)
-            if isinstance(choose_pnode(stage, effects, taken, {}, trusted=False), Node):
-                served.reject(host, _REASON, _REJECTED_S)
+            served.load_another(effects.nodes.keys() - unusable)
+        elif served.untrusted.fits_without(replica, unusable):
+            served.reject(host, _REASON, _REJECTED_S)
 
     def _mismatched(self, served: ReplicaSet, audited: Collection[str]) -> set[PeerId]:
         """Records the classes of the ready hosts, and returns all PNodes that have reported another one since their start."""

@@ -64,7 +64,7 @@ class ReplicaSet:
     replicas: dict[PeerId, Replica] = field(default_factory=dict)
     speed_split: SpeedSplit = field(init=False)
     """The split for speed, which is not among ``replicas``: it counts neither as capacity nor as a spare."""
-    _untrusted: UntrustedSplits = field(init=False)
+    untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
     has_due_audits: bool = False
@@ -92,7 +92,7 @@ class ReplicaSet:
 
     def __post_init__(self) -> None:
         self._needed_at = self._compared_at = self.effects.now
-        self.speed_split, self._untrusted = SpeedSplit(self.weights), UntrustedSplits(self.weights)
+        self.speed_split, self.untrusted = SpeedSplit(self.weights), UntrustedSplits(self.weights)
         if (session := self.weights.source.session) is not None:
             session.commits.held.append(self.weights.step)
         former = self.former.get(self.weights.need.model)
@@ -150,7 +150,7 @@ class ReplicaSet:
     def split_warning(self) -> str:
         """The operator's warning if a split with untrusted stages fails, and no spare PNode can replace a suspect; or ''."""
         replicas = self.replicas.values()
-        if suspects := self._untrusted.irreplaceable_suspects(replicas):
+        if suspects := self.untrusted.irreplaceable_suspects(replicas):
             problem = f"has failed because of one of the PNodes {', '.join(peer[:12] for peer in suspects)}"
         elif replicas and all(one.pipeline and one.peer in self._avoided for one in replicas):
             problem = f"gives a client no valid responses from its first stage, PNode {next(iter(self.replicas))[:12]}"
@@ -292,12 +292,12 @@ class ReplicaSet:
             node = effects.nodes.usable(host)
             if node is None or node.descriptor.incarnation != incarnation:
                 effects.emit("replica_lost", None, {"peer": host, "model": self.weights.name})
-                self._untrusted.failed(replica, host)
+                self.untrusted.failed(replica, host)
                 del replica.hosts[host]
                 self._end(self.replicas.pop(peer))
                 return
             if reason := replica.why_barred(node, effects) or self._why_replaced(replica, host):
-                self._untrusted.failed(replica, host, reason if host in self._avoided else "")
+                self.untrusted.failed(replica, host, reason if host in self._avoided else "")
                 self._dismiss(peer, reason)
                 return
             state = replica.state_on(node)
@@ -306,13 +306,13 @@ class ReplicaSet:
                 return
             if state is not None and state.state == "ending" and not node.leaving:
                 # It can only restart after its last requests, which may take minutes.
-                self._untrusted.failed(replica, host)
+                self.untrusted.failed(replica, host)
                 del replica.hosts[host]
                 self._dismiss(peer, state.reason or "it has ended by itself")
                 return
             if state is not None and state.state == "failed":
                 has_run = host in replica.were_ready or state.reason.startswith((REFUSED, UNUSABLE))
-                self._untrusted.failed(replica, host, state.reason if has_run else "")
+                self.untrusted.failed(replica, host, state.reason if has_run else "")
                 if not (replica.pipeline and has_run):
                     self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
                 unproven = f"nobody is accused, but the stage on PNode {host[:12]} reports that {state.reason}"
@@ -334,7 +334,7 @@ class ReplicaSet:
         if not (replica.pipeline and replica.ready and host == replica.peer and host in self._avoided):
             return ""
         reported_at = self._avoided[host] - self.effects.limits.serving_retry_s
-        replaced = self._untrusted.heeds(replica, reported_at, self.recent_failures())
+        replaced = self.untrusted.heeds(replica, reported_at, self.recent_failures())
         return "a client does not reach it" if replaced else ""
 
     def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
@@ -345,7 +345,7 @@ class ReplicaSet:
         trusted = {peer for peer in ready if ready[peer].trusted(effects)}
         rivals, omitted = [ready[peer] for peer in trusted], self._omitted()
         signing = next((one for one in self.replicas.values() if one.pipeline and not one.trusted(effects)), None)
-        fast = signing.peer if signing and signing.ready and self._untrusted.proves_faster(signing, rivals) else None
+        fast = signing.peer if signing and signing.ready and self.untrusted.proves_faster(signing, rivals) else None
         order = sorted(ready, key=lambda peer: (peer not in trusted, -speed(effects.nodes[peer]), peer))
         beside = effects.nodes.beside(order[0])
         # Loading can take a minute, for which all requests would wait if the only machine with a replica were lost.
@@ -366,7 +366,7 @@ class ReplicaSet:
             self._add(longer)
         elif not trusted:
             self._move_to_trusted()
-        elif not signing and (split := self._untrusted.faster(rivals, {*omitted, *self._avoided, *self._claimed})):
+        elif not signing and (split := self.untrusted.faster(rivals, {*omitted, *self._avoided, *self._claimed})):
             self._add(split)
         elif spare is None:
             # Half of its memory stays free for training.
@@ -450,7 +450,7 @@ class ReplicaSet:
         if isinstance(candidate, Node) or not splits:
             return candidate
         former = self.former.get(need.model)
-        return self._untrusted.place(omitted, former.replica.parts if former else ()) or candidate
+        return self.untrusted.place(omitted, former.replica.parts if former else ()) or candidate
 
     def _split_like_others(self, free: Mapping[PeerId, int]) -> Split | None:
         """The stages of another replica of the same GGUF base, if this one fits beside them: equal stages map the same weights."""

@@ -75,7 +75,11 @@ class UntrustedSplits:
         first stage, and a longer life after each failure."""
         if reported_at - replica.begun_at <= len(self._groups()) * self._effects.limits.stage_silence_s:
             return False
-        return self._split(self._rooms({*omitted, replica.peer}, replica.serving)[0], replica.parts) is not None
+        return self.fits_without(replica, {*omitted, replica.peer})
+
+    def fits_without(self, replica: Replica, omitted: Collection[PeerId]) -> bool:
+        """Whether the model could be split anew without the ``omitted`` PNodes, once ``replica`` has ended."""
+        return self._split(self._rooms(omitted, replica.serving)[0], replica.parts) is not None
 
     def faster(self, trusted: Iterable[Replica], omitted: Collection[PeerId]) -> Split | None:
         """A split that can be audited, and that is predicted to answer much sooner than all ``trusted`` replicas."""
