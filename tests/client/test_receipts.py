@@ -12,6 +12,7 @@ from dcnr.completions.ports import Prompt
 from dcnr.completions.text_stream import CompletionParams, complete
 from dcnr.errors import NotOwner, Unavailable, Unreachable, UsageError
 from dcnr.gateway.ballots import answer_pair
+from dcnr.inference_types import CONSTRAINTS
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
 from dcnr.roles.text_models import CachedGenerator
@@ -280,6 +281,21 @@ async def test_a_replica_that_calls_every_request_invalid_is_reported(serves_oth
                 await ask(answers)
         await news()
     assert any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas)) != serves_others
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"prompt": (90,)}, {"prompt": PROMPT, "stop": (0,), "constraint": m.Constraint(grammar='start: "a"')}],
+)
+async def test_requests_that_may_be_invalid_get_no_replica_reported(fields):
+    network = Audited(replace(FIRST, features=(SIGNED_TOKENS, CONSTRAINTS)))
+    network.breaks[FIRST.peer] = [(0, UsageError("it is invalid"))] * 3
+    async with network.opened() as answers:
+        for _ in range(3):
+            with pytest.raises(UsageError, match="it is invalid"):
+                await anext(answers.stream(**fields))
+        await news()
+    assert not any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas))
 
 
 @pytest.mark.parametrize("state", ["ready", "loading"])

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, Self
+from typing import Self
 
 from dcnr.client.receipts import ReceiptReports, ReplicaResponse
+from dcnr.client.rejections import Pretexts, Rejection
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.client.routing import Router, identity
 from dcnr.completions.outputs import EndDetector, TokenChunk
@@ -31,8 +31,6 @@ _LONG_TOKENS = 512
 """Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
-_REJECTIONS = 3
-"""Number of requests in a row that an untrusted replica may call invalid before the orchestrator is asked for another one."""
 _KEEPALIVE = TokenChunk(fingerprint="")
 
 
@@ -88,8 +86,7 @@ class Answers:
         self._replicas = ReplicaTracker(client, target, precision, replicas)
         self._failures: dict[tuple[PeerId, str], _Backoff] = {}
         """Backoff state of each model replica that has failed this client's requests, by PNode and weights."""
-        self._rejections = Counter[PeerId]()
-        """Number of requests that each untrusted PNode has called invalid since it has finished one."""
+        self._pretexts = Pretexts(client.limits)
         self._router = Router()
         self._failover = _FailoverQueue()
         self._reports = ReceiptReports(client, self._replicas)
@@ -265,7 +262,7 @@ class Answers:
                 async for chunk in chunks:
                     self._failures.pop(identity(replica), None)
                     if chunk.finish:
-                        del self._rejections[replica.peer]
+                        self._pretexts.finished(replica)
                     completion.heard_at = loop.time()
                     routed.received(chunk.tokens, completion.heard_at)
                     new = completion.append(chunk)
@@ -289,7 +286,10 @@ class Answers:
         except DCNRError as error:
             if not replica.audited or completion.rejection is not None:
                 raise
-            self._record_rejection(replica, completion, error)
+            # A liar may blame the request. There is no backoff, with which an invalid request would stall those of others.
+            completion.rejection, completion.lost = Rejection(identity(replica), error, len(completion.given)), error
+            if self._pretexts.rejected(replica, request, (await self._replicas.model()).definition):
+                self._replicas.avoid(replica.peer)
         finally:
             routed.end(loop.time())
 
@@ -393,14 +393,6 @@ class Answers:
             return min(fitting, key=self._router.open_requests)
         return self._router.choose(fitting, request, now, self._replicas.updated_at)
 
-    def _record_rejection(self, replica: m.Replica, completion: _Completion, error: DCNRError) -> None:
-        """Notes that an untrusted replica blames the request. It gets no backoff, with which an invalid request would stall those of others."""
-        completion.rejection, completion.lost = _Rejection(identity(replica), error, len(completion.given)), error
-        self._rejections[replica.peer] += 1
-        if self._rejections[replica.peer] >= _REJECTIONS:
-            del self._rejections[replica.peer]
-            self._replicas.avoid(replica.peer)
-
     def _record_failure(self, replica: m.Replica, completion: _Completion, error: DCNRError, asked_at: float) -> None:
         """Backs off from a replica. Repeated failures are reported: the orchestrator cannot see that this client does not reach a PNode."""
         limits, now = self._client.limits, asyncio.get_running_loop().time()
@@ -422,15 +414,6 @@ class Answers:
             self._replicas.avoid(replica.peer)
 
 
-class _Rejection(NamedTuple):
-    """An untrusted replica's claim that a request is invalid, which counts if another replica repeats it, or if there is none."""
-
-    replica: tuple[PeerId, str]
-    error: DCNRError
-    after_tokens: int
-    """The length of the completion at the time of the claim. Another replica disproves it with one more token."""
-
-
 @dataclass(slots=True, kw_only=True)
 class _Completion:
     """The state of one request and its completion so far, which survives a failover."""
@@ -444,7 +427,7 @@ class _Completion:
     end_detector: EndDetector | None
     unchecked: dict[tuple[PeerId, str], str] = field(default_factory=dict)
     """For each replica whose tokens could not be validated, the reason."""
-    rejection: _Rejection | None = None
+    rejection: Rejection | None = None
     heard_at: float = field(default_factory=lambda: asyncio.get_running_loop().time())
     """Event loop time at which this inference request last received a chunk, or began; its timeout counts from there."""
     given: list[int] = field(default_factory=list)
