@@ -619,6 +619,7 @@ def test_without_room_for_both_the_old_weights_go_when_nobody_waits() -> None:
     bench.wait(3 * LIMITS.serving_poll_s)
     assert (bench.told[1].step, bench.ready()) == (1, ["one"])
     node = bench.effects.nodes[peer]
+    assert bench.models.replica_warnings() == ()
     node.foreign_bytes = ROOM  # As a heartbeat says.
     bench.report(peer, reserved_bytes=ROOM)
     node.foreign_bytes = 0

@@ -497,7 +497,10 @@ def test_the_status_tells_of_a_response_that_is_too_long_for_the_auditor() -> No
 
 
 @pytest.mark.trial
-def test_the_status_tells_of_an_auditor_that_fails_until_it_gives_a_result(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_status_tells_of_an_auditor_that_fails_until_it_recovers(
+    restarts: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     village = Village([SMALL], [WHOLE])
     with monkeypatch.context() as broken:
         broken.setattr(replicas, "auditor_id", lambda _: "none")
@@ -506,7 +509,10 @@ def test_the_status_tells_of_an_auditor_that_fails_until_it_gives_a_result(monke
             assert village.verdict(village.response(), required=True).result == "unchecked"
     (model,) = village.ask(m.GetStatus())[0].unaudited
     assert re.match(r"the last 3 audits have failed .* does not have the model", model.reason)
-    assert village.verdict(village.response()).result == "checked"
+    if restarts:
+        village.restart(village.pnodes[0])
+    else:
+        assert village.verdict(village.response()).result == "checked"
     assert not village.ask(m.GetStatus())[0].unaudited
 
 

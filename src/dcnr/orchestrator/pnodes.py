@@ -421,8 +421,8 @@ class PNodes:
         reason = why_idle(peer, node, self.sessions.owners.values(), self.models.sizes(), group=group)
         if peer in self.effects.nodes.distrusted and not (reason or group or node.quarantine):
             return "not used to serve models at the moment, because its results differ from those of others"
-        if node.operator and not (group or node.servings or node.trains) and (unaudited := self.models.unaudited()):
-            needed = f"needed to audit {unaudited[0].name!r}, but unable to: `dcnr status` says what would help"
+        if node.operator and not (group or node.servings or node.trains) and (names := self.models.without_auditor()):
+            needed = f"needed to audit {names[0]!r}, but unable to: `dcnr status` says what would help"
             return f"{needed}; {reason}" if reason else needed
         return reason
 

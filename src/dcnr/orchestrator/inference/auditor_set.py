@@ -72,8 +72,8 @@ class AuditorSet:
     grown_at: Instant = Instant(0.0)
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
-    refusals: deque[str] = field(default_factory=lambda: deque(maxlen=_REFUSALS_WARNED))
-    """Why the newest audits have got no result from their auditors, since the last one that has."""
+    refusals: deque[tuple[m.Descriptor, str]] = field(default_factory=lambda: deque(maxlen=_REFUSALS_WARNED))
+    """The auditors that have given up on an audit since the last result, each with the reason."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
     """PNodes on which an auditor has failed: the end of their backoff, and the reason."""
     _mismatches: ClassMismatches = field(default_factory=ClassMismatches)
@@ -88,7 +88,10 @@ class AuditorSet:
         """The operator's warning if auditors have loaded the model, but give no results; or ''."""
         if len(self.refusals) < _REFUSALS_WARNED:
             return ""
-        return f"the last {_REFUSALS_WARNED} audits have failed ({self.refusals[-1]}): restart that PNode, or add a trusted one"
+        auditor, reason = self.refusals[-1]
+        if self.effects.nodes.is_lost(auditor.peer, auditor.incarnation):
+            return ""
+        return f"the last {_REFUSALS_WARNED} audits have failed ({reason}): restart that PNode, or add a trusted one"
 
     def state_on(self, node: Node, needs: AuditNeeds) -> m.ServingState | None:
         """The state of the process with which a PNode would audit: its streaming auditor, or else its whole replica; ``None`` = neither."""

@@ -217,8 +217,8 @@ class ResponseAudits:
                 failures[auditor] += 1
                 if failures[auditor] == _ATTEMPTS:
                     queued.excluded.add(auditor)
-                    if not finding.results:
-                        queued.model.refusals.append(queued.refusal)
+                    if not finding.results and auditor in nodes:
+                        queued.model.refusals.append((nodes[auditor].descriptor, queued.refusal))
                 await self._effects.pause(self._effects.limits.resend_after_s)
                 continue
             queued.model.refusals.clear()

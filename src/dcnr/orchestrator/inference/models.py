@@ -173,7 +173,14 @@ class ServedModels:
         return tuple(by_name.values())
 
     def replica_warnings(self) -> tuple[str, ...]:
-        return tuple(filter(None, map(_replica_warning, self._served.values())))
+        """The operator's warnings about replicas. Newer weights may have none while they wait for the memory of those that answer."""
+        answering = {subscription.served for subscription in self._subscriptions.values()}
+        warnings = (_replica_warning(one) if one in answering else one.split_warning for one in self._served.values())
+        return tuple(filter(None, warnings))
+
+    def without_auditor(self) -> list[str]:
+        """The names of the models with an untrusted replica that no trusted PNode is able to audit."""
+        return [served.weights.name for served in self._served.values() if served.unaudited]
 
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
