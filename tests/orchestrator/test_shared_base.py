@@ -67,7 +67,7 @@ def test_a_pnode_with_room_for_one_model_gets_both_releases_of_a_vote(groups):
     assert [ready for names in groups for ready in network.ask(*names)] == [["only"]] * 2
     assert network.told["a"].replicas[0].context == network.told["base"].replicas[0].context
     assert network.ask("other") == [[]], "it has the same definition, but other weights"
-    assert "less memory" in network.told["other"].reason
+    assert "less free memory" in network.told["other"].reason
 
 
 def test_a_pnode_that_serves_the_base_is_preferred():
