@@ -10,6 +10,7 @@ from dcnr.devtools.sim.network import Network
 from dcnr.membership.roster import Node
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.audit.pipeline.idle_audits import IdleAudits
 from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import FEATURES, STREAMED_AUDITS
@@ -80,6 +81,21 @@ def stall_idle_audits(monkeypatch):
 
     monkeypatch.setattr(Network, "send", stalling)
     return begun
+
+
+@pytest.mark.parametrize("saturated", [False, True])
+def test_a_low_throughput_prevents_idle_audits_only_if_it_has_saturated_the_uplink(monkeypatch, events, saturated):
+    offer = IdleAudits.offer
+
+    def offer_after_measurement(audits, audit):
+        link = m.LineSpeed(peer="", round_trip_s=0.001, bytes_per_s=10.0, saturated=saturated)
+        nodes, host = audits._effects.nodes, audit.host.peer
+        nodes.measured(host, [replace(link, peer=other) for other in nodes if other != host])
+        offer(audits, audit)
+
+    monkeypatch.setattr(IdleAudits, "offer", offer_after_measurement)
+    finished(pipeline())
+    assert (STEPS in audited_steps(events)) != saturated
 
 
 def test_every_interval_of_a_pipeline_is_audited(events):

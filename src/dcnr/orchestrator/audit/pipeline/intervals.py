@@ -266,8 +266,11 @@ class Intervals:
         interval, peer, steps = audit.interval, audit.host.peer, self._context.session.steps
         if steps is None or interval.instance != self._placed.instance or peer not in self._effects.nodes:
             return False
-        has_space = self._backlog_share(interval, steps.next_step) <= 1
-        return has_space and self._effects.nodes.upload_s(peer, self._step_bytes) <= IDLE_UPLINK_SHARE * interval.step_s
+        if self._backlog_share(interval, steps.next_step) > 1:
+            return False
+        # The peak throughput of a link is no limit: unless it was saturated, that is only what training has sent.
+        uplink = self._effects.nodes.upload_speed(peer).bytes_per_s
+        return not uplink or self._step_bytes / uplink <= IDLE_UPLINK_SHARE * interval.step_s
 
     def backlog_takes(self, step: int) -> bool:
         """Whether idle audits up to ``step`` may be queued. Half of the space is left for the time that the queued ones need."""
