@@ -61,7 +61,7 @@ MEMBER_CALLS = frozenset(
     | {"ListCorrections"}
     # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
     | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
-    | {"UndoReview", "ListToCorrect", "UploadDocument", "SubmitQuestion"}
+    | {"UndoReview", "ListToCorrect", "UploadDocument", "SubmitQuestion", "JoinByLink"}
 )
 _GOVERNORS = frozenset(
     {
@@ -73,6 +73,9 @@ _GOVERNORS = frozenset(
         "PublishVoteCharter",
         "ChangePerson",
         "ListPeople",
+        "CreateJoinLink",
+        "ListJoinLinks",
+        "RevokeJoinLink",
     }
 )
 """RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""

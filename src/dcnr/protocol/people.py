@@ -23,7 +23,7 @@ class ChangePerson(Message):
     """Changes the directory of people. Answered by a :class:`PersonList` with that person."""
 
     action: str
-    """``add``, ``renew`` (the key), ``tie`` (an invite), ``remove``, or ``purge``, which also withdraws all submissions."""
+    """``add``, ``renew`` (the key), ``tie`` (an invite), ``confirm``, ``remove``, or ``purge``, which also withdraws all submissions."""
     name: str
     key_sha256: str = ""
     invite: str = ""
@@ -60,6 +60,10 @@ class PersonInfo(Message):
     """Number of the person's machines that are connected or have worked."""
     flops: float
     """The validated work of these machines."""
+    link: str = ""
+    """Id of the join link that the person has used; '' = a producer has added the person."""
+    unconfirmed: bool = False
+    """Whether the person has joined by a link, and cannot review or vote yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +77,63 @@ class PersonList(Message):
     """Addresses of the standbys' gateways."""
     preempts: bool = False
     """Whether the orchestrator knows ``FollowReplicas.preemptible``, so that keeping ``current`` loaded cannot block training."""
+    links: tuple[str, ...] = ()
+    """Ids of all join links, so that a gateway can refuse other secrets by itself."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateJoinLink(Message):
+    """Lets ``uses`` people join with a secret. Answered by a :class:`JoinLinkList` with the new link."""
+
+    secret_sha256: str
+    uses: int
+    valid_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListJoinLinks(Message):
+    """Asks for all join links."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevokeJoinLink(Message):
+    """Ends a join link. Answered by a :class:`JoinLinkList` with that link."""
+
+    link: str
+    """The link's id, or its beginning."""
+    people: bool
+    """Whether everybody who has used the link is removed, and their submissions are deleted unless they are approved."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinLinkInfo(Message):
+    link: str
+    uses: int
+    joined: int
+    """Number of people who have used the link, including removed ones."""
+    until_unix_s: float
+    revoked: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinLinkList(Message):
+    links: tuple[JoinLinkInfo, ...]
+    url: str
+    """The address for links; '' = no gateway has announced one."""
+    unix_s: float
+    """The orchestrator's time, by which links expire."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinByLink(Message):
+    """Adds an unconfirmed person, unless this key has joined already. Answered by a :class:`Document` with the person's ``name``."""
+
+    secret: str
+    key: str
+    """The new personal key."""
+    name: str
+    check_only: bool = False
+    """Whether it is only checked that the link admits somebody. The reply's ``name`` is then '' unless the key has joined."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -263,8 +324,10 @@ class GetProvenance(Message):
     """Whether releases that never were current count as unknown."""
 
 
+JoinLinkRequest = CreateJoinLink | ListJoinLinks | RevokeJoinLink | JoinByLink
 PeopleRequest = (
     ChangePerson
+    | JoinLinkRequest
     | ListPeople
     | ListPersonalKeys
     | AnnounceGateway

@@ -2838,7 +2838,7 @@ class AnnounceGateway(_message.Message):
     def __init__(self, url: _Optional[str] = ..., public: bool = ...) -> None: ...
 
 class PersonInfo(_message.Message):
-    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops")
+    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed")
     PERSON_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
@@ -2846,6 +2846,8 @@ class PersonInfo(_message.Message):
     NAMED_FIELD_NUMBER: _ClassVar[int]
     MACHINES_FIELD_NUMBER: _ClassVar[int]
     FLOPS_FIELD_NUMBER: _ClassVar[int]
+    LINK_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
     person: str
     name: str
     key_sha256: str
@@ -2853,21 +2855,83 @@ class PersonInfo(_message.Message):
     named: bool
     machines: int
     flops: float
-    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ...) -> None: ...
+    link: str
+    unconfirmed: bool
+    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ...) -> None: ...
 
 class PersonList(_message.Message):
-    __slots__ = ("people", "url", "voting", "standby_urls", "preempts")
+    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links")
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     VOTING_FIELD_NUMBER: _ClassVar[int]
     STANDBY_URLS_FIELD_NUMBER: _ClassVar[int]
     PREEMPTS_FIELD_NUMBER: _ClassVar[int]
+    LINKS_FIELD_NUMBER: _ClassVar[int]
     people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
     url: str
     voting: bool
     standby_urls: _containers.RepeatedScalarFieldContainer[str]
     preempts: bool
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ...) -> None: ...
+    links: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CreateJoinLink(_message.Message):
+    __slots__ = ("secret_sha256", "uses", "valid_s")
+    SECRET_SHA256_FIELD_NUMBER: _ClassVar[int]
+    USES_FIELD_NUMBER: _ClassVar[int]
+    VALID_S_FIELD_NUMBER: _ClassVar[int]
+    secret_sha256: str
+    uses: int
+    valid_s: float
+    def __init__(self, secret_sha256: _Optional[str] = ..., uses: _Optional[int] = ..., valid_s: _Optional[float] = ...) -> None: ...
+
+class ListJoinLinks(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RevokeJoinLink(_message.Message):
+    __slots__ = ("link", "people")
+    LINK_FIELD_NUMBER: _ClassVar[int]
+    PEOPLE_FIELD_NUMBER: _ClassVar[int]
+    link: str
+    people: bool
+    def __init__(self, link: _Optional[str] = ..., people: bool = ...) -> None: ...
+
+class JoinLinkInfo(_message.Message):
+    __slots__ = ("link", "uses", "joined", "until_unix_s", "revoked")
+    LINK_FIELD_NUMBER: _ClassVar[int]
+    USES_FIELD_NUMBER: _ClassVar[int]
+    JOINED_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    REVOKED_FIELD_NUMBER: _ClassVar[int]
+    link: str
+    uses: int
+    joined: int
+    until_unix_s: float
+    revoked: bool
+    def __init__(self, link: _Optional[str] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., until_unix_s: _Optional[float] = ..., revoked: bool = ...) -> None: ...
+
+class JoinLinkList(_message.Message):
+    __slots__ = ("links", "url", "unix_s")
+    LINKS_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    links: _containers.RepeatedCompositeFieldContainer[JoinLinkInfo]
+    url: str
+    unix_s: float
+    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ...) -> None: ...
+
+class JoinByLink(_message.Message):
+    __slots__ = ("secret", "key", "name", "check_only")
+    SECRET_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CHECK_ONLY_FIELD_NUMBER: _ClassVar[int]
+    secret: str
+    key: str
+    name: str
+    check_only: bool
+    def __init__(self, secret: _Optional[str] = ..., key: _Optional[str] = ..., name: _Optional[str] = ..., check_only: bool = ...) -> None: ...
 
 class GetProfile(_message.Message):
     __slots__ = ("key",)
