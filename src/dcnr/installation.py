@@ -14,7 +14,7 @@ from dcnr.errors import Unavailable
 from dcnr.platform.shell import command_line
 
 TORCH: Final = "torch>=2.13"
-_HTTP: Final = ("starlette>=1", "uvicorn>=0.50", "prometheus-client>=0.22")
+_HTTP: Final = ("starlette>=1", "uvicorn>=0.50", "prometheus-client>=0.22", "acme>=5", "idna>=3.7")
 _HF: Final = ("huggingface_hub>=1", "gguf>=0.19")
 REQUIREMENTS: Final = {
     "light": ("llvmlite>=0.45", *_HTTP, *_HF),

@@ -8,9 +8,13 @@ from __future__ import annotations
 import ctypes
 import importlib
 import sys
+from pathlib import Path
 from typing import IO
 
-CLONE_NEWNET = 0x40000000
+CLONE_NEWNET, CLONE_NEWNS = 0x40000000, 0x20000
+MS_BIND, MS_REC, MS_SLAVE = 0x1000, 0x4000, 0x80000
+SETTINGS = Path("/etc/netns")
+"""Has a folder for a namespace with the files that replace those of /etc in it, as ip-netns(8) describes."""
 
 
 def enter(namespace: IO[str]) -> None:
@@ -19,10 +23,23 @@ def enter(namespace: IO[str]) -> None:
         raise OSError(ctypes.get_errno(), f"no way into the namespace {namespace.name}")
 
 
+def mount_settings(namespace: str) -> None:
+    """Give this process the namespace's own files in /etc, as ``ip netns exec`` does."""
+    if not (files := list((SETTINGS / namespace).glob("*"))):
+        return
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.unshare(CLONE_NEWNS) or libc.mount(b"", b"/", None, MS_SLAVE | MS_REC, None):
+        raise OSError(ctypes.get_errno(), "no mount namespace")
+    for file in files:
+        if libc.mount(bytes(file), bytes(Path("/etc", file.name)), None, MS_BIND, None):
+            raise OSError(ctypes.get_errno(), f"cannot mount {file}")
+
+
 def main() -> None:
     _, namespace, module, *arguments = sys.argv
     with open(f"/run/netns/{namespace}") as file:
         enter(file)
+    mount_settings(namespace)
     # A PNode that has to start itself again does it with these words.
     sys.argv = [module, *arguments]
     sys.orig_argv = [sys.executable, "-P", "-m", *sys.argv]

@@ -25,7 +25,7 @@ import pytest
 
 from dcnr.platform.children import ChildProcess
 from dcnr.runtime.forks import FORK_SERVERS
-from tests.e2e.inside import enter
+from tests.e2e.inside import SETTINGS, enter
 
 PREFIX = "dcnr"
 
@@ -125,6 +125,16 @@ class Host:
             finally:
                 enter(own)
 
+    def resolve(self, records: Mapping[str, Sequence[str]]) -> None:
+        """Let this host know these names with their addresses, and no others. It holds for processes that start after the first call."""
+        folder = SETTINGS / self.name
+        folder.mkdir(parents=True, exist_ok=True)
+        known = {"localhost": ["127.0.0.1"], os.uname().nodename: ["127.0.0.1"], **records}
+        (folder / "hosts").write_text(
+            "".join(f"{one} {name}\n" for name, addresses in known.items() for one in addresses)
+        )
+        (folder / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+
     def received_bytes(self) -> int:
         return int(self.run("cat", "/sys/class/net/eth0/statistics/rx_bytes"))
 
@@ -179,6 +189,11 @@ class Internet:
         ipv4, ipv6 = f"198.51.100.{number}", f"2001:db8::{number:x}"
         self._join(full, "eth0", number, ipv4, ipv6)
         return self._made(full, ipv4, ipv6)
+
+    def resolve(self, records: Mapping[str, Sequence[str]]) -> None:
+        """:meth:`Host.resolve` for all hosts that exist."""
+        for host in self._hosts:
+            host.resolve(records)
 
     @contextlib.contextmanager
     def delayed(self, delay_s: float) -> Iterator[None]:
@@ -265,6 +280,7 @@ class Internet:
 
 def _remove(name: str) -> None:
     """Delete a namespace with the processes in it, which only tests start there."""
+    shutil.rmtree(SETTINGS / name, ignore_errors=True)
     with contextlib.suppress(OSError):
         for process in run("ip", "netns", "pids", name).split():
             with contextlib.suppress(ProcessLookupError):

@@ -1,0 +1,144 @@
+"""``--domain``: its options, the certificate authority's terms, and what an account needs for ports 80 and 443."""
+
+from __future__ import annotations
+
+import importlib.util
+import re
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from dcnr.cli.show.output import printable, warn
+from dcnr.errors import Refused, Unavailable, UsageError
+from dcnr.installation import extra_command
+from dcnr.platform import processes
+from dcnr.roles.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain
+
+DomainOption = Annotated[
+    str,
+    typer.Option(
+        metavar="NAME",
+        help="Serve https://NAME with a certificate that is obtained and renewed automatically. Needs a DNS record, and ports 80 and 443.",
+    ),
+]
+AcceptTermsOption = Annotated[
+    bool, typer.Option("--accept-terms", help="Accept the certificate authority's terms of service without a question.")
+]
+AcmeDirectoryOption = Annotated[
+    str, typer.Option(metavar="URL", help="ACME directory of the certificate authority. Default: Let's Encrypt.")
+]
+_LETS_ENCRYPT_TERMS = "https://letsencrypt.org/repository/"
+_ALLOW_PORTS = "echo net.ipv4.ip_unprivileged_port_start=80 >/etc/sysctl.d/50-dcnr.conf && sysctl --system"
+
+
+def parse_domain(text: str) -> str:
+    """Returns a domain name in lower-case ASCII, also for its URL. Raises :class:`UsageError`, and :class:`Unavailable` without ``acme``."""
+    if importlib.util.find_spec("acme") is None:
+        raise Unavailable(f"--domain needs more packages: {extra_command('http')}")
+    import idna  # Python's own codec turns ß into ss, which is another domain for browsers.
+
+    with suppress(UnicodeError):
+        bare = re.sub(r"(?i)^https?://", "", text.strip()).removesuffix("/")
+        name = idna.encode(bare, uts46=True).decode().removesuffix(".")
+        if "." in name and not name.rpartition(".")[2].isdecimal():
+            return name
+    raise UsageError(
+        f"--domain {printable(text)}: expected a domain name without port or path, such as chat.example.org"
+    )
+
+
+def _parse_directory(text: str) -> str:
+    if text and not re.fullmatch(r"https://[!-~]+", text):
+        raise UsageError(f"--acme-directory {printable(text)}: expected an https:// URL, such as {LETS_ENCRYPT}")
+    return text or LETS_ENCRYPT
+
+
+def domain_of(name: str, directory: str, home: Path) -> Domain | None:
+    """Parses ``--domain`` and ``--acme-directory`` of the gateway in ``home``; ``None`` without a name."""
+    return Domain(name=parse_domain(name), directory=_parse_directory(directory), home=home) if name else None
+
+
+def agree_to_terms(directory: str, accepted: bool) -> None:
+    """Asks for consent to an authority's terms unless ``accepted``. Raises :class:`Refused`, and :class:`UsageError` without a terminal."""
+    directory = _parse_directory(directory)
+    if accepted:
+        return
+    if not sys.stdin.isatty():
+        terms = _LETS_ENCRYPT_TERMS if directory == LETS_ENCRYPT else f"termsOfService in {directory}"
+        raise UsageError(
+            f"a certificate needs your consent to its authority's terms: read {terms}, and add --accept-terms"
+        )
+    from dcnr.roles.https.authority import terms_url
+
+    if not (terms := terms_url(directory)):
+        return
+    warn(f"The certificate authority's terms of service:  {printable(terms)}")
+    sys.stderr.write("Do you accept them? [y/N] ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise Refused("the terms were not accepted, so no certificate was requested")
+
+
+def check_domain(domain: str) -> None:
+    """Checks the DNS records and that the ports are free or a gateway's, without binding them. Raises :class:`Unavailable`."""
+    from dcnr.roles.https.self_check import self_check
+
+    for warning in self_check(domain):
+        warn(f"warning: {warning}")
+
+
+def needs_system_service() -> bool:
+    """Whether a gateway with ``--domain`` is to be installed with ``--system``; if not, this account may bind its ports anyway.
+
+    It may ask for sudo's password. Raises :class:`Unavailable` with the remedy if neither works, and for root.
+    """
+    from dcnr.cli.service.manager import call
+    from dcnr.cli.service.systemd import Systemd
+
+    refuse_root()
+    may_bind, has_systemd = _may_bind(), Systemd(system=True).is_available()
+    if has_systemd:
+        with suppress(Unavailable):
+            call("sudo", *(["-n"] if may_bind or not sys.stdin.isatty() else []), "true")
+            return True
+    if may_bind:
+        return False
+    obstacle = (
+        "cannot use sudo. Use an account that can, or"
+        if has_systemd
+        else "there is no systemd to grant them. To allow it,"
+    )
+    raise Unavailable(f"this account may not bind ports 80 and 443, and {obstacle} run as root:  {_ALLOW_PORTS}")
+
+
+def refuse_root() -> None:
+    """Raises :class:`Unavailable` for root, whose services would face the internet with all privileges."""
+    if processes.is_root() and sys.platform != "win32":
+        raise Unavailable(
+            "a service on the internet must not run as root. Create an account, then install and run DCNR there, without sudo in "
+            "front:  adduser dcnr && usermod -aG sudo dcnr && su - dcnr"
+        )
+
+
+def require_ports() -> None:
+    """Raises :class:`Unavailable` with the remedy if this process may not bind ports 80 and 443."""
+    if not _may_bind():
+        raise Unavailable(
+            "this account may not bind ports 80 and 443, which --domain needs. Start the gateway or standby with "
+            f"`dcnr service install --system`, or run as root:  {_ALLOW_PORTS}"
+        )
+
+
+def _may_bind() -> bool:
+    with socket.socket() as probe:
+        try:
+            probe.bind(("0.0.0.0", HTTP_PORT))
+        except PermissionError:
+            return sys.platform == "win32"  # It has no privileged ports, and reports some occupied ones like this.
+        except OSError:
+            pass  # The port is occupied, which the system checks after the permission.
+    return True
