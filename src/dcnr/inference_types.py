@@ -143,3 +143,5 @@ class Answered(Message):
     """Number of the ``drafted`` tokens that matched the sampled ones."""
     signature: TokenSignature | None = None
     """The signature that each message with tokens has if :attr:`Ask.signed` is set."""
+    queue_place: int = 0
+    """In a keepalive, the request's place among those that wait for a slot or for prefill, from 1; 0 = none is known."""

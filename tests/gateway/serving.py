@@ -100,6 +100,9 @@ class Model:
             self._news.clear()
             await self._news.wait()
 
+    def patient(self) -> Model:
+        return self
+
     def validated(self, ballot: str = "") -> Model:
         self.validations.append(ballot)
         return self

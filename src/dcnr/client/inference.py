@@ -17,7 +17,7 @@ from dcnr.client.receipts import ReceiptReports, ReplicaResponse
 from dcnr.client.rejections import Pretexts, Rejection
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.client.routing import Router, identity
-from dcnr.completions.outputs import EndDetector, TokenChunk
+from dcnr.completions.outputs import DECODING, EndDetector, TokenChunk
 from dcnr.errors import DCNRError, InvalidData, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
 from dcnr.inference.requests import new_request
@@ -31,6 +31,8 @@ _LONG_TOKENS = 512
 """Room for a completion that suffices for routing. ``max_tokens`` is often the longest context, which a split for speed may not have."""
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
+_LOADING_PATIENCE_S = 3600.0
+"""Time for which a patient request waits for news of a loading replica. Clients hear of every 5 %: of 5 GB at 0.6 Mbit/s, once an hour."""
 _KEEPALIVE = TokenChunk(fingerprint="")
 
 
@@ -147,6 +149,7 @@ class Answers:
         validate: bool = False,
         ballot: str = "",
         end_detector: EndDetector | None = None,
+        patient: bool = False,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
 
@@ -155,6 +158,7 @@ class Answers:
         Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
         ``drafts``: whether replicas may decode speculatively, which changes no token, but makes the timing depend on the text.
         ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
+        ``patient``: the request waits for a loading replica even if that takes longer than ``client_patience_s`` to show progress.
 
         With ``validate``, or the charter's rule, an untrusted replica's tokens are held back until they have passed an audit, and wrong
         ones are generated again. The caller then cannot stop in time, so ``end_detector`` does. ``ballot``: the vote until whose end
@@ -186,6 +190,7 @@ class Answers:
                 validate=max_tokens > 0 and (validate or self._replicas.validate),
                 ballot=ballot,
                 end_detector=end_detector,
+                patient=patient,
             )
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
@@ -221,7 +226,7 @@ class Answers:
                 async for chunk in chunks:
                     if holds and (chunk.tokens or chunk.prompt_logprobs or chunk.finish):
                         held.append(chunk)
-                    yield _KEEPALIVE if holds else chunk
+                    yield replace(_KEEPALIVE, queue_place=DECODING if held else chunk.queue_place) if holds else chunk
             awaited = holds
         finally:
             verdict = self._reports.report(response, required=awaited, ballot=completion.ballot)
@@ -364,11 +369,15 @@ class Answers:
                 return self._best(available, completion, now)
             if ready and isinstance(completion.lost, NoCapacity) and not completion.given:
                 raise completion.lost
-            left_s = max(completion.heard_at, self._replicas.moved_at) + self._client.limits.client_patience_s - now
+            left_s = max(completion.heard_at, self._replicas.moved_at) + self._patience_s(completion, allowed) - now
             if left_s <= 0:
                 why = self._replicas.last_reason or completion.lost or "the PNodes do not finish loading the model"
                 raise Unavailable(f"no replica serves {self._target!r}: {why}")
             await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
+
+    def _patience_s(self, completion: _Completion, allowed: Sequence[m.Replica]) -> float:
+        loads = any(one.state == "loading" for one in allowed)
+        return _LOADING_PATIENCE_S if loads and completion.patient else self._client.limits.client_patience_s
 
     def _obstacle(self, replica: m.Replica, completion: _Completion) -> str:
         """Why a request must not go to a replica because that is untrusted, or ''."""
@@ -425,6 +434,7 @@ class _Completion:
     validate: bool
     ballot: str
     end_detector: EndDetector | None
+    patient: bool
     unchecked: dict[tuple[PeerId, str], str] = field(default_factory=dict)
     """For each replica whose tokens could not be validated, the reason."""
     rejection: Rejection | None = None
@@ -491,7 +501,13 @@ class _Completion:
         scores = part.prompt_logprobs[max(first, 0) : max(last, 0)]
         self._scored_by_replica += len(part.prompt_logprobs)
         self.scored += len(scores)
-        chunk = replace(self.origin, tokens=part.tokens, logprobs=part.logprobs, prompt_logprobs=scores)
+        chunk = replace(
+            self.origin,
+            tokens=part.tokens,
+            logprobs=part.logprobs,
+            prompt_logprobs=scores,
+            queue_place=part.queue_place,
+        )
         return replace(chunk, finish=part.finish, cached=part.cached, drafted=part.drafted, accepted=part.accepted)
 
 

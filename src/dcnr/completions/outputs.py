@@ -10,6 +10,8 @@ from dcnr.inference_types import Answered
 
 EndDetector = Callable[[], Callable[[int], bool]]
 """Creates a function that gets each token of a completion from the first one on, and returns whether no more are needed."""
+DECODING = -1
+"""The ``queue_place`` of a request that has left the queue, in the keepalives that stand for tokens which are held back."""
 
 
 @dataclass(slots=True, eq=False)

@@ -77,6 +77,7 @@ class TextChunk:
     """The untrusted PNodes that generated the chunk."""
     checks: frozenset[Check] = frozenset()
     """The audits of the tokens of untrusted PNodes."""
+    queue_place: int = 0
 
     @property
     def visible(self) -> bool:
@@ -218,6 +219,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 fingerprint=chunk.fingerprint,
                 untrusted=frozenset((chunk.untrusted_peer, *chunk.later_stages) if chunk.untrusted_peer else ()),
                 checks=frozenset([chunk.check] if chunk.check else ()),
+                queue_place=chunk.queue_place,
             )
             if text.stopped:
                 return

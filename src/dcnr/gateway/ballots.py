@@ -38,6 +38,7 @@ from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.passages import allowed_model, current_date, fitting_setting, numbered, prompt_with_sources
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import TextModel
+from dcnr.gateway.queue_places import Waiter
 from dcnr.gateway.truncation import prompt_room
 from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.chat.output import OutputFormat, OutputParser
@@ -118,6 +119,8 @@ async def _decode(
     text = _AnswerText(model, prompt, most)
     async with aclosing(chunks):
         async for chunk in chunks:
+            if chunk.queue_place:
+                yield TextChunk(queue_place=chunk.queue_place)
             for token in chunk.tokens:
                 yield text.push(token)
     if text.decoded < text.length:
@@ -125,18 +128,25 @@ async def _decode(
 
 
 async def answer_pair(
-    models: Sequence[TextModel], prompts: Sequence[Prompt], most: int, reasoning_most: int = 0
+    models: Sequence[TextModel],
+    prompts: Sequence[Prompt],
+    most: int,
+    reasoning_most: int = 0,
+    waiter: Waiter | None = None,
 ) -> list[TextChunk]:
     """Generates one answer of each model, of up to ``most`` tokens. Models that reason get ``reasoning_most`` more. The time that it takes
-    depends on the longer completion, but not on whose that is."""
+    depends on the longer completion, but not on whose that is. ``waiter`` gets the queue place of the answer that is further back."""
     pairs = list(zip(models, prompts, strict=True))
     total = most + (reasoning_most if any(reasoning_after(*pair) for pair in pairs) else 0)
     max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
-    lengths = [math.inf] * len(pairs)
+    lengths, sides = [math.inf] * len(pairs), [Waiter() for _ in pairs]
     streams = [_decode(*pair, max_tokens, most, lengths, side) for side, pair in enumerate(pairs)]
     async with aclosing(interleave(streams, None)) as chunks:
         async for number, chunk in chunks:
+            if waiter:
+                sides[number].note(chunk)
+                waiter.reported = max(side.reported for side in sides)
             decoded[number] += chunk.tokens
             if not answers[number].finish:
                 answers[number] = answers[number].merged(chunk)
@@ -227,7 +237,7 @@ def routes() -> list[Route]:
     async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
         gateway, caller = gateway_of(request), caller_of(request)
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
-        models = [model.validated(str(prepared.vote)) for model in models]
+        models = [gateway.with_patience(model.validated(str(prepared.vote))) for model in models]
         library = people_of(request).library
         if prepared.prompt:
             found, today = await _held_out_sources(library, prepared)
@@ -236,13 +246,16 @@ def routes() -> list[Route]:
             found = (await library.find(messages, today)).sources
         models = [allowed_model(model, library, found) if found else model for model in models]
         prompts, sources = await _prompts(models, messages, found, library, today, gateway.limits)
+        limits, waiter = gateway.limits, gateway.waiter
         # While a model loads, the pair takes no slot from those who chat.
-        if not all(model.serving.replicas for model in models):
-            await answer_pair(models, prompts, 1)
-        async with drawing[caller.person], people_of(request).slot(caller, models[1], len(models)):
-            answers = await answer_pair(
-                models, prompts, gateway.limits.ballot_tokens, gateway.limits.ballot_reasoning_tokens
-            )
+        if loading := [model for model in models if not model.serving.replicas]:
+            with gateway.places.entered(waiter, loading[0].serving.name):
+                await answer_pair(models, prompts, 1, waiter=waiter)
+        with gateway.places.entered(waiter, models[1].serving.name):
+            async with drawing[caller.person], people_of(request).slot(caller, waiter, models[1], len(models)):
+                answers = await answer_pair(
+                    models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter
+                )
         receipt, side, own = secrets.token_hex(16), secrets.choice(SIDES), pairs.setdefault(caller.person, {})
         own[receipt] = m.CastBallot(
             key="", vote=prepared.vote, receipt=receipt, question=prepared.question, pick="", candidate=side

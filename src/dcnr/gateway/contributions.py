@@ -84,7 +84,8 @@ async def _consent(request: Request, fields: Fields) -> dict[str, Any]:
 
 async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
     """Returns whether a model is ready. Asking makes PNodes load it, so that it is ready when the first message is typed."""
-    model = await gateway_of(request).network.model(request.query_params.get("model", CURRENT))
+    gateway = gateway_of(request)
+    model = await gateway.network.model(request.query_params.get("model", CURRENT))
     people = people_of(request)
     if not people.library.count:
         await people.library.refresh()
@@ -97,6 +98,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "unaudited": serving.unaudited,
         "validates": serving.validates,
         "queue": people.queue.waiting,
+        "place": gateway.places.place(gateway.waiter, people.queue.unadmitted()),
         "gate": people.calibrations.state(shared_model(model)) if people.library.count else "off",
         "thinking_switch": has_thinking_switch(model.chat_template),
     }

@@ -13,11 +13,13 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import count, islice
 from typing import NamedTuple
+
+from dcnr.gateway.queue_places import Waiter
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -25,6 +27,7 @@ class _Completion:
     finish: float
     """Virtual finish time of the completion."""
     arrival: int
+    waiter: Waiter | None
     admitted: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -71,9 +74,11 @@ class FairQueue:
         return self._finish[person]
 
     @asynccontextmanager
-    async def slot(self, person: str, cost: float, weight: float = 1.0) -> AsyncIterator[None]:
+    async def slot(
+        self, person: str, cost: float, weight: float = 1.0, waiter: Waiter | None = None
+    ) -> AsyncIterator[None]:
         """Waits for a slot, and holds it during the block. ``cost``: as in :meth:`charge`."""
-        completion = _Completion(finish=self.charge(person, cost), arrival=next(self._arrivals))
+        completion = _Completion(finish=self.charge(person, cost), arrival=next(self._arrivals), waiter=waiter)
         own = self._people.setdefault(person, _Person(weight=weight)).completions
         own.append(completion)
         self.waiting += 1
@@ -90,10 +95,16 @@ class FairQueue:
                 self.charge(person, -cost)
             self._admit()
 
+    def unadmitted(self) -> list[Waiter | None]:
+        """The request of each waiting completion, in the order of their claims."""
+        return [completion.waiter for *_, completion in self._claims() if not completion.admitted.is_set()]
+
+    def _claims(self) -> Iterable[_Claim]:
+        return heapq.merge(*(person.claims() for person in self._people.values()))
+
     def _admit(self) -> None:
         """Starts the waiting completions that are within their people's shares."""
-        claims = heapq.merge(*(person.claims() for person in self._people.values()))
-        for *_, completion in list(islice(claims, self.slots)):
+        for *_, completion in list(islice(self._claims(), self.slots)):
             if not completion.admitted.is_set():
                 self._now = max(self._now, completion.finish)
                 self.waiting -= 1

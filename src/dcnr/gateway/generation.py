@@ -21,6 +21,7 @@ from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.passages import DOCUMENTS_SUFFIX
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModel, TextModels
+from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.people.grounding import Excerpt
 from dcnr.session.release import CURRENT
@@ -41,6 +42,13 @@ class Gateway:
     """The person whose key the request has; '' = it has none, or a key of the gateway."""
     checks: dict[tuple[str, str], frozenset[Check]] = field(default_factory=dict)
     """The audits of the newest responses of untrusted PNodes, by person and response id."""
+    places: QueuePlaces = field(default_factory=QueuePlaces)
+    waiter: Waiter = field(default_factory=Waiter)
+    """The request in ``places``."""
+
+    def with_patience(self, model: TextModel) -> TextModel:
+        """Lets a page's request wait for a slow download. Other programs cannot show why they wait, so they get an error."""
+        return model.patient() if self.waiter.page else model
 
     def model_name(self, fields: Fields) -> str:
         return fields.text("model") or self.default_model
@@ -48,11 +56,14 @@ class Gateway:
 
 def gateway_of(request: Request) -> Gateway:
     """The gateway as the request's key sees it."""
-    gateway: Gateway = request.app.state.gateway
-    if gateway.people is None or request.state.caller is None:
+    caller = request.state.caller
+    waiter = Waiter(person=caller.person if caller else "", page=request.headers.get(PAGE_HEADER, ""))
+    waiter = request.scope["state"].setdefault("waiter", waiter)  # All calls for one request get the same.
+    gateway: Gateway = replace(request.app.state.gateway, waiter=waiter)
+    if gateway.people is None or caller is None:
         return gateway
-    network = PersonalModels(gateway.network, gateway.people, request.state.caller)
-    return replace(gateway, network=network, default_model=CURRENT, person=request.state.caller.person)
+    network = PersonalModels(gateway.network, gateway.people, caller, waiter)
+    return replace(gateway, network=network, default_model=CURRENT, person=caller.person)
 
 
 async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields, TextModel]:
@@ -123,7 +134,7 @@ def read_generation(
     """Parses the fields that say how the completions are sent. Raises :class:`UsageError`."""
     return GenerationRequest(
         name=gateway.model_name(fields),
-        model=model.validated() if fields.flag("validate") else model,
+        model=gateway.with_patience(model.validated() if fields.flag("validate") else model),
         prompts=prompts,
         completions=completions,
         tools=structure.tools,

@@ -19,6 +19,7 @@ from dcnr.gateway.calibration import Calibrations
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
+from dcnr.gateway.queue_places import Waiter
 from dcnr.people.examples import RatedExample
 from dcnr.retrieval.corrections import Corrections
 from dcnr.retrieval.library import Library
@@ -50,10 +51,12 @@ class People:
         self._limits = limits
         self._secret = secrets.token_bytes(16)
 
-    def slot(self, caller: Caller, model: TextModel, completions: int = 1) -> AbstractAsyncContextManager[None]:
+    def slot(
+        self, caller: Caller, waiter: Waiter, model: TextModel, completions: int = 1
+    ) -> AbstractAsyncContextManager[None]:
         """Waits for the person's turn. One completion more runs than the replicas decode, so that the orchestrator sees a queue and adds one."""
         self.queue.slots = max(model.serving.replicas, 1) * self._limits.max_num_seqs + 1
-        return self.queue.slot(caller.person, completions / caller.weight, caller.weight)
+        return self.queue.slot(caller.person, completions / caller.weight, caller.weight, waiter)
 
     async def read_examples(self, name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
         return await asyncio.get_running_loop().run_in_executor(self._reader, self._read_examples, name, content)
@@ -69,6 +72,7 @@ class PersonalModels:
     network: TextModels
     people: People
     caller: Caller
+    waiter: Waiter
 
     async def models(self) -> Sequence[Listed]:
         return [model for model in await self.network.models() if model.name == CURRENT]
@@ -76,7 +80,7 @@ class PersonalModels:
     async def model(self, name: str) -> TextModel:
         if name != CURRENT:
             raise UnknownName(f"a personal key only reaches the model {CURRENT!r}, found {name[:80]!r}")
-        return cast(TextModel, _QueuedModel(await self.network.model(name), self.people, self.caller))
+        return cast(TextModel, _QueuedModel(await self.network.model(name), self.people, self.caller, self.waiter))
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,13 +90,17 @@ class _QueuedModel:
     model: TextModel
     people: People
     caller: Caller
+    waiter: Waiter
     allows_bias: bool = False
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.model, name)
 
     def on_trusted_pnodes(self) -> _QueuedModel:
-        return _QueuedModel(self.model.on_trusted_pnodes(), self.people, self.caller)
+        return _QueuedModel(self.model.on_trusted_pnodes(), self.people, self.caller, self.waiter)
+
+    def patient(self) -> _QueuedModel:
+        return replace(self, model=self.model.patient())
 
     def validated(self, ballot: str = "") -> _QueuedModel:
         return replace(self, model=self.model.validated(ballot))
@@ -105,7 +113,7 @@ class _QueuedModel:
                 "logprobs and logit_bias are not available while a vote is open: they would tell which answer is whose"
             )
         async with (
-            people.slot(caller, self.model),
+            people.slot(caller, self.waiter, self.model),
             aclosing(self.model.stream(prompt, **settings, cache_salt=people.cache_salt(caller))) as chunks,
         ):
             async for chunk in chunks:

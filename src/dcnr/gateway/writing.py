@@ -119,7 +119,15 @@ async def _events(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[by
 
 
 async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tuple[int, TextChunk]]:
-    """Yields the chunks of all completions with their indexes, and updates usage and metrics."""
+    """Yields the chunks of all completions with their indexes, while the request has a place in the queue."""
+    with gateway.places.entered(gateway.waiter, writer.generation.model.serving.name):
+        async with aclosing(_generate(gateway, writer)) as chunks:
+            async for numbered in chunks:
+                yield numbered
+
+
+async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tuple[int, TextChunk]]:
+    """Asks the gate, generates the completions, and updates usage and metrics."""
     metrics, began = gateway.metrics, time.monotonic()
     if gate := writer.generation.gate:
         async with aclosing(
@@ -141,6 +149,7 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
         async for number, chunk in chunks:
             if chunk.tokens and not writer.total.tokens:
                 metrics.first_token_s.observe(time.monotonic() - began)
+            gateway.waiter.note(chunk)
             writer.count(gateway, chunk)
             metrics.completion_tokens.inc(chunk.tokens)
             metrics.cached_tokens.inc(chunk.cached)
@@ -155,6 +164,7 @@ async def _ask_gate(gateway: Gateway, writer: ResponseWriter, gate: Gate) -> Asy
     with suppress(NotInThisVersion):  # Only replicas without constraints are left.
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
+                gateway.waiter.note(chunk)
                 writer.count(gateway, replace(chunk, tokens=0, cached=0))
                 if gate.question.no in chunk.token_ids:
                     writer.generation = gate.unanswered

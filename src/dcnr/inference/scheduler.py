@@ -140,6 +140,19 @@ class Scheduler:
         missing = (seq.num_needed_tokens - slot.num_computed_tokens for seq, slot in self.running.items())
         return sum(count for count in missing if count > 1) + sum(seq.num_needed_tokens for seq in self.waiting)
 
+    def queue(self) -> list[Sequence]:
+        """The sequences that do not decode yet: those in prefill, least work first, and then the waiting ones in the order of admission."""
+        work, of_tenant, turns = self._prefill_work(), self._running_by_tenant(), {}
+        for seq in self.waiting:
+            turns[seq] = of_tenant[seq.cache_salt]
+            of_tenant[seq.cache_salt] += 1
+        return sorted(work, key=work.__getitem__) + sorted(turns, key=turns.__getitem__)
+
+    def _prefill_work(self) -> dict[Sequence, int]:
+        """The number of tokens that each sequence in prefill still has to compute, the oldest sequence first."""
+        prompts = (seq for seq, slot in self.running.items() if seq.num_needed_tokens - slot.num_computed_tokens > 1)
+        return {seq: seq.num_needed_tokens - self._longest_prefix(seq)[1] for seq in prompts}
+
     def schedule(
         self, max_prefill_tokens: int | None = None, drafts: Mapping[Sequence, list[int]] | None = None
     ) -> SchedulerOutput | None:
@@ -191,8 +204,8 @@ class Scheduler:
 
     def _prefill(self, output: SchedulerOutput, token_budget: int) -> None:
         """Chunked prefill: gives the token budget to the prompts with the least work left, which minimizes the mean time to first token."""
-        prompts = [seq for seq, slot in self.running.items() if seq.num_needed_tokens - slot.num_computed_tokens > 1]
-        work = {seq: seq.num_needed_tokens - self._longest_prefix(seq)[1] for seq in prompts}
+        work = self._prefill_work()
+        prompts = list(work)
         if self._step % _OLDEST_PROMPT_TURN:
             prompts.sort(key=work.__getitem__)
         for seq in prompts:

@@ -45,13 +45,19 @@ class CachedGenerator:
     trusted_only: bool = False
     validate: bool = False
     ballot: str = ""
+    patient: bool = False
 
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
         stream = self.answers.stream(
-            prompt, **settings, trusted_only=self.trusted_only, validate=self.validate, ballot=self.ballot
+            prompt,
+            **settings,
+            trusted_only=self.trusted_only,
+            validate=self.validate,
+            ballot=self.ballot,
+            patient=self.patient,
         )
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
@@ -165,6 +171,11 @@ class TextModel(ChatModel):
         return replace(
             self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
         )
+
+    def patient(self) -> TextModel:
+        if isinstance(self.generator, UncachedGenerator):
+            return self
+        return replace(self, generator=replace(self.generator, patient=True))
 
     def validated(self, ballot: str = "") -> TextModel:
         if isinstance(self.generator, UncachedGenerator):

@@ -121,6 +121,8 @@ class EngineLoop:
         """The replicas whose adapters are being read, with their settings."""
         self._sent_at: dict[int, float] = {}
         """Per open request, the monotonic time of its arrival or its newest output, after which silence calls for a keepalive."""
+        self._places: dict[int, int] = {}
+        """The queue place of each request that does not decode yet. It is replaced whole, because the keepalives' thread reads it."""
         self._replica_of: dict[int, int] = {}
         """Per open request, the number of its replica."""
         self._unsent: dict[int, list[Answered]] = {}
@@ -358,12 +360,13 @@ class EngineLoop:
             self._send_keepalives()
 
     def _send_keepalives(self) -> None:
-        """Sends an empty chunk for each request that has been silent, unless the loop hangs."""
+        """Sends a chunk without tokens for each request that has been silent, unless the loop hangs."""
         now = time.monotonic()
         if now - self._progress_at < LIMITS.engine_step_s:
             for id, at in list(self._sent_at.items()):
                 if now - at >= LIMITS.response_keepalive_s:
-                    self._pipes.send(frames.DATA, id)
+                    place = self._places.get(id)
+                    self._pipes.send(frames.DATA, id, self._codec.encode(Answered(queue_place=place)) if place else b"")
             self._pipes.out.flush()
 
     def _check(self) -> None:
@@ -377,6 +380,8 @@ class EngineLoop:
         if not at_once and now - self._load_reported_at <= _LOAD_REPORT_S:
             return
         scheduler = self._engine.scheduler
+        queued = (self._engine.requests[seq].id for seq in scheduler.queue())
+        self._places = {id: place for place, id in enumerate(queued, 1) if id not in self._audits}
         counts = Counter((request.replica, seq in scheduler.running) for seq, request in self._engine.requests.items())
         for number, replica in self._replicas.items():
             if (load := (counts[number, True], counts[number, False], scheduler.backlog())) != replica.load:

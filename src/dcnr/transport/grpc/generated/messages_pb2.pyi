@@ -1230,12 +1230,14 @@ class PartData(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., part: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class Refusal(_message.Message):
-    __slots__ = ("kind", "reason")
+    __slots__ = ("kind", "reason", "reason_code")
     KIND_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
     kind: str
     reason: str
-    def __init__(self, kind: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
+    reason_code: str
+    def __init__(self, kind: _Optional[str] = ..., reason: _Optional[str] = ..., reason_code: _Optional[str] = ...) -> None: ...
 
 class CreateNetwork(_message.Message):
     __slots__ = ("definition",)
@@ -1950,7 +1952,7 @@ class TokenLogprobs(_message.Message):
     def __init__(self, token: _Optional[int] = ..., logprob: _Optional[float] = ..., top_tokens: _Optional[_Iterable[int]] = ..., top_logprobs: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Answered(_message.Message):
-    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted", "signature")
+    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted", "signature", "queue_place")
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     FINISH_FIELD_NUMBER: _ClassVar[int]
@@ -1960,6 +1962,7 @@ class Answered(_message.Message):
     DRAFTED_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_PLACE_FIELD_NUMBER: _ClassVar[int]
     tokens: _containers.RepeatedScalarFieldContainer[int]
     logprobs: _containers.RepeatedCompositeFieldContainer[TokenLogprobs]
     finish: str
@@ -1969,7 +1972,8 @@ class Answered(_message.Message):
     drafted: int
     accepted: int
     signature: TokenSignature
-    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ..., signature: _Optional[_Union[TokenSignature, _Mapping]] = ...) -> None: ...
+    queue_place: int
+    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ..., signature: _Optional[_Union[TokenSignature, _Mapping]] = ..., queue_place: _Optional[int] = ...) -> None: ...
 
 class TokenSignature(_message.Message):
     __slots__ = ("key", "signature", "vocabulary", "nonce", "sample", "statements")

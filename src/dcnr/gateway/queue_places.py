@@ -1,0 +1,63 @@
+"""Tells a page the place of its request among all that wait for their first token.
+
+A request waits first in the gateway's fair queue, then for a replica to load, and then in the replica's scheduler, whose keepalives
+report its place there. Until one does, the order of arrival at the gateway stands in.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from dcnr.completions.outputs import DECODING
+from dcnr.completions.text_stream import TextChunk
+
+PAGE_HEADER = "DCNR-Page"
+"""The header with the random id of an open page. Its requests wait for a loading model, and it can ask for their place."""
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Waiter:
+    """One HTTP request, as the queues know it."""
+
+    person: str = ""
+    page: str = ""
+    """Id of the page that has sent the request; '' = another program has."""
+    reported: int = 0
+    """The place that a replica has reported last, or ``DECODING``; 0 = none has."""
+
+    def note(self, chunk: TextChunk) -> None:
+        self.reported = DECODING if chunk.tokens else chunk.queue_place or self.reported
+
+
+class QueuePlaces:
+    """The requests for which a gateway is generating."""
+
+    def __init__(self) -> None:
+        self._models: dict[Waiter, str] = {}
+        """The name of each request's model, in the order of arrival."""
+
+    @contextmanager
+    def entered(self, waiter: Waiter, model: str) -> Iterator[None]:
+        self._models[waiter], waiter.reported = model, 0
+        try:
+            yield
+        finally:
+            del self._models[waiter]
+
+    def place(self, asker: Waiter, unadmitted: Sequence[Waiter | None]) -> int:
+        """The place of the newest request of the asker's page, from 1; 0 = none waits. ``unadmitted``: the fair queue, in its order."""
+        own = [one for one in self._models if (one.person, one.page) == (asker.person, asker.page)]
+        if not (own and asker.page):
+            return 0
+        waiter = own[-1]
+        rivals = (one for one, model in self._models.items() if model == self._models[waiter])
+        admitted = [one for one in rivals if one.reported != DECODING and one not in unadmitted]
+        if waiter in unadmitted:
+            # Only the replicas know of the requests of other gateways.
+            ahead = max([len(admitted), *(one.reported for one in admitted)])
+            return ahead + unadmitted.index(waiter) + 1
+        if waiter.reported == DECODING:
+            return 0
+        return waiter.reported or admitted.index(waiter) + 1
