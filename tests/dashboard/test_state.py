@@ -12,8 +12,9 @@ import pytest
 
 from dcnr.client.dashboard import watch
 from dcnr.client.dashboard.runs import LOST_MACHINES, Curve, SparseCurve
-from dcnr.gateway.dashboard import STATIC, patch
+from dcnr.gateway.dashboard import patch
 from dcnr.gateway.middleware import Access
+from dcnr.gateway.static_files import STATIC
 from dcnr.protocol import messages as m
 from dcnr.session import events as e
 from tests.dashboard.crowd import SESSION, Crowd, descriptor, peer, served, status

@@ -26,6 +26,7 @@ from dcnr.gateway import (
     responses_api,
     search,
     tokenization,
+    web_app,
 )
 from dcnr.gateway.errors import refuse
 from dcnr.gateway.generation import Gateway
@@ -33,6 +34,7 @@ from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import NetworkState, TextModels
+from dcnr.gateway.static_files import PUBLIC, StaticFiles
 from dcnr.session.release import CURRENT
 
 
@@ -62,7 +64,9 @@ def application(
         personal += documents.routes(read_document) if read_document else ()
     routes = [*personal, *monitoring.ROUTES, *(contributions.PRODUCER_ROUTES if people else ())]
     if watched is not None:
-        routes += [*dashboard.routes(watched, "index.html", limits), *dashboard.details(watched)]
+        files = StaticFiles("index.html")
+        routes += [*dashboard.routes(watched, limits), *dashboard.details(watched)]
+        routes += [*files.routes(), *web_app.routes(files, people.library if people else None)]
     app, metrics = guarded_app(routes, access, limits, personal=personal, keys=people.keys if people else None)
     app.add_middleware(CrossOrigin, access=access)
     grammars = GrammarSandbox(limits, limits.grammar_cpu_s)
@@ -86,7 +90,7 @@ def guarded_app(
 ) -> tuple[Starlette, monitoring.Metrics]:
     """``personal``: the routes that the personal keys in ``keys`` reach."""
     metrics = monitoring.Metrics(frozenset(route.path for route in routes))
-    public = frozenset(route.path for route in routes if route.name == dashboard.PUBLIC)
+    public = frozenset(route.path for route in routes if route.name == PUBLIC)
     app = Starlette(
         routes=routes,
         middleware=[

@@ -1,13 +1,11 @@
-"""Serves a dashboard: static files, and its state as server-sent events, first in full and then as JSON merge patches (RFC 7386)."""
+"""Serves a dashboard's state as server-sent events, first in full and then as JSON merge patches (RFC 7386)."""
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
-from pathlib import Path
 from typing import Any
 
 from starlette.requests import Request
@@ -18,22 +16,11 @@ from starlette.types import Receive, Scope, Send
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity
 from dcnr.gateway.ports import LiveState, NetworkState
-
-PUBLIC = "public"
-"""The Starlette route name that marks a route as public: requests to it need no API key."""
-STATIC = Path(__file__).with_name("static")
-_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
-_HEADERS = {
-    # Even if a text of a user were taken for markup, it could run nothing, and reach no other host.
-    "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-    "X-Content-Type-Options": "nosniff",
-    "Referrer-Policy": "no-referrer",
-    "Cache-Control": "no-cache",
-}
+from dcnr.gateway.static_files import PUBLIC
 
 
-def routes(live: LiveState, index: str, limits: Limits) -> list[Route]:
-    """The routes of a dashboard's files and state. ``index``: the HTML file that is served at ``/``."""
+def routes(live: LiveState, limits: Limits) -> list[Route]:
+    """The routes of a dashboard's state."""
     viewers: Counter[bool] = Counter()
 
     async def state(request: Request) -> Response:
@@ -65,13 +52,7 @@ def routes(live: LiveState, index: str, limits: Limits) -> list[Route]:
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         return ViewerStream(patches(request.state.keyed), media_type="text/event-stream", headers=headers)
 
-    files = (path for path in STATIC.rglob("*") if path.suffix in _TYPES and path.suffix != ".html")
-    return [
-        _file("/", STATIC / index),
-        *(_file(f"/static/{path.relative_to(STATIC).as_posix()}", path) for path in files),
-        Route("/api/v1/state", state, name=PUBLIC),
-        Route("/api/v1/events", events, name=PUBLIC),
-    ]
+    return [Route("/api/v1/state", state, name=PUBLIC), Route("/api/v1/events", events, name=PUBLIC)]
 
 
 def details(watched: NetworkState) -> list[Route]:
@@ -91,18 +72,6 @@ def details(watched: NetworkState) -> list[Route]:
         Route("/api/v1/datasets", datasets),
         Route("/api/v1/datasets/{dataset}/samples", samples),
     ]
-
-
-def _file(address: str, path: Path) -> Route:
-    content = path.read_bytes()
-    headers = _HEADERS | {"ETag": f'"{hashlib.sha256(content).hexdigest()[:32]}"'}
-
-    async def send(request: Request) -> Response:
-        if request.headers.get("if-none-match") == headers["ETag"]:
-            return Response(status_code=304, headers=headers)
-        return Response(content, media_type=_TYPES[path.suffix], headers=headers)
-
-    return Route(address, send, name=PUBLIC)
 
 
 def patch(old: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from dcnr.gateway import dashboard
 from dcnr.gateway.application import guarded_app
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.ports import LiveState
+from dcnr.gateway.static_files import StaticFiles
 
 
 class VolunteerPNode(LiveState, Protocol):
@@ -47,5 +48,9 @@ def application(machine: VolunteerPNode) -> Starlette:
                 raise UsageError('expected {"paused": true or false}, or {"limits": {"cpu": "50%", ...}, "threads": N}')
         return JSONResponse({})
 
-    routes = [*dashboard.routes(machine, "volunteer.html", LIMITS), Route("/api/v1/settings", change, methods=["POST"])]
+    routes = [
+        *StaticFiles("volunteer.html").routes(),
+        *dashboard.routes(machine, LIMITS),
+        Route("/api/v1/settings", change, methods=["POST"]),
+    ]
     return guarded_app(routes, Access(hosts=frozenset()), LIMITS)[0]
