@@ -101,6 +101,7 @@ EXTRA = {
     "dcnr.session.notices": {"re"},
     "dcnr.membership.names": {"re"},
     "dcnr.people.directory": {"unicodedata"},
+    "dcnr.people.joining": {"unicodedata"},
     "dcnr.people.examples": {"unicodedata"},
     # When a result was wrong, in words.
     "dcnr.trust.ledger": {"datetime"},

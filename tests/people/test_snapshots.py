@@ -11,11 +11,11 @@ import pytest
 
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import moderation
-from dcnr.people.directory import Directory, Person, key_sha256
+from dcnr.people import joining, moderation
+from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.editions import Details
 from dcnr.people.log import SNAPSHOT_FORMAT
-from dcnr.people.submissions import Submission, Submissions, Version
+from dcnr.people.submissions import Submission, Submissions, Version, authored
 from dcnr.people.votes import Ballot, Vote, Votes
 from tests.people.test_votes import release
 
@@ -25,9 +25,15 @@ CACHES = {"_cursors"}
 
 def about_people(state, rng):
     name, key = rng.choice(NAMES), key_sha256(str(rng.random()))
+    secret = str(state.position // 20)
+    digest = key_sha256(secret)
     return rng.choice(
         [
             lambda: state.add(name, key, rng.random()),
+            lambda: joining.create(state, digest, 3, 1, 0),
+            *[lambda: joining.join(state, secret, name, key, rng.random())] * 3,
+            lambda: joining.confirm(state, name),
+            lambda: joining.revoke(state, joining.find(state, digest[:8]).id, people=rng.random() < 0.5),
             lambda: state.renew(name, key),
             lambda: state.remove(state.find(name).id),
             lambda: state.tie(name, key),
@@ -42,7 +48,7 @@ def about_submissions(state, rng):
     version, document = state.next_version(state.position), f"document-{id}"
     id = rng.choice([id, id, document])
     kinds = {other: "correction", other + "0": "unanswered"}
-    return rng.choice(
+    entry = rng.choice(
         [
             lambda: state.require(rng.randrange(4), state.position),
             lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}, kinds),
@@ -61,6 +67,7 @@ def about_submissions(state, rng):
             ),
         ]
     )()
+    return authored(entry, Person(id=name, name=name, unconfirmed=name == "zoe"))
 
 
 def about_votes(state, rng):
@@ -98,7 +105,7 @@ def restored(state):
 @pytest.mark.parametrize(
     ("kind", "decide", "parts"),
     [
-        (Directory, about_people, [Person]),
+        (Directory, about_people, [Person, JoinLink]),
         (Submissions, about_submissions, [Submission, Version]),
         (Votes, about_votes, [Vote, Ballot]),
     ],
@@ -132,8 +139,16 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     functions = [getattr(kind, name) for kind in (Directory, Submissions, Votes) for name in ("_apply", "rows")]
     functions += [getattr(Submissions, name) for name in ("_add", "_judge", "_become", "_frozen", "restore")]
     functions += [Submissions._withdraw, Submissions._moderate, Submissions._toggle, Submission.was_approved]
-    functions += [Submissions._add_document, Submissions._change_details, Details.after]
+    functions += [
+        Submissions._add_document,
+        Submissions._change_details,
+        Details.after,
+        Directory._add,
+        Person.to_entry,
+    ]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
-    names = [field.name for part in (Person, Submission, Details, Version, Vote, Ballot) for field in fields(part)]
+    names = [
+        field.name for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot) for field in fields(part)
+    ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (4, "219e7b40bf6b")
+    assert (SNAPSHOT_FORMAT, digest) == (5, "65101de1644b")

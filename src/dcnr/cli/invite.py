@@ -6,7 +6,7 @@ import shlex
 import sys
 from json import loads
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 from urllib.parse import urlsplit
 
 import typer
@@ -14,6 +14,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.invitations import print_invitations, print_qr_code
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
@@ -22,9 +23,6 @@ from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 from dcnr.platform.shell import quote, quote_powershell
 from dcnr.system.addresses import is_local, parse_listen
-
-if TYPE_CHECKING:
-    from dcnr.protocol.messages import InviteInfo
 
 app = typer.Typer(invoke_without_command=True)
 
@@ -83,10 +81,7 @@ def invite(
         print_json({"invite": text, "id": created.invite, "uses": uses, "days": days, "trusted": trusted})
         return
     say(text)
-    if sys.stdout.isatty():
-        import segno
-
-        segno.make(text, error="l").terminal(out=sys.stdout, compact=True)
+    print_qr_code(text)
     warn(f"For {uses} machine{'s' if uses != 1 else ''}, valid for {days:g} day{'s' if days != 1 else ''}.")
     # Standard error often goes to a log, which must not get the invite's key.
     shown = text if sys.stderr.isatty() else "INVITE"
@@ -181,28 +176,9 @@ def list_all(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the invites and how many machines have joined with each."""
     with open_client(network) as net:
         known = net.invites()
-    invites = sorted(known.invites, key=lambda one: (_state(one, known.unix_s) != "", one.until_unix_s, one.invite))
-    if json:
-        for one in invites:
-            print_json(
-                {
-                    "id": one.invite,
-                    "joined": one.joined,
-                    "uses": one.uses,
-                    "until_unix_s": one.until_unix_s,
-                    "valid": not _state(one, known.unix_s),
-                    "revoked": one.revoked,
-                }
-            )
-        return
-    if not invites:
+    print_invitations({one.invite: one for one in known.invites}, known.unix_s, "machines", json)
+    if not known.invites and not json:
         warn("There is no invite yet: `dcnr invite` makes one.")
-        return
-    rows = (
-        (one.invite, f"{one.joined} of {one.uses}", _state(one, known.unix_s) or f"until {moment(one.until_unix_s)}")
-        for one in invites
-    )
-    print_table(("id", "machines", "valid"), rows)
 
 
 @app.command("show")
@@ -230,15 +206,6 @@ def show(
         )
     else:
         warn("No machine has joined by this invite.")
-
-
-def _state(info: InviteInfo, now_unix_s: float) -> str:
-    """Returns the reason why an invite can no longer be used, or '' if it is valid."""
-    if info.revoked:
-        return "no: revoked"
-    if info.until_unix_s < now_unix_s:
-        return f"no: ended {moment(info.until_unix_s)}"
-    return "no: used up" if info.joined >= info.uses else ""
 
 
 @app.command("revoke")

@@ -10,15 +10,20 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.gateway import parse_url, warn_of_plain_http
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.invitations import print_invitations, print_qr_code, unconfirmed_warnings
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, warn
+from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
+from dcnr.people.directory import PEOPLE_MOST, key_sha256
+from dcnr.people.joining import DAYS, DAYS_MOST, USES, link_id
 
 _BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcnr people block NAME"
 
 app = typer.Typer(help="Add and remove the people who chat, correct and vote.", no_args_is_help=True)
 app.command("block")(block)
+link_app = typer.Typer(invoke_without_command=True)
+app.add_typer(link_app, name="link")
 
 NameArgument = Annotated[str, typer.Argument(help="The person's name.")]
 UrlOption = Annotated[
@@ -27,6 +32,7 @@ UrlOption = Annotated[
         "--url", metavar="URL", help="The gateway's address in the link. Default: the one that it has announced."
     ),
 ]
+_JOIN = "#join="
 _DEFAULT_URL = "http://127.0.0.1:8000"
 
 
@@ -57,36 +63,66 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
         else:
             spare = {f"standby link {number}": other for number, other in enumerate(others, 1)}
             print_fields({"link": link, **spare, "API key": new.key, "base URL": f"{base}/v1"})
+            print_qr_code(link)
             warn(
                 f"Send the link{'s' if others else ''} to {new.name} alone: whoever has {'one' if others else 'it'} can act as this person."
             )
-            if not (url or new.url):
-                warn(
-                    "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
-                )
-            warn_of_plain_http(base)
+            _warn_of_address(url or new.url)
         if status := tell_mirrored(net, "people", _BLOCK if renew else ""):
             warn_of(reachability_warnings(status))
 
 
+def _warn_of_address(url: str) -> None:
+    if not url:
+        warn(
+            "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
+        )
+    warn_of_plain_http(url or _DEFAULT_URL)
+
+
 @app.command("list")
 def list_people(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """List the people, with the validated work of their machines."""
+    """List the people, with whether they are confirmed, and the validated work of their machines."""
     with open_client(network) as net:
         people = net.people()
     if json:
         for one in people:
-            print_json({name: getattr(one, name) for name in ("name", "added_unix_s", "named", "machines", "flops")})
+            fields = {name: getattr(one, name) for name in ("name", "added_unix_s", "named", "machines", "flops")}
+            print_json(fields | {"confirmed": not one.unconfirmed, "link": one.link})
     elif people:
         print_table(
-            ("name", "added", "named in provenance", "machines", "validated FLOP"),
+            ("name", "added", "confirmed", "link", "named in provenance", "machines", "validated FLOP"),
             (
-                (one.name, moment(one.added_unix_s), "yes" if one.named else "no", one.machines, number(one.flops))
+                (
+                    one.name,
+                    moment(one.added_unix_s),
+                    "no" if one.unconfirmed else "yes",
+                    one.link or "-",
+                    "yes" if one.named else "no",
+                    one.machines,
+                    number(one.flops),
+                )
                 for one in people
             ),
         )
+        warn_of(unconfirmed_warnings(people))
     else:
-        warn("Nobody has been added yet: `dcnr people add NAME` does that.")
+        warn("Nobody has been added yet: `dcnr people add NAME` does that, and `dcnr people link` lets people join.")
+
+
+@app.command("confirm")
+def confirm(
+    names: Annotated[list[str], typer.Argument(metavar="NAME...", help="Names that `dcnr people list` shows.")],
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Let people who have joined by a link review and vote. Anybody can type any name, so ask them first whether they have joined."""
+    with open_client(network) as net:
+        for name in names:
+            confirmed = net.confirm_person(name)
+            line = f"{confirmed} is confirmed, and can review, and take part in the votes that are opened from now on"
+            print_result(json, {"confirmed": confirmed}, line)
+        tell_mirrored(net, "people")
 
 
 @app.command("remove")
@@ -102,3 +138,79 @@ def remove(
         submissions = "are deleted" if withdraw else "stay"
         print_result(json, {"removed": removed}, f"{removed} is removed; the submissions {submissions}")
         tell_mirrored(net, "people", _BLOCK)
+
+
+@link_app.callback()
+def create_link(
+    context: typer.Context,
+    uses: Annotated[int, typer.Option(min=1, max=PEOPLE_MOST, help="Number of people who can join.")] = USES,
+    days: Annotated[float, typer.Option(min=0.001, max=DAYS_MOST, help="Days for which the link is valid.")] = DAYS,
+    url: UrlOption = "",
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Print a link by which people join, or manage such links. On a terminal, the link is also shown as a QR code.
+
+    Whoever has the link can chat, submit, and read all documents. Review and votes need `dcnr people confirm`.
+    """
+    if context.invoked_subcommand is not None:
+        return
+    url = url and parse_url(url, "--url")
+    with open_client(network) as net:
+        new = net.create_join_link(uses, days)
+        link = f"{url or new.url or _DEFAULT_URL}/{_JOIN}{new.secret}"
+        if json:
+            print_json({"link": link, "id": new.id, "uses": uses, "days": days})
+        else:
+            say(link)
+            print_qr_code(link)
+            warn(f"For {_people(uses)}, valid for {days:g} day{'s' if days != 1 else ''}.")
+            warn("They can chat and submit at once, and review and vote after:  dcnr people confirm NAME")
+            warn(f"To end it:  dcnr people link revoke {new.id}")
+            _warn_of_address(url or new.url)
+        warn("warning: this link opens all documents of the community to whoever gets it")
+        tell_mirrored(net, "people")
+
+
+@link_app.command("list")
+def list_links(network: NetworkOption = None, json: JsonOption = False) -> None:
+    """List the join links and how many people have joined by each."""
+    with open_client(network) as net:
+        known = net.join_links()
+    print_invitations({one.link: one for one in known.links}, known.unix_s, "people", json)
+    if not known.links and not json:
+        warn("There is no join link yet: `dcnr people link` makes one.")
+
+
+@link_app.command("revoke")
+def revoke_link(
+    link: Annotated[str, typer.Argument(help="The link, or its id, which `dcnr people link list` shows.")],
+    people: Annotated[
+        bool,
+        typer.Option(
+            "--people",
+            help="Also remove everybody who has joined by it, confirmed or not, and delete their submissions that are not approved.",
+        ),
+    ] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Revoke a join link, so that nobody else can join by it."""
+    if secret := link.partition(_JOIN)[2]:
+        link = link_id(key_sha256(secret))
+    with open_client(network) as net:
+        before = net.people()
+        id = net.revoke_join_link(link, people=people).link
+        names = [one.name for one in before if one.link == id]
+        print_result(json, {"revoked": id, "removed": names if people else []}, f"link {id} is revoked")
+        if names and people:
+            warn(f"Removed, with their submissions that were not approved: {', '.join(names)}")
+        elif names:
+            warn(
+                f"{_people(len(names))} joined by it and can stay. To remove them too:  dcnr people link revoke {id} --people"
+            )
+        tell_mirrored(net, "people", _BLOCK if people else "")
+
+
+def _people(count: int) -> str:
+    return "1 person" if count == 1 else f"{count} people"

@@ -11,13 +11,15 @@ from typing import Any
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
 from dcnr.errors import UnknownName, UsageError
-from dcnr.people.directory import KEY_PREFIX, key_sha256
+from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
+from dcnr.people.joining import DAY_S, DAYS, USES
 from dcnr.people.votes import QUOTA
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.release import CURRENT, check_release_name
 
-_KEY_BYTES = 24
+_SECRET_BYTES = 16
+"""Length of a join link's secret. It is written in hex, because messengers take `_` and `-` for markup or punctuation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,12 +34,22 @@ class PersonalKey:
     """The addresses of the standbys' gateways, at which the key works too."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewJoinLink:
+    """A new join link, ``URL/#join=SECRET``. Its secret is not stored anywhere."""
+
+    id: str
+    secret: str
+    url: str
+    """The address of the network's gateway; '' = none has announced itself."""
+
+
 class PeopleRequests(DocumentRequests):
     """The client's methods that manage people and votes."""
 
     async def add_person(self, name: str, *, renew: bool = False) -> PersonalKey:
         """Add a person, and return the new key. ``renew``: replace the key of an existing person. Raises :class:`UsageError`."""
-        key = KEY_PREFIX + secrets.token_hex(_KEY_BYTES)
+        key = KEY_PREFIX + secrets.token_hex(KEY_BYTES)
         request = m.ChangePerson(action="renew" if renew else "add", name=name, key_sha256=key_sha256(key))
         reply = await self.expect(request, m.PersonList)
         return PersonalKey(name=reply.people[0].name, key=key, url=reply.url, standby_urls=reply.standby_urls)
@@ -50,6 +62,25 @@ class PeopleRequests(DocumentRequests):
         """Remove a person, whose key stops working, and return the name. ``withdraw``: also delete the person's submissions."""
         request = m.ChangePerson(action="purge" if withdraw else "remove", name=name)
         return (await self.expect(request, m.PersonList)).people[0].name
+
+    async def confirm_person(self, name: str) -> str:
+        """Let a person who has joined by a link review and vote, and return the name. Raises :class:`UnknownName`."""
+        return (await self.expect(m.ChangePerson(action="confirm", name=name), m.PersonList)).people[0].name
+
+    async def create_join_link(self, uses: int = USES, days: float = DAYS) -> NewJoinLink:
+        """Make a link by which ``uses`` people can add themselves. Whoever has it can read all documents."""
+        secret = secrets.token_hex(_SECRET_BYTES)
+        request = m.CreateJoinLink(secret_sha256=key_sha256(secret), uses=uses, valid_s=days * DAY_S)
+        reply = await self.expect(request, m.JoinLinkList)
+        return NewJoinLink(id=reply.links[0].link, secret=secret, url=reply.url)
+
+    async def join_links(self) -> m.JoinLinkList:
+        """All join links, the oldest first."""
+        return await self.expect(m.ListJoinLinks(), m.JoinLinkList)
+
+    async def revoke_join_link(self, id: str, *, people: bool = False) -> m.JoinLinkInfo:
+        """End a join link. ``people``: also remove everybody who has used it, and delete their submissions that are not approved."""
+        return (await self.expect(m.RevokeJoinLink(link=id, people=people), m.JoinLinkList)).links[0]
 
     async def tie_invite(self, name: str, invite: str) -> None:
         """Credit a person with the work of the machines that join with an invite, given by its id."""

@@ -1,4 +1,4 @@
-"""The directory of people: their names, the hashes of their keys, their invites, and the address at which they reach a gateway."""
+"""The directory of people: their names, the hashes of their keys, their invites, the join links, and the address at which they reach a gateway."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from dcnr.people.log import Entry, LogState
 
 KEY_PREFIX = "dcnr-person-"
 """The beginning of every personal key, by which a gateway tells it from its own API keys."""
+KEY_BYTES = 24
 OWNER = "owner"
 """Id and name of the person who runs a network without a community. The owner needs no personal key."""
 NAME_CHARACTERS = 60
 PEOPLE_MOST = 1000
 """Most people of a network. Every gateway fetches all their key hashes every few seconds, about 100 KB."""
+_SUFFIX_DIGITS = 6
+"""Digits of a person's id that tell two equal names apart."""
 UNKNOWN_KEY = "this personal key is unknown, or its person was removed: ask for a new link"
 
 
@@ -36,9 +39,35 @@ class Person:
     """Whether the person agrees to be named in the provenance of releases."""
     invites: tuple[str, ...] = ()
     """Ids of the invites whose machines belong to the person."""
+    link: str = ""
+    """Id of the join link that the person has used; '' = a producer has added the person."""
+    unconfirmed: bool = False
+    """Whether the person has joined by a link, and no producer has confirmed that yet."""
+
+    def to_entry(self) -> Entry:
+        """Returns the log entry that adds this person."""
+        return {
+            "do": "join" if self.unconfirmed else "add",
+            "person": self.id,
+            "name": self.name,
+            "key_sha256": self.key_sha256,
+            "unix_s": self.added_unix_s,
+            "link": self.link,
+        }
 
 
-def _folded(name: str) -> str:
+@dataclass(slots=True, kw_only=True)
+class JoinLink:
+    """A secret with which people add themselves. :mod:`~.joining` has the decisions about it."""
+
+    id: str
+    secret_sha256: str
+    uses: int
+    until_unix_s: float
+    revoked: bool = False
+
+
+def folded(name: str) -> str:
     return unicodedata.normalize("NFKC", name).casefold()
 
 
@@ -54,6 +83,7 @@ class Directory(LogState):
         self.removed: dict[str, Person] = {}
         """The removed people by id, so that their submissions can still be withdrawn. Their keys are invalid."""
         self.owner = Person(id=OWNER, name=OWNER)
+        self.links: dict[str, JoinLink] = {}
         self._urls: dict[bool, str] = {}
         """The newest address of a gateway, by whether it was given as ``--public-url``."""
 
@@ -67,7 +97,15 @@ class Directory(LogState):
 
     def by_name(self, name: str) -> Person | None:
         """Finds a person by name, whatever its letter case and Unicode form."""
-        return next((one for one in self.people.values() if _folded(one.name) == _folded(name.strip())), None)
+        return next((one for one in self.people.values() if folded(one.name) == folded(name.strip())), None)
+
+    def by_key(self, key: str) -> Person | None:
+        digest = key_sha256(key)
+        return next((one for one in self.people.values() if one.key_sha256 == digest), None)
+
+    def joined_by(self, link: str) -> list[Person]:
+        """Returns everybody who has used a join link, including removed people."""
+        return [one for one in (*self.people.values(), *self.removed.values()) if one.link == link]
 
     def find(self, name: str) -> Person:
         """Finds a person by name. Raises :class:`UnknownName`."""
@@ -77,7 +115,7 @@ class Directory(LogState):
 
     def find_removable(self, name: str) -> list[Person]:
         """Finds the person with this name, or else all removed ones who had it. Raises :class:`UnknownName`."""
-        former = [one for one in self.removed.values() if _folded(one.name) == _folded(name.strip())]
+        former = [one for one in self.removed.values() if folded(one.name) == folded(name.strip())]
         return former if former and self.by_name(name) is None else [self.find(name)]
 
     def authenticate(self, key: str, *, community: bool) -> Person:
@@ -86,8 +124,7 @@ class Directory(LogState):
             raise Refused("in a community, this needs a personal key: `dcnr people add NAME` prints one")
         if not key:
             return self.owner
-        digest = key_sha256(key)
-        if (person := next((one for one in self.people.values() if one.key_sha256 == digest), None)) is None:
+        if (person := self.by_key(key)) is None:
             raise NotAdmitted(UNKNOWN_KEY)
         return person
 
@@ -96,7 +133,7 @@ class Directory(LogState):
     def add(self, name: str, digest: str, unix_s: float) -> Entry | None:
         """Adds a person whose key has the hash ``digest``."""
         name = name.strip()
-        if not 0 < len(name) <= NAME_CHARACTERS or not name.isprintable() or _folded(name) == OWNER:
+        if not 0 < len(name) <= NAME_CHARACTERS or not name.isprintable() or folded(name) == OWNER:
             raise UsageError(
                 f"expected a name of 1 to {NAME_CHARACTERS} printable characters other than {OWNER!r}, found {name[:80]!r}"
             )
@@ -141,12 +178,13 @@ class Directory(LogState):
 
     def rows(self) -> Iterator[Entry]:
         yield from ({"do": "gateway", "url": url, "public": public} for public, url in self._urls.items())
+        for id, link in self.links.items():
+            rules = {"secret_sha256": link.secret_sha256, "uses": link.uses, "until_unix_s": link.until_unix_s}
+            yield {"do": "link", "link": id} | rules
+            if link.revoked:
+                yield {"do": "revoke", "link": id, "people": []}
         for one in (self.owner, *self.removed.values(), *self.people.values()):
-            entries: list[Entry] = []
-            if one is not self.owner:
-                entries.append(
-                    {"do": "add", "name": one.name, "key_sha256": one.key_sha256, "unix_s": one.added_unix_s}
-                )
+            entries = [] if one is self.owner else [one.to_entry()]
             entries.append({"do": "consent", "named": one.named})
             entries.extend({"do": "tie", "invite": id} for id in one.invites)
             if one.id in self.removed:
@@ -156,9 +194,17 @@ class Directory(LogState):
     def _apply(self, entry: Entry) -> None:
         person = self.get(entry.get("person", ""))
         match entry["do"]:
-            case "add":
-                id, name, digest = str(entry["person"]), str(entry["name"]), str(entry["key_sha256"])
-                self.people[id] = Person(id=id, name=name, key_sha256=digest, added_unix_s=float(entry["unix_s"]))
+            case "add" if person:
+                person.unconfirmed = False
+            case "add" | "join":
+                self._add(entry)
+            case "link":
+                id, digest = str(entry["link"]), str(entry["secret_sha256"])
+                uses, until_unix_s = int(entry["uses"]), float(entry["until_unix_s"])
+                self.links[id] = JoinLink(id=id, secret_sha256=digest, uses=uses, until_unix_s=until_unix_s)
+            case "revoke":
+                self.links[entry["link"]].revoked = True
+                self.removed |= {id: self.people.pop(id) for id in entry["people"] if id in self.people}
             case "renew" if person:
                 person.key_sha256 = str(entry["key_sha256"])
             case "remove":
@@ -169,3 +215,18 @@ class Directory(LogState):
                 person.named = bool(entry["named"])
             case "gateway":
                 self._urls[bool(entry["public"])] = str(entry["url"])
+
+    def _add(self, entry: Entry) -> None:
+        person = Person(
+            id=str(entry["person"]),
+            name=str(entry["name"]),
+            key_sha256=str(entry["key_sha256"]),
+            added_unix_s=float(entry["unix_s"]),
+            link=str(entry.get("link", "")),
+            unconfirmed=entry["do"] == "join",
+        )
+        if not person.link:  # Version 0.4 does not know the unconfirmed people, and may give away their names.
+            for other in self.people.values():
+                if other.unconfirmed and folded(other.name) == folded(person.name):
+                    other.name += f" {other.id[:_SUFFIX_DIGITS]}"
+        self.people[person.id] = person

@@ -12,26 +12,35 @@ PREFIX = "people/"
 TEXTS = f"{PREFIX}texts/"
 DOCUMENTS = f"{PREFIX}documents/"
 """Key prefix of the texts of documents. Under :data:`TEXTS`, an older orchestrator would delete them as texts without a log entry."""
+UNCONFIRMED_TEXTS = f"{PREFIX}unconfirmed/"
+"""Key prefix of the texts that unconfirmed people have submitted, for the same reason."""
+TEXT_PREFIXES = TEXTS, DOCUMENTS, UNCONFIRMED_TEXTS
 DOCUMENT = "document-"
 """Prefix of the id of a submission that is a document."""
 TOMBSTONES = f"{PREFIX}withdrawn/"
 SNAPSHOTS = "snapshots/"
-SNAPSHOT_FORMAT = 4
+SNAPSHOT_FORMAT = 5
 """Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""
 
 Entry = dict[str, Any]
 """A log entry: a JSON object whose field ``do`` names the change."""
 
 
-def text_key(submission: str) -> str:
+def text_key(submission: str, *, unconfirmed: bool = False) -> str:
+    if unconfirmed:
+        return f"{UNCONFIRMED_TEXTS}{submission}.json"
     return f"{DOCUMENTS if submission.startswith(DOCUMENT) else TEXTS}{submission.removeprefix(DOCUMENT)}.json"
+
+
+def text_keys(submission: str) -> tuple[str, str]:
+    """Returns the store keys that a submission's text can have."""
+    return text_key(submission), text_key(submission, unconfirmed=True)
 
 
 def submission_of(key: str) -> str:
     """Returns the id of the submission whose text has this store key."""
-    return (
-        DOCUMENT + key.removeprefix(DOCUMENTS) if key.startswith(DOCUMENTS) else key.removeprefix(TEXTS)
-    ).removesuffix(".json")
+    name = key.rpartition("/")[2].removesuffix(".json")
+    return DOCUMENT + name if key.startswith(DOCUMENTS) else name
 
 
 def tombstone_key(submission: str) -> str:

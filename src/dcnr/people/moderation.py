@@ -86,8 +86,10 @@ def moderate(submission: Submission, action: str, who: Entry) -> Entry | None:
 
 
 def to_correct(state: Submissions) -> list[Submission]:
-    """Returns the answers that were rated as bad and have no correction, the newest first. Rejected ones of either kind do not count."""
-    standing = [one for one in state.all if one.status in (PENDING, APPROVED) and not one.document]
+    """Returns the answers that were rated as bad and have no correction, the newest first. Rejected ones of either kind do not count,
+    nor do unconfirmed people's before their approval."""
+    examples = (one for one in state.all if not one.document)
+    standing = [one for one in examples if one.status == APPROVED or (one.status == PENDING and not one.unconfirmed)]
     corrected = {one.corrects for one in standing}
     return [one for one in reversed(standing) if not one.trains and one.id not in corrected]
 

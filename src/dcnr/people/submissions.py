@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName
+from dcnr.people.directory import Person
 from dcnr.people.documents import DocumentText
 from dcnr.people.editions import Details
 from dcnr.people.examples import RatedExample
@@ -22,6 +23,20 @@ REMOVED = "removed"
 """The status of an example that a producer has taken out. Its text stays, so that it can be reopened."""
 UNANSWERED = "unanswered"
 """The status of a question that the documents do not answer. It is neither reviewed nor trained on."""
+_UNCONFIRMED = "_unconfirmed"
+"""Suffix of the kinds of entries that add an unconfirmed person's submissions."""
+
+
+def approvals_needed(by_charter: int, *, unconfirmed: bool) -> int:
+    return max(by_charter, 1) if unconfirmed else by_charter
+
+
+def authored(entry: Entry | None, author: Person) -> Entry | None:
+    """Returns an entry as it is logged for this author. Version 0.4 would approve a submission at once if the charter asks for no
+    review, so an unconfirmed person's gets a kind of entry that it skips."""
+    if entry and author.unconfirmed and entry["do"] in ("submit", "document"):
+        return entry | {"do": entry["do"] + _UNCONFIRMED}
+    return entry
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -50,6 +65,8 @@ class Submission:
     """Id of the submission whose bad answer this one corrects."""
     document: Mapping[str, Any] | None = None
     """``name``, ``source_sha256``, ``passages`` and ``size_bytes`` of a document; ``None`` = it is an example."""
+    unconfirmed: bool = False
+    """Whether the author was unconfirmed when it was submitted. It then needs an approval, whatever the charter says."""
 
     def is_reviewable(self, person: str) -> bool:
         return self.status == PENDING and self.author != person and person not in self.reviews
@@ -299,7 +316,8 @@ class Submissions(LogState):
 
     def _apply(self, entry: Entry) -> None:
         self.queued.update(entry.get("queued", ()))
-        match entry["do"]:
+        unconfirmed = entry["do"].endswith(_UNCONFIRMED)
+        match entry["do"].removesuffix(_UNCONFIRMED):
             case "require":
                 self.approvals, self._charter = int(entry["approvals"]), int(entry["charter"])
                 for submission in self.all:
@@ -309,9 +327,10 @@ class Submissions(LogState):
                 for id, trains in entry["texts"]:
                     if kind := entry.get("kinds", {}).get(id):
                         self.kinds[id] = kind
-                    self._add(id, author, unix_s, trains=trains, corrects=entry.get("corrects", {}).get(id, ""))
+                    corrects = entry.get("corrects", {}).get(id, "")
+                    self._add(id, author, unix_s, trains=trains, corrects=corrects, unconfirmed=unconfirmed)
             case "document":
-                self._add_document(entry)
+                self._add_document(entry, unconfirmed=unconfirmed)
             case "details":
                 self._change_details(entry)
             case "encoder":
@@ -344,14 +363,14 @@ class Submissions(LogState):
             self._barred[submission.author] += 1
             self._judge(submission)
 
-    def _add_document(self, entry: Entry) -> None:
+    def _add_document(self, entry: Entry, *, unconfirmed: bool) -> None:
         id, summary, details = entry["id"], entry["document"], _updated(Details(), entry)
         for previous in filter(None, map(self.by_id.get, entry["replaces"])):
             same_file = (previous.document or {}).get("source_sha256") == summary.get("source_sha256")
             details = details.after(self.details[previous.id], same_file=same_file)
         self._withdraw(entry["replaces"])
         self.details.setdefault(id, details)
-        self._add(id, entry["person"], float(entry["unix_s"]), trains=False, document=summary)
+        self._add(id, entry["person"], float(entry["unix_s"]), trains=False, document=summary, unconfirmed=unconfirmed)
         self.by_id[id].entries.append(self.position)
 
     def _change_details(self, entry: Entry) -> None:
@@ -393,7 +412,7 @@ class Submissions(LogState):
             self._become(submission, UNANSWERED)
         elif len(submission.reviews) - approvals >= max(self.approvals, 1):
             self._become(submission, REJECTED)
-        elif approvals >= self.approvals or not submission.author:
+        elif approvals >= approvals_needed(self.approvals, unconfirmed=submission.unconfirmed) or not submission.author:
             submission.approved_at = self.position
             self._become(submission, APPROVED)
 

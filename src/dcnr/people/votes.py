@@ -176,7 +176,7 @@ class Votes(LogState):
         if (running := self.running) is not None:
             raise Refused(f"vote {running.number} is still open: wait for its result, or end it with `dcnr vote close`")
         if not electorate:
-            raise Refused("nobody could vote: add people with `dcnr people add NAME`")
+            raise Refused("nobody could vote: add people with `dcnr people add NAME`, or confirm those who wait")
         least = -(-sequential.wins_needed(0, 0, sequential.ALPHA, QUOTA_MOST) // len(electorate))
         if not least <= quota <= QUOTA_MOST:
             raise UsageError(

@@ -41,7 +41,7 @@ TYPES: Mapping[str, type] = {
     **dict.fromkeys(("deleted", "undo", "contributed"), bool),
     **dict.fromkeys(("vnodes", "missing", "stage_s"), list),
     **dict.fromkeys(("reason", "result", "cause", "message", "evidence", "invite", "operator", "class", "vnode"), str),
-    **dict.fromkeys(("model_name", "release_name"), str),
+    **dict.fromkeys(("model_name", "release_name", "link"), str),
     **dict.fromkeys(("model", "network", "release", "host", "address", "refused_host", "refused_at"), str),
 }
 """Type of each event field by name, which is the same in all events."""
@@ -176,6 +176,7 @@ NOTICES: Mapping[str, Notice] = {
     "quarantine_ended": Notice(INFO, "the quarantine of PNode {peer} is over", "reason"),
     # the community
     "joined_community": Notice(INFO, "machine {peer} is admitted[ by invite {invite}]"),
+    "person_joined": Notice(INFO, "a person has joined by link {link}, and waits for a producer's confirmation"),
     "community_changed": Notice(INFO, "the exclusions have changed[ for {peer}][, invite {invite}]", "undo"),
     "trust_changed": Notice(INFO, "the certificates of PNode {peer} have changed[: operator {operator} certifies it]"),
     "charter_adopted": Notice(INFO, "version {version} of the charter applies"),

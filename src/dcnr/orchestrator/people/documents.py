@@ -13,14 +13,17 @@ from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import moderation
+from dcnr.people.directory import Person
 from dcnr.people.document_calls import READ_DOCUMENTS
 from dcnr.people.documents import DOCUMENT_BYTES, DocumentText, Passage, check_date, check_size
 from dcnr.people.editions import FIRST_READER, Details, former_passages
 from dcnr.people.examples import EXAMPLE_BYTES
-from dcnr.people.log import Entry, text_key
-from dcnr.people.submissions import APPROVED, Submission, Submissions
+from dcnr.people.log import Entry
+from dcnr.people.submissions import APPROVED, Submission, Submissions, approvals_needed, authored
 from dcnr.protocol import messages as m
 
+_PRODUCER = Person(id="", name="")
+"""The author of the documents that producers add."""
 _PAGE = 2000
 """Documents in one reply: at most 3 MB."""
 _BATCH_PAUSE_S = 0.001
@@ -36,23 +39,23 @@ class StoredDocuments:
         self._moderation = moderating
 
     async def add(
-        self, serialized: bytes, date: str, *, person: str = "", by: str = "", reader: int = 0
+        self, serialized: bytes, date: str, *, author: Person = _PRODUCER, by: str = "", reader: int = 0
     ) -> dict[str, Any]:
-        """Stores a ``person``'s document for review, or else that of the producer with the key ``by``. Raises :class:`InvalidData`."""
+        """Stores an ``author``'s document for review, or else that of the producer with the key ``by``. Raises :class:`InvalidData`."""
         check_size(len(serialized))
         check_date(date)
         document, effects, submissions = DocumentText.from_bytes(serialized), self._effects, self._submissions
         await self._moderation.refuse_beside_older("documents cannot be added")
         state, reader = await submissions.fresh(), max(reader, FIRST_READER)
-        previous = None if person else state.documents.get((False, document.name))
+        previous = None if author.id else state.documents.get((False, document.name))
         # A sender's own former passages are dropped, because no reviewer would see them.
         document = replace(document, former=await self._former(previous, document, reader))
-        id, data = state.text_of(document, person)
+        id, data = state.text_of(document, author.id)
         if new := id not in state.by_id:
-            if person:
+            if author.id:
                 moderation.check_new(state, document.source_sha256)
-                submissions.count(person, math.ceil(len(data) / EXAMPLE_BYTES))
-            await effects.write(text_key(id), data)
+                submissions.count(author, math.ceil(len(data) / EXAMPLE_BYTES))
+            await submissions.write_texts(author, {id: data})
         summary = {
             "name": document.name,
             "source_sha256": document.source_sha256,
@@ -63,13 +66,13 @@ class StoredDocuments:
         details = {"reader": reader, "found_date": date}
 
         def decide(state: Submissions) -> Entry | None:
-            entry = moderation.add_document(state, id, person, summary, who | details)
+            entry = moderation.add_document(state, id, author.id, summary, who | details)
             if entry is None:  # Newer readers may have made the same passages.
                 is_newer = reader > state.details[id].reader
                 return moderation.change_details(state, id, details, who) if is_newer else None
             if document.former and state.documents.get((False, document.name)) is not previous:
                 raise Unavailable(f"{document.name} was replaced or removed meanwhile: add it again")
-            return entry
+            return authored(entry, author)
 
         await submissions.log.commit(decide)
         added = state.by_id[id]
@@ -78,7 +81,8 @@ class StoredDocuments:
         replaced = [former for entry in entries for former in entry.get("replaces", ())]
         await submissions.delete_texts(replaced)
         datasets = await submissions.datasets_holding(state.by_id[former] for former in replaced)
-        reply = {"id": id, "number": added.number, "new": new, "status": added.status, "approvals": state.approvals}
+        approvals = approvals_needed(state.approvals, unconfirmed=added.unconfirmed)
+        reply = {"id": id, "number": added.number, "new": new, "status": added.status, "approvals": approvals}
         return reply | {"replaced": bool(replaced), "datasets": datasets}
 
     async def _former(self, previous: Submission | None, document: DocumentText, reader: int) -> tuple[Passage, ...]:

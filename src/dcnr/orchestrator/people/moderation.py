@@ -119,7 +119,11 @@ class Moderation:
             return "a removed person" if known is None else known.name
 
         def event(entry: Entry) -> dict[str, Any]:
-            action = {"document": "add", "review": "approve" if entry.get("approve") else "reject"}
+            action = {
+                "document": "add",
+                "document_unconfirmed": "add",
+                "review": "approve" if entry.get("approve") else "reject",
+            }
             return {
                 "action": action.get(entry["do"], entry["do"]),
                 "by": name(entry.get("person", "")) or entry.get("by", ""),

@@ -13,8 +13,9 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample, check_batch
-from dcnr.people.submissions import Submission, Submissions
+from dcnr.people.submissions import Submission, Submissions, approvals_needed
 from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
 
 WAITING = "waiting"
@@ -59,22 +60,23 @@ class QueuedSubmissions(StoredSubmissions):
         waiting = (one for one in entries.values() if state.awaits(one.id) and one.id not in retracted)
         return sorted(waiting, key=lambda one: (one.unix_s, one.id)), retracted, state
 
-    async def submit(self, person: str, serialized: Sequence[bytes]) -> dict[str, Any]:
+    async def submit(self, author: Person, serialized: Sequence[bytes]) -> dict[str, Any]:
         check_batch(len(serialized), sum(map(len, serialized)))
         examples = [RatedExample.from_bytes(data) for data in serialized]
         effects, (waiting, retracted, state) = self._effects, await self._queue()
-        by_id = {state.text_of(example, person, retracted)[0]: example for example in examples}
+        by_id = {state.text_of(example, author.id, retracted)[0]: example for example in examples}
         new = [id for id in by_id if state.awaits(id) and queue_key(SUBMIT, id) not in self._entries]
         if len(waiting) + len(new) > effects.limits.standby_queue:
             raise NoCapacity(f"{len(waiting):,} submissions wait here for the community's store: try again later")
-        self.count(person, len(new))
-        entry = {"do": SUBMIT, "person": person, "unix_s": effects.unix_s()}
+        self.count(author, len(new))
+        entry = {"do": SUBMIT, "person": author.id, "unix_s": effects.unix_s()}
 
         async def keep(id: str) -> None:
             await effects.write(queue_key(SUBMIT, id), json_bytes(entry | {"id": id, "example": by_id[id].to_json()}))
 
         await concurrently(effects, keep, new)
-        approvals = 0 if effects.community is None else effects.community.charter.approvals
+        by_charter = 0 if effects.community is None else effects.community.charter.approvals
+        approvals = approvals_needed(by_charter, unconfirmed=author.unconfirmed)
         return {"submissions": list(by_id), "new": len(new), "approvals": approvals, "waiting": True}
 
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:

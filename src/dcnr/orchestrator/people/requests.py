@@ -6,10 +6,11 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import cycle, groupby
 from typing import Any
 
-from dcnr.errors import Unavailable, UnknownName, UsageError
+from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.names import invented
@@ -19,6 +20,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.corrections import list_corrections
 from dcnr.orchestrator.people.documents import StoredDocuments
 from dcnr.orchestrator.people.encoder import StoredEncoder
+from dcnr.orchestrator.people.join_links import JoinLinks
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
@@ -26,8 +28,10 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
+from dcnr.people import joining
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
+from dcnr.people.submissions import approvals_needed
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
 from dcnr.session.standby import RETRACT, SUBMIT
@@ -56,6 +60,7 @@ class People:
         self._moderation = Moderation(effects, self._submissions, self._directory, older)
         self._documents = StoredDocuments(effects, self._submissions, self._moderation)
         self._encoder = StoredEncoder(effects, self._submissions)
+        self._links = JoinLinks(effects, self._directory, self._submissions)
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
@@ -81,6 +86,14 @@ class People:
             case m.ListPeople() | m.ListPersonalKeys():
                 people = list((await self._directory.fresh()).people.values())
                 return await self._list(people, names=isinstance(message, m.ListPeople))
+            case m.CreateJoinLink():
+                return await self._links.create(message)
+            case m.ListJoinLinks():
+                return await self._links.list()
+            case m.RevokeJoinLink():
+                return await self._links.revoke(message)
+            case m.JoinByLink():
+                return await self._links.join(message)
             case m.AnnounceGateway(url=url, public=public):
                 await self._directory.commit(lambda directory: directory.announce(url, public))
                 return await self._list([])
@@ -91,9 +104,9 @@ class People:
                 await self._directory.commit(lambda directory: directory.consent(person, named))
                 return self._profile(person)
             case m.SubmitExamples(key=key, examples=examples):
-                return await self._submissions.submit((await self._person(key)).id, examples)
+                return await self._submissions.submit(await self._author(key), examples)
             case m.SubmitQuestion(key=key, question=question):
-                return await self._submissions.submit((await self._person(key)).id, [unanswered(question).to_bytes()])
+                return await self._submissions.submit(await self._author(key), [unanswered(question).to_bytes()])
             case m.ListCorrections(known=known):
                 directory = await self._directory.fresh()
                 return await list_corrections(self._effects, self._submissions, directory, frozenset(known))
@@ -102,11 +115,11 @@ class People:
             case m.ListSubmissions(key=key, before=before, documents=documents):
                 return await self._submissions.own((await self._person(key)).id, before, documents=documents)
             case m.ReviewSubmission(key=key):
-                return await self._submissions.review((await self._person(key)).id, message)
+                return await self._submissions.review((await self._confirmed(key)).id, message)
             case m.UndoReview(key=key, submission=id):
-                return await self._moderation.undo((await self._person(key)).id, id)
+                return await self._moderation.undo((await self._confirmed(key)).id, id)
             case m.ListToCorrect(key=key, before=before):
-                await self._person(key)
+                await self._confirmed(key)
                 return await self._moderation.to_correct(before)
             case m.SearchSubmissions():
                 return await self._moderation.search(message)
@@ -115,7 +128,7 @@ class People:
             case m.AddDocument(text=text, date=date, by=by, reader=reader):
                 return await self._documents.add(text, date, by=by, reader=reader)
             case m.UploadDocument(key=key, text=text, date=date):
-                return await self._documents.add(text, date, person=(await self._person(key)).id)
+                return await self._documents.add(text, date, author=await self._author(key))
             case m.SetDocumentDate():
                 return await self._documents.set_date(message)
             case m.KeepAddressing():
@@ -143,9 +156,9 @@ class People:
                 anonymous = not key and self._effects.community is not None
                 return await self.voting.tally(vote, "" if anonymous else (await self._person(key)).id, ballots=ballots)
             case m.PrepareBallot(key=key):
-                return await self.voting.prepare((await self._person(key)).id, message)
+                return await self.voting.prepare((await self._confirmed(key)).id, message)
             case m.CastBallot(key=key):
-                return await self.voting.cast((await self._person(key)).id, message)
+                return await self.voting.cast((await self._confirmed(key)).id, message)
             case m.GetProvenance():
                 return await self._provenance(message)
             case _:
@@ -165,22 +178,34 @@ class People:
             sorted((one for one in entries if one["do"] == SUBMIT), key=request), request
         ):
             queued = {entry["id"]: entry["example"] for entry in batch}
-            if person in (await self._directory.fresh()).people:
-                await self._submissions.deliver(person, queued, min(unix_s, self._effects.unix_s()))
+            if author := (await self._directory.fresh()).people.get(person):
+                await self._submissions.deliver(replace(author), queued, min(unix_s, self._effects.unix_s()))
 
     # --- the directory --------------------------------------------------------------------------------------
 
     async def _person(self, key: str) -> Person:
         return (await self._directory.fresh()).authenticate(key, community=self._effects.community is not None)
 
+    async def _author(self, key: str) -> Person:
+        """Returns a copy of the person, so that a confirmation cannot come between the storing of a text and its log entry."""
+        return replace(await self._person(key))
+
+    async def _confirmed(self, key: str) -> Person:
+        """Authenticates a request that decides something, or that shows other people's submissions."""
+        if (person := await self._person(key)).unconfirmed:
+            raise Refused(joining.UNCONFIRMED)
+        return person
+
     def _profile(self, person: Person) -> dict[str, Any]:
         community = self._effects.community
+        by_charter = 0 if community is None else community.charter.approvals
         return {
             "person": person.id,
             "name": person.name,
             "named": person.named,
             "community": "" if community is None else community.charter.name,
-            "approvals": 0 if community is None else community.charter.approvals,
+            "approvals": approvals_needed(by_charter, unconfirmed=person.unconfirmed),
+            "unconfirmed": person.unconfirmed,
             "gateways": list(dict.fromkeys(filter(None, (self._directory.state.url, *self._standby_urls)))),
         }
 
@@ -195,6 +220,8 @@ class People:
                 await log.commit(lambda directory: directory.add(name, digest, self._effects.unix_s()))
             case "renew":
                 await log.commit(lambda directory: directory.renew(name, digest))
+            case "confirm":
+                await log.commit(lambda directory: joining.confirm(directory, name))
             case "tie":
                 await log.commit(lambda directory: directory.tie(name, message.invite))
             case "remove" | "purge":
@@ -204,7 +231,7 @@ class People:
                     await self._submissions.withdraw(person.id, None)
                 return people[0]
             case action:
-                raise UsageError(f"unknown action {action!r}: expected add, renew, tie, remove or purge")
+                raise UsageError(f"unknown action {action!r}: expected add, renew, tie, confirm, remove or purge")
         return log.state.find(name)
 
     async def _list(self, people: list[Person], *, names: bool = True) -> m.PersonList:
@@ -224,12 +251,19 @@ class People:
                 named=one.named,
                 machines=len(work.get(one.id, ())),
                 flops=float(sum(work.get(one.id, ()))),
+                link=one.link,
+                unconfirmed=one.unconfirmed,
             )
             for one in people
         )
         voting = bool(people) and (await self._votes.fresh()).running is not None
         return m.PersonList(
-            people=infos, url=self._directory.state.url, voting=voting, standby_urls=self._standby_urls, preempts=True
+            people=infos,
+            url=self._directory.state.url,
+            voting=voting,
+            standby_urls=self._standby_urls,
+            preempts=True,
+            links=tuple(self._directory.state.links),
         )
 
     async def _owners(self, peers: Iterable[str]) -> dict[str, str]:
@@ -303,7 +337,7 @@ class People:
         }
 
     def _credits(self, counts: Mapping[str, int]) -> dict[str, Any]:
-        """Returns the names of the people who agree to be named, the most active first, and the number of the others."""
+        """Returns the names of the confirmed people who agree to be named, the most active first, and the number of the others."""
         people = (self._directory.state.get(id) for id in sorted(counts, key=lambda id: -counts[id]))
-        named = [one.name for one in people if one is not None and one.named]
+        named = [one.name for one in people if one is not None and one.named and not one.unconfirmed]
         return {"named": named, "others": len(counts) - len(named)}

@@ -20,10 +20,21 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.people import moderation
 from dcnr.people.corrections import kind_of
+from dcnr.people.directory import Person
 from dcnr.people.documents import DocumentText
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
-from dcnr.people.log import DOCUMENT, DOCUMENTS, TEXTS, Entry, submission_of, text_key, tombstone_key
-from dcnr.people.submissions import DATASET, PENDING, REJECTED, REMOVED, UNANSWERED, Submission, Submissions
+from dcnr.people.log import DOCUMENT, TEXT_PREFIXES, Entry, submission_of, text_key, text_keys, tombstone_key
+from dcnr.people.submissions import (
+    DATASET,
+    PENDING,
+    REJECTED,
+    REMOVED,
+    UNANSWERED,
+    Submission,
+    Submissions,
+    approvals_needed,
+    authored,
+)
 from dcnr.protocol import messages as m
 from dcnr.training.dataset import manifest_key
 
@@ -61,29 +72,40 @@ class StoredSubmissions:
 
     async def _stored(self) -> list[str]:
         """The ids of all texts in the store."""
-        return [submission_of(key) for prefix in (TEXTS, DOCUMENTS) for key in await self._effects.listed(prefix)]
+        return [submission_of(key) for prefix in TEXT_PREFIXES for key in await self._effects.listed(prefix)]
+
+    def _text_key(self, id: str) -> str:
+        submission = self.log.state.by_id.get(id)
+        return text_key(id, unconfirmed=submission is not None and submission.unconfirmed)
+
+    async def write_texts(self, author: Person, texts: Mapping[str, bytes]) -> None:
+        by_key = {text_key(id, unconfirmed=author.unconfirmed): data for id, data in texts.items()}
+        await concurrently(self._effects, lambda key: self._effects.write(key, by_key[key]), list(by_key))
 
     async def text(self, id: str) -> bytes | None:
         """Reads a submission's text; ``None`` = it is missing or damaged."""
-        data = await self._effects.read(text_key(id))
+        data = await self._effects.read(self._text_key(id))
         return data if data is not None and sha256_of(data) == id.removeprefix(DOCUMENT) else None
 
     # --- submitting and withdrawing -------------------------------------------------------------------------
 
-    async def submit(self, person: str, serialized: Sequence[bytes]) -> dict[str, Any]:
+    async def submit(self, author: Person, serialized: Sequence[bytes]) -> dict[str, Any]:
         """Stores all examples or none. Raises :class:`InvalidData`, and :class:`NoCapacity` beyond the person's rate limit."""
         check_batch(len(serialized), sum(map(len, serialized)))
         examples = [self._with_signed_setting(RatedExample.from_bytes(data)) for data in serialized]
         state = await self.fresh()
-        texts = [state.text_of(example, person) for example in examples]
+        texts = [state.text_of(example, author.id) for example in examples]
         new = {id: data for id, data in texts if id not in state.by_id}
-        self.count(person, len(new))
-        await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
+        self.count(author, len(new))
+        await self.write_texts(author, new)
         trains = {id: bool(example.chosen) for (id, _), example in zip(texts, examples, strict=True)}
         corrects = {id: example.corrects for (id, _), example in zip(texts, examples, strict=True)}
         kinds = {id: kind_of(example) for (id, _), example in zip(texts, examples, strict=True)}
-        await self.log.commit(lambda state: state.submit(person, trains, self._effects.unix_s(), corrects, kinds))
-        return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
+        await self.log.commit(
+            lambda state: authored(state.submit(author.id, trains, self._effects.unix_s(), corrects, kinds), author)
+        )
+        approvals = approvals_needed(state.approvals, unconfirmed=author.unconfirmed)
+        return {"submissions": list(trains), "new": len(new), "approvals": approvals}
 
     def _with_signed_setting(self, example: RatedExample) -> RatedExample:
         """Empties the name and the instructions of a setting unless a version of the charter has them, because an author could invent them."""
@@ -93,23 +115,24 @@ class StoredSubmissions:
             return example
         return replace(example, setting={**example.setting, "community": "", "instructions": ""})
 
-    def count(self, person: str, examples: int) -> None:
+    def count(self, author: Person, examples: int) -> None:
         """Applies a person's rate limit to a number of new examples. A document counts by its size. Raises :class:`NoCapacity`."""
-        if not self._rates.take(person, self._effects.now, examples):
+        # The unconfirmed people of a link share one limit, because they may all be the same stranger.
+        if not self._rates.take(author.link if author.unconfirmed else author.id, self._effects.now, examples):
             per_day = self._effects.limits.person_examples_per_day
             raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
 
-    async def deliver(self, person: str, queued: Mapping[str, RatedExample], unix_s: float) -> None:
+    async def deliver(self, author: Person, queued: Mapping[str, RatedExample], unix_s: float) -> None:
         """Stores a person's examples from a standby's queue, by their ids there, except those that have arrived or were withdrawn."""
         state = await self.fresh()
         queued = {id: self._with_signed_setting(example) for id, example in queued.items()}
-        texts = {id: state.text_of(example, person) for id, example in queued.items() if state.awaits(id)}
+        texts = {id: state.text_of(example, author.id) for id, example in queued.items() if state.awaits(id)}
         new = {id: data for id, data in texts.values() if id not in state.by_id}
-        await concurrently(self._effects, lambda id: self._effects.write(text_key(id), new[id]), list(new))
+        await self.write_texts(author, new)
         logged = {id: (text[0], bool(queued[id].chosen)) for id, text in texts.items()}
         corrects = {text[0]: queued[id].corrects for id, text in texts.items()}
         kinds = {text[0]: kind_of(queued[id]) for id, text in texts.items()}
-        await self.log.commit(lambda state: state.deliver(person, logged, unix_s, corrects, kinds))
+        await self.log.commit(lambda state: authored(state.deliver(author.id, logged, unix_s, corrects, kinds), author))
 
     async def retract(self, person: str, queued: str) -> None:
         """Withdraws a submission by its id in a standby's queue, whether or not it has arrived."""
@@ -148,7 +171,7 @@ class StoredSubmissions:
     async def _delete(self, id: str) -> bool:
         """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""
         await self._effects.write(tombstone_key(id), b"{}")
-        return await self.delete_object(text_key(id))
+        return all(await concurrently(self._effects, self.delete_object, text_keys(id)))
 
     async def delete_object(self, key: str) -> bool:
         """Deletes an object of the store, and returns whether it is gone."""
@@ -228,7 +251,8 @@ class StoredSubmissions:
     async def for_review(self, person: str, following: Submission | None) -> dict[str, Any]:
         state = self.log.state
         shown = None if following is None else _shown(following, await self.text(following.id))
-        return {"next": shown, "waiting": state.waiting_for(person), "approvals": state.approvals}
+        approvals = approvals_needed(state.approvals, unconfirmed=following is not None and following.unconfirmed)
+        return {"next": shown, "waiting": state.waiting_for(person), "approvals": approvals}
 
     async def approved(self, message: m.ListApproved) -> m.ApprovedList:
         """Returns a page of the approved submissions. Raises :class:`InvalidData` if the store has lost a text."""
@@ -243,7 +267,7 @@ class StoredSubmissions:
                     examples.append(m.ApprovedExample(submission=one.id, number=one.number, split=one.split, text=text))
                 elif one.id not in state.withdrawn:
                     raise InvalidData(
-                        f"{text_key(one.id)} is missing or damaged: repair it with `dcnr store check`, or let its author withdraw it"
+                        f"{self._text_key(one.id)} is missing or damaged: repair it with `dcnr store check`, or let its author withdraw it"
                     )
         return m.ApprovedList(
             examples=tuple(examples),

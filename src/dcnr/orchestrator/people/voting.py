@@ -33,8 +33,8 @@ class Voting:
     releases: StoredReleases
 
     async def _electorate(self) -> list[str]:
-        """All people; without a community, the owner as long as nobody was added."""
-        people = list((await self.directory.fresh()).people)
+        """All confirmed people; without a community, the owner as long as there are none."""
+        people = [one.id for one in (await self.directory.fresh()).people.values() if not one.unconfirmed]
         if not people and self.effects.community is None:
             return [OWNER]
         return people

@@ -30,6 +30,7 @@ LARGE = (".safetensors", ".bin")
 _HASHED = re.compile(
     r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/(?:texts|documents)|releases/(?:weights|descriptions|encoders))/([0-9a-f]{64})\.\w+"
     r"|datasets/([0-9a-f]{64})/manifest\.json|networks/([0-9a-f]{64})/definition\.json"
+    r"|people/unconfirmed/(?:document-)?([0-9a-f]{64})\.json"
     r"|community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.\w+|snapshots/.*-([0-9a-f]{64})\.\w+"
 )
 _PARTS = re.compile(
@@ -68,7 +69,8 @@ def deleted_datasets(keys: Iterable[str]) -> set[str]:
 
 def withdrawn_texts(keys: Iterable[str]) -> set[str]:
     """Returns the keys of the submitted texts that have a tombstone among ``keys``."""
-    return {people.text_key(key.removeprefix(people.TOMBSTONES)) for key in keys if key.startswith(people.TOMBSTONES)}
+    ids = (key.removeprefix(people.TOMBSTONES) for key in keys if key.startswith(people.TOMBSTONES))
+    return {key for id in ids for key in people.text_keys(id)}
 
 
 def before(key: str) -> str:

@@ -1,0 +1,77 @@
+"""Answers requests about join links: creates, lists and revokes them, and admits people by them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from dcnr.errors import UsageError
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.people import joining
+from dcnr.people.directory import KEY_PREFIX, Directory, JoinLink
+from dcnr.people.submissions import APPROVED
+from dcnr.protocol import messages as m
+
+
+@dataclass(eq=False, repr=False)
+class JoinLinks:
+    """The handlers of requests about join links."""
+
+    effects: Effects
+    directory: StoredLog[Directory]
+    submissions: StoredSubmissions
+
+    async def create(self, message: m.CreateJoinLink) -> m.JoinLinkList:
+        digest, unix_s = message.secret_sha256, self.effects.unix_s()
+        directory = await self.directory.commit(
+            lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)
+        )
+        return self._listed([directory.links[joining.link_id(digest)]])
+
+    async def list(self) -> m.JoinLinkList:
+        return self._listed((await self.directory.fresh()).links.values())
+
+    async def revoke(self, message: m.RevokeJoinLink) -> m.JoinLinkList:
+        """Ends the link first, so that nobody joins while its people are removed. A repetition completes an interrupted request."""
+        id = joining.find(await self.directory.fresh(), message.link).id
+        directory = await self.directory.commit(lambda directory: joining.revoke(directory, id, people=message.people))
+        people = [one.id for one in directory.joined_by(id)] if message.people else []
+        for person in people:
+            if person in directory.people:
+                await self.directory.commit(partial(Directory.remove, id=person))
+        state = await self.submissions.fresh()
+        for person in people:
+            if ids := [one.id for one in state.by_author.get(person, {}).values() if one.status != APPROVED]:
+                await self.submissions.withdraw(person, ids)
+        return self._listed([directory.links[id]])
+
+    async def join(self, message: m.JoinByLink) -> dict[str, Any]:
+        secret, key, unix_s = message.secret, message.key, self.effects.unix_s()
+        if not key.startswith(KEY_PREFIX):
+            raise UsageError(f"expected a personal key, which begins with {KEY_PREFIX}")
+        directory = await self.directory.fresh()
+        if directory.by_key(key) is None:
+            link = joining.admitting(directory, secret, unix_s)
+            if message.check_only:
+                return {"name": ""}
+            await self.directory.commit(lambda directory: joining.join(directory, secret, message.name, key, unix_s))
+            self.effects.emit("person_joined", None, {"link": link.id})
+        return {"name": directory.authenticate(key, community=True).name}
+
+    def _listed(self, links: Iterable[JoinLink]) -> m.JoinLinkList:
+        directory = self.directory.state
+        infos = tuple(
+            m.JoinLinkInfo(
+                link=one.id,
+                uses=one.uses,
+                joined=len(directory.joined_by(one.id)),
+                until_unix_s=one.until_unix_s,
+                revoked=one.revoked,
+            )
+            for one in links
+        )
+        return m.JoinLinkList(links=infos, url=directory.url, unix_s=self.effects.unix_s())
