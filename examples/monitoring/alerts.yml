@@ -91,6 +91,16 @@ groups:
           summary: "Models whose untrusted responses nothing can audit: {{ $value }}."
           description: "Add a trusted PNode, or give one more memory. `dcnr status` names the models and what each needs."
 
+      # A gateway reports its own certificate, and an orchestrator those of all gateways and standbys.
+      - alert: DcnrCertificateNotRenewed
+        expr: max by (domain) (dcnr_certificate_renewal_failing) == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The renewal of the certificate of {{ $labels.domain }} has failed for an hour.
+          description: "`dcnr status` says why, and when the certificate expires."
+
       # The rules above are silent without an orchestrator.
       - alert: DcnrOrchestratorDown
         expr: up{job="dcnr-orchestrator"} == 0

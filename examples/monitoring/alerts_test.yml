@@ -205,3 +205,21 @@ tests:
             exp_annotations:
               summary: "Models whose untrusted responses nothing can audit: 1."
               description: "Add a trusted PNode, or give one more memory. `dcnr status` names the models and what each needs."
+
+  - name: a renewal that keeps failing is reported once, and one that a retry mends is not
+    interval: 1m
+    input_series:
+      - {series: 'dcnr_certificate_renewal_failing{instance="a",domain="chat.example.org"}', values: 1+0x70}
+      - {series: 'dcnr_certificate_renewal_failing{instance="b",domain="chat.example.org"}', values: 1+0x70}
+      - {series: 'dcnr_certificate_renewal_failing{instance="a",domain="standby.example.org"}', values: 1+0x30 0+0x40}
+    alert_rule_test:
+      - alertname: DcnrCertificateNotRenewed
+        eval_time: 29m
+        exp_alerts: []
+      - alertname: DcnrCertificateNotRenewed
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {severity: warning, domain: chat.example.org}
+            exp_annotations:
+              summary: The renewal of the certificate of chat.example.org has failed for an hour.
+              description: "`dcnr status` says why, and when the certificate expires."

@@ -11,11 +11,11 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show import standbys
 from dcnr.cli.show.mirror import lag
-from dcnr.cli.show.output import Verbose, duration, print_fields, print_json, printable, size
+from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size
 from dcnr.errors import Unavailable
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import NodeInfo
+    from dcnr.protocol.messages import DomainState, NodeInfo
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
@@ -33,7 +33,9 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
         nodes = net.nodes()
     names = Names(nodes, ids=Verbose.on)
+    domains = [*now.domains, *(domain for one in now.standbys for domain in one.domains)]
     warnings = [*standbys.warnings(now), *_pnode_warnings(nodes)]
+    warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
     warnings += [printable(names.in_text(warning)) for warning in now.serving_warnings]
     auditors = [
         info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
@@ -56,6 +58,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             {name: value for name, value in asdict(one).items() if name != "confirmed"} | {"direct": one.direct}
             for one in now.standbys
         ],
+        "domains": [asdict(domain) for domain in domains],
         "auditors": auditors,
         "unaudited": [asdict(model) for model in now.unaudited],
         "warnings": warnings,
@@ -78,9 +81,18 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | ({"others": " ".join(now.others)} if now.others else {})
             | ({"waits for": now.waits_for} if now.waits_for else {})
             | {f"standby {one.peer[:12]}": standbys.described(one) for one in now.standbys}
+            | {printable(one.name): f"certificate until {moment(one.expires_unix_s)}" for one in domains}
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
         standbys.warn_of(warnings)
+
+
+def _renewal_warning(domain: DomainState, unix_s: float) -> str:
+    left_s = domain.expires_unix_s - unix_s
+    expiry = f"expires in {duration(left_s)}" if left_s > 0 else "has expired"
+    return printable(
+        f"the certificate of {domain.name} {expiry}. Its renewal has failed, and is retried: {domain.problem}"
+    )
 
 
 def _pnode_warnings(nodes: Sequence[NodeInfo]) -> list[str]:

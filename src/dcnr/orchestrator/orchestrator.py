@@ -51,6 +51,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.draws import AuditDraws
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.distrust import Distrust
+from dcnr.orchestrator.community.domains import Domains
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
 from dcnr.orchestrator.community.rules import forbidden
@@ -106,6 +107,7 @@ class OrchestratorMachine:
         self._role: Role = role or PrimaryRole()
         self.limits = limits
         self._store = store
+        self._domains = Domains()
         own = m.Descriptor(
             peer=peer,
             incarnation=incarnation,
@@ -354,6 +356,10 @@ class OrchestratorMachine:
         stalled, unaudited = bool(self._leases.store_health.stalled), len(self._models.unaudited())
         return overview(self._sessions.owners.values(), store_stalled=stalled, unaudited_models=unaudited)
 
+    def domains(self) -> tuple[m.DomainState, ...]:
+        """The HTTPS certificates that running gateways have reported."""
+        return self._domains.states(self._effects.now)
+
     def pnodes(self) -> Iterator[m.NodeInfo]:
         """Describes the known PNodes one by one. Events may be handled in between."""
         for peer in list(self._effects.nodes):
@@ -431,6 +437,8 @@ class OrchestratorMachine:
                 return m.Draining(peer=peer, on=on)
             case m.RecallStates():
                 return self._pnodes.recall(message)
+            case m.ReportDomain(state=state):
+                return self._domains.report(state, self._effects.now)
             case m.GetStatus(peer=peer):
                 return self._status(peer)
             case m.Join() | m.CreateInvite() | m.RevokeInvite() | m.BlockPeer() | m.PublishCharter() | m.ListCredit():
@@ -501,4 +509,5 @@ class OrchestratorMachine:
             unaudited=self._models.unaudited(),
             splits=self._models.comparisons(),
             replica_warnings=self._models.replica_warnings(),
+            domains=self.domains(),
         )

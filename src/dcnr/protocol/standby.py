@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from dcnr.ids import PeerId, SessionId
 from dcnr.protocol.base import Message
+from dcnr.protocol.domains import DomainState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +33,8 @@ class StandbyState(Message):
     """Time since the standby's last report; -1 = it has sent none to this process. The lag and the age include this time."""
     confirmed: bool = False
     """Whether the standby has confirmed the part of the store that ``GetStatus.mirrored`` names."""
+    domains: tuple[DomainState, ...] = ()
+    """The certificate of the standby's ``--domain``; empty if it has none."""
 
     @property
     def direct(self) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from dcnr.ids import PeerId
 from dcnr.protocol.base import Message
 from dcnr.protocol.data_parallel import ContributorState
+from dcnr.protocol.domains import DomainState
 from dcnr.protocol.heartbeats import PackedWeights, ServingState
 from dcnr.protocol.registration import CannotReach, Capabilities, Descriptor
 from dcnr.protocol.standby import StandbyState
@@ -182,6 +183,8 @@ class Status(Message):
     unaudited: tuple[UnauditedModel, ...] = ()
     replica_warnings: tuple[str, ...] = ()
     """For each requested model that has no replica, a failing split, or none that may read documents: the cause, and what would help."""
+    domains: tuple[DomainState, ...] = ()
+    """The certificates that running gateways have reported. Those of standbys are in ``standbys``."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

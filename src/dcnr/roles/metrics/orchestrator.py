@@ -16,7 +16,8 @@ from dcnr.client.dashboard.machines import STATES, state_of
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.overview import Overview
 from dcnr.orchestrator.phase import Phase
-from dcnr.protocol.messages import StandbyState
+from dcnr.protocol.messages import DomainState, StandbyState
+from dcnr.roles.metrics.domains import DomainGauges
 from dcnr.roles.metrics.endpoint import by_state
 from dcnr.roles.metrics.events import EventCounters
 from dcnr.runtime.ports import EventSink, Store
@@ -73,7 +74,13 @@ class OrchestratorMetrics:
             *disk,
             *self._replication(),
             *self._standby_gauges(),
+            *DomainGauges(self._domains).collect(),
         ]
+
+    def _domains(self) -> Iterator[DomainState]:
+        for standby in self._standbys() if self._standbys else ():
+            yield from standby.domains
+        yield from self._machine.domains()
 
     async def _disk(self) -> list[Metric]:
         """Measures the disk of a store in a folder, with one call at a time. Returns nothing while that does not answer."""
