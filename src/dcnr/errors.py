@@ -44,15 +44,23 @@ DISK_LIMIT = "its disk limit"
 
 
 class DCNRError(Exception):
-    """Base of every error that this package raises on purpose."""
+    """Base of every error that this package raises on purpose.
+
+    ``reason_code`` is a stable name of the cause, such as ``vote_closed``; '' = the class says enough. The gateway sends it as ``reason``,
+    and its pages show the text ``failure.vote_closed`` of their catalog in place of the message.
+    """
+
+    def __init__(self, *args: object, reason_code: str = "") -> None:
+        super().__init__(*args)
+        self.reason_code = reason_code
 
 
 class UsageError(DCNRError):
     """The request is invalid, whatever the state of the network. ``argument`` is the argument of the Python API with which the message
     begins; the command line shows its option instead."""
 
-    def __init__(self, message: str, *, argument: str = "") -> None:
-        super().__init__(message)
+    def __init__(self, message: str, *, argument: str = "", reason_code: str = "") -> None:
+        super().__init__(message, reason_code=reason_code)
         self.argument = argument
 
 

@@ -62,9 +62,13 @@ def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     """Returns the HTTP status and JSON body for an error."""
     _, status, kind, code = next(row for row in _STATUS if isinstance(error, row[0]))
     argument = error.argument if isinstance(error, UsageError) else ""
+    reason_code = error.reason_code
     if str(error).startswith((TOO_LONG, MESSAGE_TOO_LONG)):
         code = "context_length_exceeded"
-    return status, body(str(error), kind, argument or None, code)
+        reason_code = "message_too_long"
+    elif reason_code == "check_not_found":
+        code = reason_code
+    return status, body(str(error), kind, argument or None, code, reason_code)
 
 
 def path_advice(path: str) -> str:
@@ -74,8 +78,12 @@ def path_advice(path: str) -> str:
     return f"{reason}This gateway has POST /v1/chat/completions, /v1/responses and /v1/completions, and GET /v1/models{base}"
 
 
-def body(message: str, kind: str, parameter: str | None = None, code: str | None = None) -> dict[str, Any]:
-    return {"error": {"message": message, "type": kind, "param": parameter, "code": code}}
+def body(
+    message: str, kind: str, parameter: str | None = None, code: str | None = None, reason_code: str = ""
+) -> dict[str, Any]:
+    return {
+        "error": {"message": message, "type": kind, "param": parameter, "code": code, "reason": reason_code or None}
+    }
 
 
 def refusal(error: DCNRError) -> JSONResponse:

@@ -258,7 +258,7 @@ class Effects:
         self.out.append(Respond(id=request, message=message, last=last))
 
     def refuse(self, request: int, error: DCNRError) -> None:
-        self.respond(request, m.Refusal(kind=type(error).__name__, reason=str(error)))
+        self.respond(request, m.Refusal(kind=type(error).__name__, reason=str(error), reason_code=error.reason_code))
 
     def respond_with(self, request: int, flow: Flow[m.Message | None]) -> None:
         """Respond with the result of a flow, or refuse the request with the error that it raises. ``None``: it responds itself."""

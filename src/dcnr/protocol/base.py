@@ -14,3 +14,4 @@ class Refusal(Message):
 
     kind: str
     reason: str
+    reason_code: str = ""

@@ -1,13 +1,15 @@
 // Gets the model's answer in a conversation: searches the documents, streams the completion, and saves the result.
 
 import { useChecks } from "./checks.js";
+import { failure, reasonOf } from "./failures.js";
 import { ask, events } from "./live.js";
 import { referencesOf } from "./sources.js";
+import { t } from "./texts.js";
 import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const EMPTY = { role: "assistant", content: "" };
-const INTERRUPTED = "Interrupted.";
-const NO_ROOM = "Your message left no room for passages of the documents.";
+const INTERRUPTED = t("answer.interrupted");
+const NO_ROOM = t("answer.no_room");
 
 // The messages that the model gets: the system prompt, and no question whose answer has failed, because templates want
 // roles to alternate.
@@ -57,7 +59,7 @@ async function complete(chat, messages, fields, signal, show) {
         .catch(() => ({}));
       if (found.documents) {
         answer = { ...answer, ...referencesOf(found.sources) };
-        if (found.indexing) answer.note = "The search may have missed something: documents are still being indexed.";
+        if (found.indexing) answer.note = t("answer.indexing");
         show(answer);
       }
     }
@@ -71,11 +73,12 @@ async function complete(chat, messages, fields, signal, show) {
       finish = chunk.choices[0].finish_reason;
       show(answer);
     }
-    if (!finish) throw new Error("the connection broke before the answer was complete");
-    return finish === "length" ? { ...answer, note: "The answer has reached its length limit." } : answer;
+    if (!finish) throw failure("broken_stream");
+    return finish === "length" ? { ...answer, note: t("answer.cut") } : answer;
   } catch (error) {
     if (signal.reason?.check) return { ...answer, check: signal.reason.check };
-    return signal.aborted ? { ...answer, note: "Stopped." } : { ...answer, error: error.message };
+    if (signal.aborted) return { ...answer, note: t("answer.stopped") };
+    return { ...answer, error: error.message, reason: reasonOf(error) };
   }
 }
 

@@ -1,8 +1,8 @@
 // Lets whoever corrects an answer search for the right passage, and attach it. An attachment is the `id` of a passage
 // with its `excerpt`.
 
+import { Failure } from "./failures.js";
 import { send, useAction } from "./live.js";
-import { Failure } from "./parts.js";
 import { citedNumbers, referencesOf, Source } from "./sources.js";
 import { html, useState } from "./vendor/htm-preact.js";
 import { count } from "./words.js";

@@ -1,31 +1,44 @@
 // This browser's local storage, and the drafts in it: typed text that outlasts a reload and a visit to another view.
+import { failure } from "./failures.js";
 import { useEffect, useState } from "./vendor/htm-preact.js";
 
-// Items for which the storage had no room. They last as long as the page, which asks before it ends.
+// Items for which the storage had no room, or which the browser blocks. They last as long as the page, which asks
+// before it ends.
 const overflow = new Map();
 addEventListener("beforeunload", (event) => overflow.size && event.preventDefault());
 
+// Returns the result of `access`, or null if it throws, as each access to a blocked storage does.
+export function orNull(access) {
+  try {
+    return access();
+  } catch {
+    return null;
+  }
+}
+
+const local = orNull(() => localStorage);
+
 export const storage = {
-  isFull: () => overflow.size > 0,
+  // Why items are not kept, if so.
+  error() {
+    if (!local) return failure("storage_blocked");
+    return overflow.size > 0 && failure("storage_full");
+  },
   names: (prefix) =>
-    [...new Set([...Object.keys(localStorage), ...overflow.keys()])].filter((name) => name.startsWith(prefix)),
-  get(name) {
+    [...new Set([...Object.keys(local ?? {}), ...overflow.keys()])].filter((name) => name.startsWith(prefix)),
+  getText: (name) => overflow.get(name) ?? local?.getItem(name),
+  // Without a text, it deletes the item.
+  setText(name, text) {
+    overflow.delete(name);
     try {
-      return overflow.get(name) ?? JSON.parse(localStorage.getItem(name));
+      if (text) local.setItem(name, text);
+      else local?.removeItem(name);
     } catch {
-      return null;
+      overflow.set(name, text);
     }
   },
-  // Without a value, it deletes the item.
-  set(name, value) {
-    try {
-      if (value === undefined) localStorage.removeItem(name);
-      else localStorage.setItem(name, JSON.stringify(value));
-      overflow.delete(name);
-    } catch {
-      overflow.set(name, value);
-    }
-  },
+  get: (name) => orNull(() => JSON.parse(storage.getText(name))),
+  set: (name, value) => storage.setText(name, JSON.stringify(value)),
 };
 
 // Calls `onChange` when another tab has changed the storage.

@@ -1,4 +1,7 @@
 // The connection to the server: requests with the key, server-sent events, and the state that they keep current.
+
+import { storage } from "./drafts.js";
+import { failure } from "./failures.js";
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const KEY = "dcnr-key";
@@ -13,17 +16,15 @@ const pause = (failures) => new Promise((then) => setTimeout(then, RETRY_MS[Math
 // The addresses of the community's gateways. They are forgotten with the key, so a stranger's link cannot add one for
 // another key.
 export const gateways = {
-  get: () => localStorage.getItem(GATEWAYS)?.split(" ") ?? [],
-  set: (urls = []) =>
-    urls.length ? localStorage.setItem(GATEWAYS, urls.join(" ")) : localStorage.removeItem(GATEWAYS),
+  get: () => storage.getText(GATEWAYS)?.split(" ") ?? [],
+  set: (urls = []) => storage.setText(GATEWAYS, urls.join(" ")),
 };
 
 export const key = {
-  get: () => localStorage.getItem(KEY) ?? "",
+  get: () => storage.getText(KEY) ?? "",
   set(value) {
     gateways.set();
-    if (value) localStorage.setItem(KEY, value);
-    else localStorage.removeItem(KEY);
+    storage.setText(KEY, value);
   },
   isPersonal: () => key.get().startsWith("dcnr-person-"),
   // Takes the key from a personal link. Browsers never send the fragment, and it is removed from the address bar.
@@ -46,16 +47,20 @@ function reported(error) {
   throw error;
 }
 
-// Sends a request with the API key. Throws an error with the server's message and `status`.
+// Sends a request with the API key. Throws an error with the server's `message`, `reason` and `status`.
 export async function ask(path, { body, signal } = {}) {
   const headers = key.get() ? { Authorization: `Bearer ${key.get()}` } : {};
   const [content, type] =
     body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
-  const response = await fetch(path, { headers, signal, ...sent }).catch(reported);
+  const response = await fetch(path, { headers, signal, ...sent }).catch((error) =>
+    reported(Object.assign(error, { reason: "offline" })),
+  );
   if (response.ok) return response;
   const reply = await response.json().catch(() => null);
-  reported(Object.assign(new Error(reply?.error?.message ?? response.statusText), { status: response.status }));
+  const { status, statusText } = response;
+  const { reason, message = `HTTP ${status} ${statusText}` } = reply?.error ?? {};
+  reported(Object.assign(failure(reason, message), { status }));
 }
 
 // Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as
@@ -71,8 +76,7 @@ export async function send(path, body) {
   }
 }
 
-// Returns a function that runs `work` unless that is running already, and its state: `busy`, and the message of its
-// `error`.
+// Returns a function that runs `work` unless that is running already, and its state: `busy` and `error`.
 export function useAction(work) {
   const [state, setState] = useState({ busy: false });
   const running = useRef(false);
@@ -81,8 +85,8 @@ export function useAction(work) {
     running.current = true;
     setState({ busy: true });
     const error = await work(...given).then(
-      () => "",
-      (failure) => failure.message,
+      () => null,
+      (thrown) => thrown,
     );
     running.current = false;
     setState({ busy: false, error });
@@ -110,7 +114,9 @@ export async function* events(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   while (true) {
-    const { done, value } = await reader.read();
+    const { done, value } = await reader.read().catch((error) => {
+      throw failure("broken_stream", error.message);
+    });
     if (done) return;
     const lines = (rest + value).split("\n");
     rest = lines.pop();
@@ -132,9 +138,9 @@ function merged(old, patch) {
   return result;
 }
 
-// Subscribes to the server's state; `broken` says why it is stale. A new `attempt` connects again.
+// Subscribes to the server's state; `broken` is an error while that is stale. A new `attempt` connects again.
 export function useLive(attempt) {
-  const [live, setLive] = useState({ state: null, broken: "", refused: false });
+  const [live, setLive] = useState({ state: null, broken: null, refused: false });
   useEffect(() => {
     let ended = false;
     let connection;
@@ -142,14 +148,14 @@ export function useLive(attempt) {
       for (let failures = 0; !ended; failures++) {
         connection = new AbortController();
         let silence = setTimeout(() => connection.abort(), SILENCE_MS);
-        let broken = "The connection is broken.";
+        let broken = failure("stale");
         try {
           let state = null;
           for await (const patch of events(await ask("api/v1/events", { signal: connection.signal }))) {
             clearTimeout(silence);
             silence = setTimeout(() => connection.abort(), SILENCE_MS);
             [state, failures] = [merged(state, patch), 0];
-            setLive((old) => ({ state, broken: "", refused: old.refused && !state.keyed }));
+            setLive((old) => ({ state, broken: null, refused: old.refused && !state.keyed }));
           }
         } catch (error) {
           if (error.status === 401) {
@@ -157,7 +163,7 @@ export function useLive(attempt) {
             setLive((old) => ({ ...old, refused: true }));
             continue;
           }
-          if (error.status) broken = `The server says: ${error.message}.`;
+          if (error.status) broken = failure("stale", error.message);
         } finally {
           clearTimeout(silence);
         }
@@ -181,7 +187,7 @@ export function useAsked(path) {
     ask(path, { signal: asking.signal })
       .then((response) => response.json())
       .then((data) => setAnswer({ path, data }))
-      .catch((error) => asking.signal.aborted || setAnswer({ path, error: error.message }));
+      .catch((error) => asking.signal.aborted || setAnswer({ path, error }));
     return () => asking.abort();
   }, [path]);
   return answer.path === path ? answer : {};

@@ -1,7 +1,9 @@
 // The links to the views: tabs if they fit into one row, else a menu whose button names the current view.
 
 import { ask, usePolling } from "./live.js";
+import { t } from "./texts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { number } from "./words.js";
 
 // Estimated widths in em, which follow the browser's font size: of brand and connection state, of a tab's padding, of a
 // letter, and of a badge.
@@ -42,8 +44,8 @@ export function useBadges(me) {
   );
   return able
     ? {
-        ...(waiting > 0 && { review: [waiting, `${waiting} to review`] }),
-        ...(voting && { vote: ["open", "a vote is open"] }),
+        ...(waiting > 0 && { review: [number(waiting), t("badge.review", { count: waiting })] }),
+        ...(voting && { vote: [t("badge.open"), t("badge.vote_open")] }),
       }
     : {};
 }
@@ -71,19 +73,19 @@ export function Navigation({ views, current, badges = {} }) {
     setOpen(false);
     nav.current.querySelector("button")?.focus();
   }
-  const title = views.find(([route]) => route === current)?.[1] ?? "Views";
+  const title = views.find(([route]) => route === current)?.[1] ?? t("page.views");
   return html`
-    <nav ref=${nav} aria-label="Views" class=${room.matches ? "tabs" : "menu"} onKeyDown=${closeOnEscape}>
+    <nav ref=${nav} aria-label=${t("page.views")} class=${room.matches ? "tabs" : "menu"} onKeyDown=${closeOnEscape}>
       ${
         !room.matches &&
         html`
           <span class="badges">
-            ${badges.review && Badge([`${badges.review[0]} to review`, badges.review[1]])}
-            ${badges.vote && Badge(["vote", badges.vote[1]])}
+            ${badges.review && Badge([badges.review[1], badges.review[1]])}
+            ${badges.vote && Badge([t("badge.vote"), badges.vote[1]])}
           </span>
           <button
             class="quiet"
-            aria-label="Views: ${[title, ...labels].join(", ")}"
+            aria-label="${t("page.views")}: ${[title, ...labels].join(", ")}"
             aria-expanded=${String(open)}
             onClick=${() => setOpen(!open)}
           >

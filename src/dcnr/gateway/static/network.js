@@ -1,11 +1,14 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
 
+import { Failure, failure } from "./failures.js";
 import { gateways, key, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
-import { Banner, Card, Empty, Failure, Header } from "./parts.js";
+import { Card, Empty, Header } from "./parts.js";
 import { OtherGateways, useOutage } from "./standbys.js";
+import { t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { Chat } from "./views/chat.js";
+import { Condition } from "./views/condition.js";
 import { Datasets } from "./views/datasets.js";
 import { Documents } from "./views/documents.js";
 import { Events } from "./views/events.js";
@@ -13,12 +16,12 @@ import { Examples } from "./views/examples.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
 import { Moderation } from "./views/moderation.js";
-import { Overview, SignIn, Totals } from "./views/overview.js";
+import { Overview } from "./views/overview.js";
 import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
 import { Runs } from "./views/runs.js";
+import { SignIn, Totals } from "./views/totals.js";
 import { Vote } from "./views/vote.js";
-import { duration, sentence } from "./words.js";
 
 // Shows a view once the key's profile has arrived. In a community, a key of the gateway is `nobody`, which only some
 // views accept.
@@ -28,39 +31,40 @@ const personal =
     useEffect(() => void (me || load()), []);
     if (error)
       return html`
-        <${Card}><${Failure} error=${error} /><button class="quiet start" onClick=${load}>Try again</button><//>`;
-    if (!me || (me.nobody && !anybody)) return html`<${Empty}>${sentence(me?.nobody) ?? "Connecting…"}<//>`;
+        <${Card}>
+          <${Failure} error=${error} /><button class="quiet start" onClick=${load}>${t("common.try_again")}</button>
+        <//>`;
+    if (!me) return html`<${Empty}>${t("page.connecting")}<//>`;
+    if (me.nobody && !anybody) return html`<${Failure} tone="warning" error=${failure("not_a_person", me.nobody)} />`;
     return wide ? html`<${View} me=${me} ...${rest} />` : html`<div class="column reading"><${View} me=${me} /></div>`;
   };
 
 function LiveTotals() {
   const { state, broken } = useLive(0);
-  return state?.totals && !broken
-    ? html`<${Totals} totals=${state.totals} />`
-    : html`<${Empty}>${broken || "Connecting…"}<//>`;
+  if (broken) return html`<${Failure} error=${broken} />`;
+  return state?.totals ? html`<${Totals} totals=${state.totals} />` : html`<${Empty}>${t("page.connecting")}<//>`;
 }
 
 // Title and view by route, in the order of the navigation. The first one is the default.
 const FOR_PEOPLE = {
-  chat: ["Chat", personal(Chat, { anybody: true, wide: true })],
-  documents: ["Documents", personal(Documents, { anybody: true })],
-  examples: ["Examples", personal(Examples)],
-  review: ["Review", personal(Review)],
-  vote: ["Vote", personal(Vote, { anybody: true })],
-  releases: ["Releases", Releases],
+  chat: [t("view.chat"), personal(Chat, { anybody: true, wide: true })],
+  documents: [t("view.documents"), personal(Documents, { anybody: true })],
+  examples: [t("view.examples"), personal(Examples)],
+  review: [t("view.review"), personal(Review)],
+  vote: [t("view.vote"), personal(Vote, { anybody: true })],
+  releases: [t("view.releases"), Releases],
 };
-const OF_A_PERSON = { ...FOR_PEOPLE, totals: ["Totals", LiveTotals] };
+const OF_A_PERSON = { ...FOR_PEOPLE, totals: [t("view.totals"), LiveTotals] };
 const OF_THE_GATEWAY = {
-  "": ["Overview", Overview],
+  "": [t("view.overview"), Overview],
   ...FOR_PEOPLE,
-  moderation: ["Moderate", personal(Moderation, { anybody: true })],
-  model: ["Model", Model],
-  machines: ["Machines", Machines],
-  runs: ["Runs", Runs],
-  events: ["Events", Events],
-  datasets: ["Datasets", Datasets],
+  moderation: [t("view.moderation"), personal(Moderation, { anybody: true })],
+  model: [t("view.model"), Model],
+  machines: [t("view.machines"), Machines],
+  runs: [t("view.runs"), Runs],
+  events: [t("view.events"), Events],
+  datasets: [t("view.datasets"), Datasets],
 };
-const INCIDENT_S = 900; // For this long, the loss of a machine stays at the top.
 
 // Returns the route in `#/machines/ID`, its view with its subject, and the navigation.
 function useView(views, main, profile) {
@@ -94,34 +98,6 @@ function useProfile() {
   return { me, error: !me && error, load, keep };
 }
 
-function Condition({ state, broken, all }) {
-  if (broken) return html`<${Banner} tone="bad" title=${broken}>What you see may be old. Trying again…<//>`;
-  if (state?.away)
-    return html`<${Banner} tone="bad" title=${sentence(state.away)}>What you see may be old. Trying again…<//>`;
-  if (!state?.problems) return null;
-  const incidents = state.incidents.filter(
-    (one, age) => !one.settled || (all && age < 2 && state.unix_s - one.unix_s < INCIDENT_S),
-  );
-  return html`
-    ${
-      state.waits_for &&
-      html`
-        <${Banner} tone="warning" title="This standby serves by itself.">
-          Training, decisions and the list of runs wait for ${state.waits_for}.
-        <//>`
-    }
-    ${state.problems.map((text) => html`<${Banner} tone="bad" title="This needs attention.">${text}<//>`)}
-    ${incidents.map(
-      (one) => html`
-        <${Banner} tone=${one.settled ? "good" : "warning"} title="${one.name} dropped out.">
-          ${one.text}${" "}
-          <span class="muted">
-            ${sentence(one.reason)} <span aria-hidden="true">${duration(state.unix_s - one.unix_s)} ago.</span>
-          </span>
-        <//>`,
-    )}`;
-}
-
 function Dashboard({ attempt, onKey }) {
   const { state, broken, refused } = useLive(attempt);
   const [main, profile] = [useRef(), useProfile()];
@@ -129,7 +105,7 @@ function Dashboard({ attempt, onKey }) {
   useEffect(() => void (state?.keyed && profile.load()), [state?.keyed]);
   const live = state && !broken && !state.away;
   function content() {
-    if (!state?.totals) return html`<${Empty}>Connecting…<//>`;
+    if (!state?.totals) return html`<${Empty}>${t("page.connecting")}<//>`;
     if (state.keyed) return view({ state, live });
     return html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`;
   }

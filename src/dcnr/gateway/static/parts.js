@@ -1,6 +1,7 @@
 // Components that several views share. Preact escapes every text.
+import { Details, Failure } from "./failures.js";
+import { t } from "./texts.js";
 import { html, useState } from "./vendor/htm-preact.js";
-import { number, sentence } from "./words.js";
 
 const COLOURS = [
   "#3b82f6",
@@ -24,9 +25,9 @@ export const Card = ({ title, aside, name = "", children }) => html`
     ${title && html`<header><h2>${title}</h2>${aside}</header>`}${children}
   </section>`;
 
-// A notice. `tone`: good, warning or bad.
-export const Banner = ({ tone, title, children }) => html`
-  <div class="banner ${tone}"><p><strong>${title}</strong> ${children}</p></div>`;
+// A notice. `tone`: good, warning or bad. `details`: a technical message.
+export const Banner = ({ tone, title, details, children }) => html`
+  <div class="banner ${tone}"><p><strong>${title}</strong> ${children}</p><${Details} message=${details} /></div>`;
 
 // Pairs of a name and a value; those without a value are left out.
 export const Facts = ({ rows, large }) => html`
@@ -38,11 +39,11 @@ export const Facts = ({ rows, large }) => html`
 
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
-export const Failure = ({ error }) => (error ? html`<p class="error" role="alert">${sentence(error)}</p>` : null);
-
 // Renders the data that `useAsked` has fetched, or else its error or a placeholder.
-export const Asked = ({ answer, children }) =>
-  answer.data ? children(answer.data) : html`<${Empty}>${answer.error ?? "Loading…"}<//>`;
+export function Asked({ answer: { data, error }, children }) {
+  if (error) return html`<${Failure} error=${error} />`;
+  return data ? children(data) : html`<${Empty}>${t("common.loading")}<//>`;
+}
 
 // A table that scrolls sideways if it has to, also by keyboard.
 export const Table = ({ label, head, children }) => html`
@@ -57,7 +58,9 @@ export const Table = ({ label, head, children }) => html`
 export function useSome(things, step) {
   const [most, setMost] = useState(step);
   const more = html`
-    <button class="more" onClick=${() => setMost(most + step)}>Show more of ${number(things.length)}</button>`;
+    <button class="more" onClick=${() => setMost(most + step)}>
+      ${t("common.show_more_of", { count: things.length })}
+    </button>`;
   return [things.slice(0, most), things.length > most && more];
 }
 
@@ -77,7 +80,7 @@ export const Header = ({ live, who, children }) => html`
     ${children}
     ${
       who === undefined
-        ? html`<span class="pulse ${live ? "on" : ""}">${live ? "Live" : "Not connected"}</span>`
+        ? html`<span class="pulse ${live ? "on" : ""}">${live ? t("page.live") : t("page.not_connected")}</span>`
         : html`<span class="who">${who}</span>`
     }
   </header>`;

@@ -2,8 +2,8 @@
 
 import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
+import { Failure } from "./failures.js";
 import { send, useAction } from "./live.js";
-import { Failure } from "./parts.js";
 import { CITATION, Passages } from "./sources.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { count, number } from "./words.js";

@@ -1,8 +1,8 @@
 // The passages of documents that an answer is based on. A source is a passage with its document, or null if that was
 // removed. Its `spans` are its excerpt. Spans are pairs of a start and an end, in code points of its `text`.
 
+import { Failure } from "./failures.js";
 import { send } from "./live.js";
-import { Failure } from "./parts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { documentDate } from "./words.js";
 

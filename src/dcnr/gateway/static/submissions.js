@@ -1,8 +1,9 @@
 // What the views of authors, reviewers and producers share: a submission, lists of them, and the dialog for a reason.
 
 import { useDraft } from "./drafts.js";
+import { Failure } from "./failures.js";
 import { useAction } from "./live.js";
-import { Failure, Search, useSome } from "./parts.js";
+import { Search, useSome } from "./parts.js";
 import { Example, publicNotice } from "./sharing.js";
 import { Quotation } from "./sources.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";

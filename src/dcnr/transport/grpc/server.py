@@ -391,7 +391,7 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
 
 def _reply(message: Any) -> Any:
     if isinstance(message, Refusal):
-        raise status.make_error(message.kind, message.reason)
+        raise status.make_error(message.kind, message.reason, message.reason_code)
     return to_proto(message)
 
 

@@ -16,6 +16,7 @@ Admit = Callable[[Any, str], object]
 
 _KIND = "dcnr-error-kind"
 _REASON = "dcnr-error-reason-bin"
+_REASON_CODE = "dcnr-error-code"
 _REASON_BYTES = 60_000
 """Largest error text in a failed call's gRPC metadata: enough for all problems of a model file, and below our clients' limit."""
 _DETAILS_CHARACTERS = 500
@@ -50,12 +51,14 @@ def error_class(kind: str) -> type[DCNRError]:
     return error_type if isinstance(error_type, type) and issubclass(error_type, DCNRError) else Refused
 
 
-def make_error(kind: str, reason: str) -> DCNRError:
-    """Rebuild the exception that a peer has sent as class name and text."""
+def make_error(kind: str, reason: str, reason_code: str = "") -> DCNRError:
+    """Rebuild the exception that a peer has sent as class name, text and reason code."""
     error_type = error_class(kind)
     if issubclass(error_type, InvalidNetwork):
         return error_type(reason.split("\n"))
-    return error_type(reason)
+    error = error_type(reason)
+    error.reason_code = reason_code
+    return error
 
 
 async def abort(context: Any, error: DCNRError) -> NoReturn:
@@ -64,7 +67,7 @@ async def abort(context: Any, error: DCNRError) -> NoReturn:
     await context.abort(
         next(code for kind, code in _CODES if isinstance(error, kind)),
         reason[:_DETAILS_CHARACTERS],
-        ((_KIND, type(error).__name__), (_REASON, reason.encode()[:_REASON_BYTES])),
+        ((_KIND, type(error).__name__), (_REASON, reason.encode()[:_REASON_BYTES]), (_REASON_CODE, error.reason_code)),
     )
     raise AssertionError("abort raises")
 
@@ -112,7 +115,7 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
     if kind is not None:
         reason = metadata.get(_REASON)
         text = reason.decode(errors="replace") if isinstance(reason, bytes) else error.details() or ""
-        return make_error(str(kind), text)
+        return make_error(str(kind), text, str(metadata.get(_REASON_CODE) or ""))
     match error.code():
         case grpc.StatusCode.UNAVAILABLE | grpc.StatusCode.DEADLINE_EXCEEDED | grpc.StatusCode.CANCELLED:
             reason = with_privacy_advice(_last_reason(" ".join((error.details() or "").split())))

@@ -3,18 +3,16 @@
 import { promptOf, useAnswering } from "../answering.js";
 import { discardFrom, useConversations } from "../conversations.js";
 import { storage, useDraft } from "../drafts.js";
+import { Failure } from "../failures.js";
 import { send } from "../live.js";
-import { Failure } from "../parts.js";
 import { Rating, thanks } from "../sharing.js";
+import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
-import { count } from "../words.js";
 import { Chats } from "./chats.js";
 import { Composer } from "./messages.js";
 import { Serving, Unaudited, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
 import { Transcript } from "./transcript.js";
-
-const STORAGE_FULL = "this browser's storage is full, so new text is not kept: export and delete old conversations";
 
 // Returns what an empty search says about the community's documents, such as their number; `{}` until it is known.
 function useLibrary() {
@@ -35,10 +33,10 @@ function Toolbar({ model, panel, setPanel, onNew }) {
     </button>`;
   return html`
     <div class="toolbar">
-      ${toggle("list", "Chats")}
+      ${toggle("list", t("chat.list"))}
       <span class="muted">${model}</span>
-      ${toggle("settings", "Settings")}
-      <button onClick=${onNew}>New chat</button>
+      ${toggle("settings", t("chat.settings"))}
+      <button onClick=${onNew}>${t("chat.new")}</button>
     </div>`;
 }
 
@@ -51,7 +49,7 @@ function RateAnswer({ me, chat, at, rating, change, onClose }) {
     if (rating !== "better") return noted;
     const { chosen: content, passages, excerpts, setting } = corrected;
     const { role, first } = answer;
-    return { role, first, content, passages, excerpts, setting, rating, note: `Your answer. ${noted.note}` };
+    return { role, first, content, passages, excerpts, setting, rating, note: `${t("answer.yours")} ${noted.note}` };
   }
   function close(reply, corrected) {
     if (reply) change({ messages: chat.messages.map((one, place) => (place === at ? rated(reply, corrected) : one)) });
@@ -101,18 +99,18 @@ function Thread({ me, conversations, answering, serving, library, following, onR
       <div role="status">
         <${Unaudited} reason=${serving.unaudited} />
         <${Serving} serving=${serving} waiting=${writing && !writing.content} />
-        <${Failure} error=${storage.isFull() && STORAGE_FULL} />
+        <${Failure} error=${storage.error()} />
       </div>
       <${Switches} chat=${chat} change=${change} documents=${hasDocuments} thinking=${serving.thinking_switch}>
-        ${first > 0 && html`<span role="status">The model no longer sees the first ${count(first, "message")}.</span>`}
+        ${first > 0 && html`<span role="status">${t("chat.forgotten", { count: first })}</span>`}
       <//>
       <${Composer}
         key=${chat.id}
-        label="Your message"
+        label=${t("chat.message")}
         text=${text}
         setText=${setText}
-        action="Send"
-        cancel="Stop"
+        action=${t("chat.send")}
+        cancel=${t("chat.stop")}
         disabled=${Boolean(writing)}
         onCancel=${writing && stop}
         onSubmit=${submit}

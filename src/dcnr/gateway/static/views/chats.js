@@ -1,8 +1,9 @@
 // The chat page's list of conversations: search, rename, delete, export and import.
 
 import { exported, imported } from "../conversations.js";
+import { Failure } from "../failures.js";
 import { useAction } from "../live.js";
-import { Failure, Search } from "../parts.js";
+import { Search } from "../parts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { count } from "../words.js";
 

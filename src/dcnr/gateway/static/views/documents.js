@@ -1,7 +1,8 @@
 // The community's documents: a search, the list, and the upload.
 
+import { Failure } from "../failures.js";
 import { ask, key, send, useAction } from "../live.js";
-import { Card, Empty, Failure, useSome } from "../parts.js";
+import { Card, Empty, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
 import { DocumentText } from "../submissions.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";

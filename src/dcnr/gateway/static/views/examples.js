@@ -1,8 +1,9 @@
 // A person's own submissions: writing, uploading and withdrawing them, and the consent to be named.
 
 import { useDraft } from "../drafts.js";
+import { Failure } from "../failures.js";
 import { ask, key, send, useAction } from "../live.js";
-import { Card, Empty, Failure } from "../parts.js";
+import { Card, Empty } from "../parts.js";
 import { Sharing, thanks } from "../sharing.js";
 import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";

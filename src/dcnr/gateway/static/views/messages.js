@@ -2,8 +2,8 @@
 
 import { Untrusted } from "../checks.js";
 import { useDraft } from "../drafts.js";
+import { Failure } from "../failures.js";
 import { copy, Markdown } from "../markdown.js";
-import { Failure } from "../parts.js";
 import { isGenerated } from "../sharing.js";
 import { Sources, usePassages } from "../sources.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";

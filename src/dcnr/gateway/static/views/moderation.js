@@ -1,7 +1,8 @@
 // The producers' view of all submissions: search, removal, reopening, and the log of who did what.
 
+import { Failure } from "../failures.js";
 import { ask, useAction } from "../live.js";
-import { Card, Empty, Failure } from "../parts.js";
+import { Card, Empty } from "../parts.js";
 import { keptBy, Reason, STATUS, Submission, usePages } from "../submissions.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { moment } from "../words.js";

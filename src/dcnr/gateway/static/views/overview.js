@@ -1,10 +1,10 @@
-// The first view: what is trained, how fast and by whom, and how to take part. Without a key, only totals.
+// The first view: what is trained, how fast and by whom, and how to take part.
 
 import { Curves } from "../chart.js";
-import { key, useAsked } from "../live.js";
+import { useAsked } from "../live.js";
 import { Card, Empty, Facts } from "../parts.js";
 import { html } from "../vendor/htm-preact.js";
-import { amount, bytes, count, duration, flop, number, sentence, speed } from "../words.js";
+import { amount, duration, number, sentence, speed } from "../words.js";
 import { MachineList, ranked } from "./machines.js";
 import { isOngoing, sessionsOf } from "./runs.js";
 import { Talk } from "./talk.js";
@@ -115,43 +115,4 @@ export function Overview({ state, subject, live }) {
         <${Talk} models=${state.talk} />
       </div>
     </div>`;
-}
-
-export const Totals = ({ totals }) => html`
-  <${Card} name="training">
-    <h1>${count(totals.machines, "machine")}, ${count(totals.sessions, "session")} in training</h1>
-    <${Facts} large rows=${[
-      ["Tokens per second", speed(totals.tokens_per_s)],
-      ["Threads", number(totals.threads)],
-      ["Memory", bytes(totals.memory_bytes)],
-      ["Computed", flop(totals.flops)],
-    ]} />
-  <//>`;
-
-export function SignIn({ refused, onKey }) {
-  function submit(event) {
-    event.preventDefault();
-    key.set(event.target.elements.key.value.trim());
-    onKey();
-  }
-  return html`
-    <${Card} title="See more">
-      <p class="muted">
-        To chat and vote, open your personal link or enter your key. Names and curves need an API key of this gateway.
-        This browser remembers the key.
-      </p>
-      <form class="row" onSubmit=${submit}>
-        <input
-          name="key"
-          type="password"
-          required
-          pattern="\\s*[!-~]+\\s*"
-          aria-label="API key"
-          placeholder="API key"
-          autocomplete="current-password"
-        />
-        <button>Show</button>
-      </form>
-      ${refused && html`<p class="error" role="alert">This gateway does not know that key.</p>`}
-    <//>`;
 }

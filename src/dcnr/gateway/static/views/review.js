@@ -1,9 +1,10 @@
 // Review of other people's submissions, one at a time and with the keyboard, and the answers that were rated bad.
 
 import { useDraft } from "../drafts.js";
+import { Failure } from "../failures.js";
 import { send, useAction } from "../live.js";
 import { reportWaiting } from "../navigation.js";
-import { Card, Empty, Failure } from "../parts.js";
+import { Card, Empty } from "../parts.js";
 import { Correction, thanks } from "../sharing.js";
 import { Waits } from "../standbys.js";
 import { Content, Reason, Submission, usePages } from "../submissions.js";

@@ -1,14 +1,14 @@
 // What the chat page says while its model loads, is busy, or cannot answer.
 
+import { Failure, failure } from "../failures.js";
 import { ask } from "../live.js";
-import { Banner } from "../parts.js";
+import { t } from "../texts.js";
+
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
-import { count, sentence } from "../words.js";
 
 const POLL_MS = 2000;
 // A model may stay unaudited for days, and the polls of all tabs count against the person's limits.
 const UNAUDITED_POLL_MS = 20000;
-const CALIBRATING = "The model is new here. For a few minutes, it may answer even if the documents do not say.";
 
 // Asks whether a model is ready: until it is, and all the time while `waiting` for an answer.
 export function useServing(model, waiting) {
@@ -19,7 +19,7 @@ export function useServing(model, waiting) {
     async function poll() {
       const state = await ask(`api/v1/serving?model=${encodeURIComponent(model)}`, { signal: stop.signal })
         .then((reply) => reply.json())
-        .catch((error) => ({ reason: error.message }));
+        .catch((error) => ({ error }));
       if (stop.signal.aborted) return;
       setServing(state);
       if (waiting || !state.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
@@ -35,18 +35,17 @@ export function useServing(model, waiting) {
 }
 
 export const Unaudited = ({ reason }) =>
-  reason && html`<${Banner} tone="warning" title="Answers cannot be checked.">${sentence(reason)}<//>`;
+  reason && html`<${Failure} tone="warning" error=${failure("unaudited", reason)} />`;
 
-export function Serving({ serving: { ready, reason, progress = 0, queue, gate, validates }, waiting }) {
-  if (reason) return html`<${Banner} tone="warning" title="The model cannot answer now.">${sentence(reason)}<//>`;
+export function Serving({ serving: { ready, error, reason, progress = 0, queue, gate, validates }, waiting }) {
+  if (error || reason) return html`<${Failure} tone="warning" error=${error ?? failure("no_machine", reason)} />`;
   if (!ready)
     return html`
       <p class="muted">
-        The model is loading${progress > 0 && `: ${Math.round(100 * progress)} %`}. You can type already.
-        <progress value=${progress} aria-label="Loading" />
+        ${progress > 0 ? t("serving.loaded", { percent: Math.round(100 * progress) }) : t("serving.loading")}
+        <progress value=${progress} aria-label=${t("serving.progress")} />
       </p>`;
-  if (waiting && queue > 0)
-    return html`<p class="muted">The machines are busy: ${count(queue, "request")} in the queue.</p>`;
-  if (waiting && validates) return html`<p class="muted">The answer is checked before it is shown.</p>`;
-  return gate === "calibrating" && html`<p class="muted">${CALIBRATING}</p>`;
+  if (waiting && queue > 0) return html`<p class="muted">${t("serving.busy", { count: queue })}</p>`;
+  if (waiting && validates) return html`<p class="muted">${t("serving.validates")}</p>`;
+  return gate === "calibrating" && html`<p class="muted">${t("serving.calibrating")}</p>`;
 }

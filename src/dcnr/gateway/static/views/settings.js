@@ -1,4 +1,5 @@
 // The settings of a conversation on the chat page. `change` gets the fields of `chat` that the person has changed.
+import { t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 
 export const Settings = ({ chat, models, change }) => html`
@@ -7,20 +8,20 @@ export const Settings = ({ chat, models, change }) => html`
       models.length > 0 &&
       html`
         <label class="field">
-          Model
+          ${t("view.model")}
           <select value=${chat.model} onChange=${(event) => change({ model: event.target.value })}>
-            ${[{ model: "current", title: "current" }, ...models].map(
+            ${[{ model: "current", title: t("releases.current") }, ...models].map(
               (one) => html`<option value=${one.model}>${one.title}</option>`,
             )}
           </select>
         </label>`
     }
     <label class="field">
-      System prompt
+      ${t("settings.system")}
       <textarea rows="2" value=${chat.system} onInput=${(event) => change({ system: event.target.value })} />
     </label>
     <label class="field">
-      Temperature: ${chat.temperature ?? "the model's own"}
+      ${t("settings.temperature", { value: chat.temperature ?? t("settings.default") })}
       <input
         type="range"
         min="0"
@@ -32,7 +33,7 @@ export const Settings = ({ chat, models, change }) => html`
     </label>
     ${
       chat.temperature !== null &&
-      html`<button class="quiet" onClick=${() => change({ temperature: null })}>Use the model's temperature</button>`
+      html`<button class="quiet" onClick=${() => change({ temperature: null })}>${t("settings.reset")}</button>`
     }
   </div>`;
 
@@ -44,8 +45,8 @@ export function Switches({ chat, change, documents, thinking, children }) {
     </label>`;
   return html`
     <div class="switches muted note">
-      ${documents && check("documents", chat.documents !== false, "Use the documents")}
-      ${thinking && check("think", Boolean(chat.think), "Think first (slower)")}
+      ${documents && check("documents", chat.documents !== false, t("settings.documents"))}
+      ${thinking && check("think", Boolean(chat.think), t("settings.think"))}
       ${children}
     </div>`;
 }

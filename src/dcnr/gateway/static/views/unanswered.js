@@ -1,7 +1,8 @@
 // Questions that the documents do not answer: the button that submits one, and the producers' list of them.
 
+import { Failure } from "../failures.js";
 import { ask, send, useAction } from "../live.js";
-import { Card, Empty, Failure, useSome } from "../parts.js";
+import { Card, Empty, useSome } from "../parts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { count, moment } from "../words.js";
 

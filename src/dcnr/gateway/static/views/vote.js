@@ -1,9 +1,10 @@
 // A blind vote: two answers without names, the tally, and the check that a person's ballots are in it.
 
 import { useDraft } from "../drafts.js";
+import { Failure } from "../failures.js";
 import { ask, events, send, useAction, usePolling } from "../live.js";
 import { Markdown } from "../markdown.js";
-import { Banner, Card, Empty, Facts, Failure, Table, useSome } from "../parts.js";
+import { Banner, Card, Empty, Facts, Table, useSome } from "../parts.js";
 import { Example } from "../sharing.js";
 import { Sources } from "../sources.js";
 import { Waits } from "../standbys.js";
