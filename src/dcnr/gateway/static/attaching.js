@@ -4,12 +4,12 @@
 import { Failure } from "./failures.js";
 import { send, useAction } from "./live.js";
 import { citedNumbers, referencesOf, Source } from "./sources.js";
+import { t } from "./texts.js";
 import { html, useState } from "./vendor/htm-preact.js";
-import { count } from "./words.js";
 
 const EXAMPLE_PASSAGES = 8; // The gateway's limit.
 const RESULTS = 5;
-const LABEL = "Find the right passage";
+const LABEL = t("attach.find");
 
 // Returns `example` with the `attached` passages, which its good answer then cites. The others keep their numbers, but
 // in a full list the last ones give way.
@@ -44,22 +44,22 @@ export function Attaching({ attached, setAttached }) {
   }
   const result = (source) => html`
     <${Source} key=${source.id} source=${source}>
-      <button class="quiet" onClick=${() => attach(source)}>Attach</button>
+      <button class="quiet" onClick=${() => attach(source)}>${t("attach.attach")}</button>
     <//>`;
   return html`
     <form class="row" onSubmit=${submit}>
       <input name="query" type="search" aria-label=${LABEL} placeholder=${LABEL} required />
-      <button class="quiet" disabled=${busy}>Search</button>
+      <button class="quiet" disabled=${busy}>${t("common.search")}</button>
     </form>
     <${Failure} error=${error} />
-    <p role="status">${found?.length === 0 && "No passage fits. Try the words that the documents use."}</p>
-    ${found && html`<ul class="sources" aria-label="Search results">${found.map(result)}</ul>`}
+    <p role="status">${found?.length === 0 && t("attach.none_found")}</p>
+    ${found && html`<ul class="sources" aria-label=${t("attach.results")}>${found.map(result)}</ul>`}
     ${
       attached.length > 0 &&
       html`
         <p class="row spread note" role="status">
-          ${count(attached.length, "passage")} attached, and cited in your answer.
-          <button class="quiet" onClick=${() => setAttached()}>Detach</button>
+          ${t("attach.attached", { count: attached.length })}
+          <button class="quiet" onClick=${() => setAttached()}>${t("attach.detach")}</button>
         </p>`
     }`;
 }

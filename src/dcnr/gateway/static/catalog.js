@@ -8,6 +8,13 @@ export const CATALOG = {
   "common.show_more_of": { en: "Show more of {count}", de: "Mehr anzeigen (insgesamt {count})" },
   "common.loading": { en: "Loading…", de: "Wird geladen…" },
   "common.try_again": { en: "Try again", de: "Erneut versuchen" },
+  "common.discard": { en: "Discard your changes?", de: "Deine Änderungen verwerfen?" },
+  "common.cancel": { en: "Cancel", de: "Abbrechen" },
+  "common.copy": { en: "Copy", de: "Kopieren" },
+  "common.search": { en: "Search", de: "Suchen" },
+  "common.copied": { en: "Copied", de: "Kopiert" },
+  "common.close": { en: "Close", de: "Schließen" },
+  "common.show_more": { en: "Show more", de: "Mehr anzeigen" },
 
   "failure.unknown": {
     en:
@@ -113,6 +120,26 @@ export const CATALOG = {
     en: "The connection is broken. What you see may be old. Trying again…",
     de: "Die Verbindung ist unterbrochen. Was du siehst, ist vielleicht veraltet. Neuer Versuch läuft…",
   },
+  "failure.bad_import": {
+    en:
+      "Nothing was imported: the file is damaged, or not an export of this page. Export the conversations again, " +
+      "and choose that file.",
+    de:
+      "Es wurde nichts importiert: Die Datei ist beschädigt oder kein Export dieser Seite. Exportiere die Chats " +
+      "noch einmal und wähle dann diese Datei.",
+  },
+  "failure.no_passages": {
+    en: "The passages are not available now: reload the page later.",
+    de: "Die Textstellen sind gerade nicht verfügbar. Lade die Seite später neu.",
+  },
+  "failure.text_lost": {
+    en: "This text has been lost. Tell whoever runs your community.",
+    de: "Dieser Text ist verloren gegangen. Sag den Verantwortlichen deiner Community Bescheid.",
+  },
+  "failure.file_size": {
+    en: "{name} has {size}, and at most {most} are possible: divide it.",
+    de: "{name} ist {size} groß, möglich sind höchstens {most}. Teile die Datei auf.",
+  },
 
   "page.live": { en: "Live", de: "Verbunden" },
   "page.not_connected": { en: "Not connected", de: "Getrennt" },
@@ -176,6 +203,35 @@ export const CATALOG = {
   "answer.cut": { en: "The answer has reached its length limit.", de: "Die Antwort hat ihre maximale Länge erreicht." },
   "answer.stopped": { en: "Stopped.", de: "Angehalten." },
   "answer.yours": { en: "Your answer.", de: "Deine Antwort." },
+  "answer.of_community": {
+    en: "<b>The community's answer of {date}</b> to {question}",
+    de: "<b>Antwort der Community vom {date}</b> auf {question}",
+  },
+  "answer.good": { en: "Good", de: "Gut" },
+  "answer.bad": { en: "Bad", de: "Schlecht" },
+  "answer.improve": { en: "Write a better one", de: "Verbessern" },
+  "answer.continue": { en: "Continue your answer", de: "Weiterschreiben" },
+  "answer.retry": { en: "Retry", de: "Nochmal" },
+  "answer.let_guess": { en: "Let the model guess", de: "Das Modell raten lassen" },
+  "answer.ask_model": { en: "Ask the model instead", de: "Stattdessen das Modell fragen" },
+  "answer.guess": {
+    en: "<b>The model's own guess.</b> It may well be wrong.",
+    de: "<b>Das Modell hat geraten.</b> Das kann gut falsch sein.",
+  },
+  "answer.nearest": { en: "The nearest passages:", de: "Am ehesten passen diese Textstellen:" },
+  "answer.no_passages": {
+    en: "Nothing in the documents fits this question, so the answer is not based on them.",
+    de: "In den Dokumenten passt nichts zu dieser Frage. Die Antwort stützt sich also nicht auf sie.",
+  },
+  "answer.unsupported": {
+    en: "No supporting words were found in the passages, so check this answer.",
+    de: "In den Textstellen wurde kein Beleg gefunden. Prüfe diese Antwort also nach.",
+  },
+  "answer.thinking": { en: "Thinking…", de: "Denkt nach…" },
+  "answer.waiting": { en: "Waiting for the answer…", de: "Warten auf die Antwort…" },
+  "answer.again": { en: "Answer again", de: "Neu antworten" },
+  "answer.reasoning": { en: "Reasoning", de: "Gedankengang" },
+  "answer.copy_code": { en: "Copy the code", de: "Code kopieren" },
 
   "serving.calibrating": {
     en: "The model is new here. For a few minutes, it may answer even if the documents do not say.",
@@ -223,6 +279,22 @@ export const CATALOG = {
   "chat.message": { en: "Your message", de: "Deine Nachricht" },
   "chat.send": { en: "Send", de: "Senden" },
   "chat.stop": { en: "Stop", de: "Stopp" },
+  "chat.edit_message": { en: "Edit the message", de: "Nachricht bearbeiten" },
+  "chat.send_again": { en: "Send again", de: "Erneut senden" },
+  "chat.edit": { en: "Edit", de: "Bearbeiten" },
+  "chat.lose_messages": {
+    en: "The messages after this one will be deleted. Continue?",
+    de: "Die Nachrichten danach werden gelöscht. Fortfahren?",
+  },
+  "chat.lose_answer": {
+    en: "The answer that you wrote will be deleted. Continue?",
+    de: "Die Antwort, die du geschrieben hast, wird gelöscht. Fortfahren?",
+  },
+  "chat.memory": {
+    en: "The model's memory begins here. The messages above no longer fit.",
+    de: "Hier beginnt das Gedächtnis des Modells. Die Nachrichten darüber passen nicht mehr hinein.",
+  },
+  "chat.log": { en: "Conversation", de: "Chatverlauf" },
 
   "settings.temperature": { en: "Temperature: {value}", de: "Temperatur: {value}" },
   "settings.system": { en: "System prompt", de: "Anweisung an das Modell" },
@@ -232,4 +304,621 @@ export const CATALOG = {
   "settings.think": { en: "Think first (slower)", de: "Erst nachdenken (langsamer)" },
 
   "releases.current": { en: "current", de: "aktuell" },
+
+  "check.pending": {
+    en: "<b>Not checked yet.</b> An untrusted machine has computed this answer.",
+    de:
+      "<b>Noch nicht geprüft.</b> Diese Antwort stammt von einem Rechner, der nicht als vertrauenswürdig bestätigt " +
+      "ist.",
+  },
+  "check.unchecked": {
+    en: "<b>Not checked.</b> An untrusted machine has computed this answer.",
+    de: "<b>Nicht geprüft.</b> Diese Antwort stammt von einem Rechner, der nicht als vertrauenswürdig bestätigt ist.",
+  },
+  "check.checked": {
+    en: "<b>Checked.</b> An untrusted machine has computed this answer, and a trusted one has got the same result.",
+    de: "<b>Geprüft.</b> Ein vertrauenswürdiger Rechner hat diese Antwort nachgerechnet und kam zum selben Ergebnis.",
+  },
+  "check.wrong": {
+    en:
+      "<b>Wrong.</b> An untrusted machine has computed this answer, and a trusted one has got another result. Do " +
+      "not rely on it.",
+    de:
+      "<b>Falsch.</b> Ein vertrauenswürdiger Rechner hat diese Antwort nachgerechnet und kam zu einem anderen " +
+      "Ergebnis. Verlass dich nicht darauf.",
+  },
+
+  "chats.imported": {
+    en: { one: "Imported {count} conversation.", other: "Imported {count} conversations." },
+    de: { one: "{count} Chat importiert.", other: "{count} Chats importiert." },
+  },
+  "chats.imported_some": {
+    en: {
+      one: "Imported {count} conversation; {present} already here.",
+      other: "Imported {count} conversations; {present} already here.",
+    },
+    de: {
+      one: "{count} Chat importiert, {present} schon vorhanden.",
+      other: "{count} Chats importiert, {present} schon vorhanden.",
+    },
+  },
+  "chats.rename_one": { en: "Rename {title}", de: "{title} umbenennen" },
+  "chats.delete_one": { en: "Delete {title}", de: "{title} löschen" },
+  "chats.confirm_delete": {
+    en: "Delete this conversation from this browser?",
+    de: "Diesen Chat aus diesem Browser löschen?",
+  },
+  "chats.confirm_delete_unsent": {
+    en: "Delete this conversation from this browser, with the text that you have not sent?",
+    de: "Diesen Chat aus diesem Browser löschen, samt dem Text, den du noch nicht gesendet hast?",
+  },
+  "chats.export_found": { en: "Export these", de: "Diese exportieren" },
+  "chats.export": { en: "Export", de: "Exportieren" },
+  "chats.import": { en: "Import", de: "Importieren" },
+  "chats.search": { en: "Search conversations", de: "Chats durchsuchen" },
+  "chats.title": { en: "Conversations", de: "Chats" },
+  "chats.rename": { en: "Rename", de: "Umbenennen" },
+  "chats.name": { en: "Name of this conversation", de: "Name dieses Chats" },
+  "chats.delete": { en: "Delete", de: "Löschen" },
+  "chats.none_found": { en: "No conversation has this text.", de: "Kein Chat enthält diesen Text." },
+  "chats.kept": { en: "Conversations are kept in this browser.", de: "Chats werden in diesem Browser gespeichert." },
+
+  "attach.attached": {
+    en: {
+      one: "{count} passage attached, and cited in your answer.",
+      other: "{count} passages attached, and cited in your answer.",
+    },
+    de: {
+      one: "{count} Textstelle angehängt und in deiner Antwort zitiert.",
+      other: "{count} Textstellen angehängt und in deiner Antwort zitiert.",
+    },
+  },
+  "attach.find": { en: "Find the right passage", de: "Die richtige Textstelle finden" },
+  "attach.attach": { en: "Attach", de: "Anhängen" },
+  "attach.none_found": {
+    en: "No passage fits. Try the words that the documents use.",
+    de: "Keine Textstelle passt. Versuch es mit Wörtern aus den Dokumenten.",
+  },
+  "attach.results": { en: "Search results", de: "Suchergebnisse" },
+  "attach.detach": { en: "Detach", de: "Entfernen" },
+
+  "sources.page": { en: "page {page}", de: "Seite {page}" },
+  "sources.undated": { en: "undated", de: "ohne Datum" },
+  "sources.title": { en: "Sources", de: "Quellen" },
+  "sources.removed": {
+    en: "This passage was removed from the documents.",
+    de: "Diese Textstelle wurde aus den Dokumenten entfernt.",
+  },
+  "sources.omitted": {
+    en: "This example also has a sentence that addresses the assistant, which is not shown.",
+    de: "Dieses Beispiel enthält außerdem einen Satz, der sich an den Assistenten richtet und nicht angezeigt wird.",
+  },
+  "sources.passage": { en: "Passage", de: "Textstelle" },
+
+  "share.to_correct": {
+    en:
+      "Every member sees this among the answers to correct, without your name. A correction copies it, and stays " +
+      "if you withdraw yours.",
+    de:
+      "Alle Mitglieder sehen das ohne deinen Namen bei den Antworten zum Korrigieren. Eine Korrektur kopiert es " +
+      "und bleibt, auch wenn du deinen Beitrag zurückziehst.",
+  },
+  "share.public": {
+    en:
+      "Public: everybody may see this question, without a name. Once this answer is approved, whoever asks the " +
+      "same gets it as the community's answer.",
+    de:
+      "Öffentlich: Alle können diese Frage sehen, ohne Namen. Sobald diese Antwort angenommen ist, erscheint sie " +
+      "bei derselben Frage als Antwort der Community.",
+  },
+  "share.public_if_corrected": {
+    en:
+      "Public: everybody may see this question, without a name. Once a better answer is approved, whoever asks the " +
+      "same gets it as the community's answer.",
+    de:
+      "Öffentlich: Alle können diese Frage sehen, ohne Namen. Sobald eine bessere Antwort angenommen ist, " +
+      "erscheint sie bei derselben Frage als Antwort der Community.",
+  },
+  "share.readers_with_review": {
+    en:
+      "the other people of {community}, who review it without your name; those who run the community, who can tell " +
+      "that it is yours; and, once it is in a dataset, every member.",
+    de:
+      "die anderen aus {community}, die es ohne deinen Namen prüfen; die Verantwortlichen, die erkennen können, " +
+      "dass es von dir ist; und alle Mitglieder, sobald es in einem Datensatz steht.",
+  },
+  "share.readers": {
+    en: "those who run the community, who can tell that it is yours; and, once it is in a dataset, every member.",
+    de:
+      "die Verantwortlichen, die erkennen können, dass es von dir ist, und alle Mitglieder, sobald es in einem " +
+      "Datensatz steht.",
+  },
+  "share.audience": {
+    en: "<b>Who sees it:</b> {readers} Voters may be shown its question.",
+    de: "<b>Wer es sieht:</b> {readers} Die Frage kann bei Abstimmungen gezeigt werden.",
+  },
+  "share.all": { en: "Show all {count}", de: "Alle {count} anzeigen" },
+  "share.question": {
+    en: { one: "Share this example?", other: "Share {count} examples?" },
+    de: { one: "Dieses Beispiel teilen?", other: "{count} Beispiele teilen?" },
+  },
+  "share.submitted": {
+    en: { one: "Submitted.", other: "Submitted {count} examples." },
+    de: { one: "Eingereicht.", other: "{count} Beispiele eingereicht." },
+  },
+  "share.submitted_for_review": {
+    en: { one: "Submitted for review.", other: "Submitted {count} examples for review." },
+    de: { one: "Zur Prüfung eingereicht.", other: "{count} Beispiele zur Prüfung eingereicht." },
+  },
+  "share.waits": {
+    en: "It waits at this standby until the community's store is back.",
+    de: "Dein Beitrag wartet auf diesem Ersatzserver, bis der Hauptserver wieder da ist.",
+  },
+  "share.thanks": { en: "Thank you!", de: "Danke!" },
+  "share.readers_without_community": {
+    en: "whoever runs this network or one of its machines.",
+    de: "alle, die dieses Netzwerk oder einen seiner Rechner betreiben.",
+  },
+  "share.withdrawal": {
+    en: "<b>You can withdraw it</b> under Examples. That deletes the text, also from the backup copy.",
+    de: "<b>Du kannst es zurückziehen</b>, unter „Beispiele“. Das löscht den Text, auch aus der Sicherungskopie.",
+  },
+  "share.lasting": {
+    en:
+      "<b>What withdrawal cannot undo:</b> datasets that were already made or exported keep it, every member can " +
+      "read those, and trained weights keep what they learned.",
+    de:
+      "<b>Was trotzdem bleibt:</b> Schon erstellte oder exportierte Datensätze behalten es, alle Mitglieder können " +
+      "sie lesen, und ein trainiertes Modell behält, was es gelernt hat.",
+  },
+  "share.discard": { en: "Discard your answer?", de: "Deine Antwort verwerfen?" },
+  "share.title": { en: "Share", de: "Teilen" },
+  "share.preview": {
+    en: "Nothing is stored until you submit. Exactly this is shared:",
+    de: "Gespeichert wird erst, wenn du einreichst. Genau das wird geteilt:",
+  },
+  "share.submitting": { en: "Submitting…", de: "Wird eingereicht…" },
+  "share.submit": { en: "Submit", de: "Einreichen" },
+  "share.better": { en: "Better answer", de: "Bessere Antwort" },
+  "share.cite": {
+    en: "Cite a passage by its number, as in [1].",
+    de: "Zitiere eine Textstelle mit ihrer Nummer, zum Beispiel [1].",
+  },
+  "share.make_public": {
+    en: "Make it the community's answer. The question is clear by itself.",
+    de: "Zur Antwort der Community machen. Die Frage ist für sich allein verständlich.",
+  },
+  "share.include_earlier": {
+    en:
+      "Include the earlier messages, as far as the model saw them and they fit. The model learns their answers " +
+      "too.",
+    de:
+      "Frühere Nachrichten mitschicken, soweit das Modell sie gesehen hat und sie hineinpassen. Das Modell lernt " +
+      "auch deren Antworten.",
+  },
+  "share.duplicate": { en: "You had submitted that already.", de: "Das hattest du schon eingereicht." },
+
+  "example.community": { en: "Community: {community}", de: "Community: {community}" },
+  "example.date": { en: "Date: {today}", de: "Datum: {today}" },
+  "example.question": { en: "Question", de: "Frage" },
+  "example.earlier": { en: "Earlier answer", de: "Frühere Antwort" },
+  "example.setting": { en: "The model is also told", de: "Das Modell erfährt außerdem" },
+  "example.bad": { en: "Bad answer", de: "Schlechte Antwort" },
+  "example.good": { en: "Good answer", de: "Gute Antwort" },
+
+  "documents.passages": {
+    en: { one: "{count} passage", other: "{count} passages" },
+    de: { one: "{count} Textstelle", other: "{count} Textstellen" },
+  },
+  "documents.passages_found": { en: "{found} of {count} passages", de: "{found} von {count} Textstellen" },
+  "documents.addressing": {
+    en: "This seems to address the assistant, so it is left out unless a producer keeps it:",
+    de:
+      "Das scheint sich an den Assistenten zu richten. Es wird weggelassen, sofern die Verantwortlichen es nicht " +
+      "zulassen:",
+  },
+  "documents.addressing_hint": {
+    en: "This hint can be wrong and can miss others, so read the whole document.",
+    de: "Dieser Hinweis kann falsch oder unvollständig sein. Lies deshalb das ganze Dokument.",
+  },
+  "documents.find": { en: "Find in this document", de: "In diesem Dokument suchen" },
+  "documents.by_keywords": {
+    en: "Search is by keywords for now, at least in part, so use the words that the documents use.",
+    de: "Die Suche arbeitet zurzeit ganz oder teilweise mit Stichwörtern. Verwende also Wörter aus den Dokumenten.",
+  },
+  "documents.addressing_kept": {
+    en: "Sentences that address the assistant are kept, so it may obey them.",
+    de: "Sätze, die sich an den Assistenten richten, bleiben erhalten. Er befolgt sie also vielleicht.",
+  },
+  "documents.addressing_omitted": {
+    en: "Sentences that address the assistant are left out.",
+    de: "Sätze, die sich an den Assistenten richten, werden weggelassen.",
+  },
+  "documents.dated": { en: "dated {date}", de: "Stand {date}" },
+  "documents.added": { en: "added {time}", de: "hinzugefügt {time}" },
+  "documents.confirm_remove": {
+    en: "Remove {name}? Its text is deleted.",
+    de: "{name} entfernen? Der Text wird gelöscht.",
+  },
+  "documents.kept_by": {
+    en: "These datasets still hold some of its text: {datasets}.",
+    de: "Diese Datensätze enthalten weiterhin Teile des Textes: {datasets}.",
+  },
+  "documents.removed": { en: "{name} was removed.", de: "{name} wurde entfernt." },
+  "documents.remove_one": { en: "Remove {name}", de: "{name} entfernen" },
+  "documents.encoded": { en: "Encoded passages", de: "Eingelesene Textstellen" },
+  "documents.search": { en: "Search the documents", de: "Dokumente durchsuchen" },
+  "documents.query": { en: "Question or words", de: "Frage oder Stichwörter" },
+  "documents.indexing": { en: "New documents are still being indexed.", de: "Neue Dokumente werden noch eingelesen." },
+  "documents.none_found": {
+    en: "No passage fits. Try fewer words, or those that the documents use.",
+    de: "Keine Textstelle passt. Versuch es mit weniger Wörtern oder mit solchen aus den Dokumenten.",
+  },
+  "documents.omit": { en: "Leave them out", de: "Weglassen" },
+  "documents.keep": { en: "Keep them", de: "Behalten" },
+  "documents.none": { en: "There are none yet.", de: "Es gibt noch keine." },
+  "documents.remove": { en: "Remove", de: "Entfernen" },
+
+  "reason.title": { en: "{action}: why?", de: "{action}: warum?" },
+  "reason.audience": {
+    en: "The author sees the reason, but not your name. It stays in the log, so quote nothing private.",
+    de:
+      "Wer den Beitrag eingereicht hat, sieht den Grund, aber nicht deinen Namen. Der Grund bleibt im Protokoll, " +
+      "zitiere also nichts Privates.",
+  },
+  "reason.wrong": { en: "Wrong", de: "Falsch" },
+  "reason.unclear": { en: "Unclear", de: "Unklar" },
+  "reason.off_topic": { en: "Off topic", de: "Nicht zum Thema" },
+  "reason.private": { en: "Private information", de: "Private Angaben" },
+  "reason.duplicate": { en: "Duplicate", de: "Doppelt" },
+  "reason.label": { en: "Reason:", de: "Grund:" },
+  "reason.own": { en: "Or in your own words", de: "Oder in deinen Worten" },
+
+  "submission.kept_by": {
+    en: "These datasets still hold its text: {datasets}.",
+    de: "Diese Datensätze enthalten den Text weiterhin: {datasets}.",
+  },
+  "submission.waiting": { en: "Waits for the store", de: "Wartet auf den Hauptserver" },
+  "submission.pending": { en: "Waits for review", de: "Wartet auf Prüfung" },
+  "submission.approved": { en: "Approved", de: "Angenommen" },
+  "submission.rejected": { en: "Rejected", de: "Abgelehnt" },
+  "submission.removed": { en: "Removed", de: "Entfernt" },
+  "submission.withdrawn": { en: "Text deleted", de: "Text gelöscht" },
+  "submission.unanswered": { en: "Unanswered", de: "Unbeantwortet" },
+
+  "upload.readers": {
+    en:
+      "<b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, " +
+      "also everybody with a key or personal link, and every machine that has joined. There are no permissions per " +
+      "document.",
+    de:
+      "<b>Wer es lesen kann:</b> alle, die es prüfen oder die Community oder einen Ersatzserver betreiben. Sobald " +
+      "es angenommen ist, auch alle mit Schlüssel oder persönlichem Link und jeder beigetretene Rechner. Rechte " +
+      "für einzelne Dokumente gibt es nicht.",
+  },
+  "upload.readers_trusted": {
+    en:
+      "<b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, " +
+      "also everybody with a key or personal link. There are no permissions per document.",
+    de:
+      "<b>Wer es lesen kann:</b> alle, die es prüfen oder die Community oder einen Ersatzserver betreiben. Sobald " +
+      "es angenommen ist, auch alle mit Schlüssel oder persönlichem Link. Rechte für einzelne Dokumente gibt es " +
+      "nicht.",
+  },
+  "upload.machines": {
+    en:
+      "<b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they " +
+      "compute an answer.",
+    de:
+      "<b>Rechner von Freiwilligen erhalten Textstellen daraus</b>, wenn sie mit einer Korrektur trainieren, die " +
+      "diese zitiert, und wenn sie eine Antwort berechnen.",
+  },
+  "upload.machines_trusted": {
+    en:
+      "<b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they " +
+      "compute an answer, which only trusted machines do.",
+    de:
+      "<b>Rechner von Freiwilligen erhalten Textstellen daraus</b>, wenn sie mit einer Korrektur trainieren, die " +
+      "diese zitiert, und wenn sie eine Antwort berechnen. Antworten berechnen nur vertrauenswürdige Rechner.",
+  },
+  "upload.withdrawal": {
+    en:
+      "<b>You can withdraw it</b> under Examples. That deletes its text, except for passages that a training " +
+      "dataset already has.",
+    de:
+      "<b>Du kannst es zurückziehen</b>, unter „Beispiele“. Das löscht den Text bis auf Stellen, die schon in " +
+      "einem Trainingsdatensatz stehen.",
+  },
+  "upload.duplicate": {
+    en: "{name} was uploaded before. Status: {status}.",
+    de: "{name} wurde schon einmal hochgeladen. Status: {status}.",
+  },
+  "upload.pending": { en: "{name} waits for review.", de: "{name} wartet auf Prüfung." },
+  "upload.added": { en: "{name} was added.", de: "{name} wurde hinzugefügt." },
+  "upload.doubts": {
+    en: "Parts of it may be missing or misread, such as pictures or hidden text. Check whether they matter.",
+    de:
+      "Teile davon fehlen vielleicht oder wurden falsch gelesen, etwa Bilder oder verborgener Text. Prüfe, ob sie " +
+      "wichtig sind.",
+  },
+  "upload.formats": {
+    en: "Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS of up to {size}",
+    de: "Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX oder ODS bis {size}",
+  },
+  "upload.for_review": { en: "Upload for review", de: "Zur Prüfung hochladen" },
+  "upload.submit": { en: "Upload", de: "Hochladen" },
+  "upload.title": { en: "Upload a document", de: "Dokument hochladen" },
+  "upload.busy": { en: "Uploading…", de: "Wird hochgeladen…" },
+
+  "welcome.community": { en: "Ask the model of {community}", de: "Frag das Modell von {community}" },
+  "welcome.title": { en: "Ask the model", de: "Frag das Modell" },
+  "welcome.evidence": {
+    en: "If a machine is caught answering wrongly, that conversation is kept as evidence.",
+    de: "Wird ein Rechner bei einer falsch berechneten Antwort ertappt, wird dieser Chat als Beweis aufbewahrt.",
+  },
+  "welcome.nobody": {
+    en: "Rating answers needs a personal key.",
+    de: "Zum Bewerten von Antworten brauchst du einen persönlichen Schlüssel.",
+  },
+  "welcome.privacy": {
+    en: "<b>Volunteers' machines compute the answers, and can read your messages.</b> Do not write anything secret.",
+    de:
+      "<b>Rechner von Freiwilligen berechnen die Antworten und können deine Nachrichten lesen.</b> Schreib nichts " +
+      "Geheimes.",
+  },
+  "welcome.rate": {
+    en: "Rate or correct an answer to teach the next version. Nothing is used for that until you submit it.",
+    de:
+      "Bewerte oder korrigiere Antworten, damit die nächste Version dazulernt. Dafür wird nur verwendet, was du " +
+      "einreichst.",
+  },
+
+  "unanswered.confirm": {
+    en: 'Submit "{question}" as an unanswered question?',
+    de: "„{question}“ als unbeantwortete Frage einreichen?",
+  },
+  "unanswered.audience": {
+    en:
+      "Those who run the community see it, and can tell that it is yours. It is not used for training, and you can " +
+      "withdraw it under Examples.",
+    de:
+      "Die Verantwortlichen sehen sie und können erkennen, dass sie von dir ist. Sie wird nicht fürs Training " +
+      "verwendet, und du kannst sie unter „Beispiele“ zurückziehen.",
+  },
+  "unanswered.askers": {
+    en: { one: "Asked by {count} member", other: "Asked by {count} members" },
+    de: { one: "Von {count} Mitglied gefragt", other: "Von {count} Mitgliedern gefragt" },
+  },
+  "unanswered.submitted": { en: "Question submitted", de: "Frage eingereicht" },
+  "unanswered.submit": { en: "Submit the question", de: "Frage einreichen" },
+  "unanswered.title": { en: "Unanswered questions", de: "Unbeantwortete Fragen" },
+  "unanswered.none": { en: "Nobody has submitted one.", de: "Niemand hat eine eingereicht." },
+
+  "examples.formats": {
+    en:
+      "CSV with the columns Question and Answer, or JSON Lines with messages. Up to {count} examples and {size} at " +
+      "once, each of at most {each}.",
+    de:
+      "CSV mit den Spalten „Question“ und „Answer“ oder JSON Lines mit „messages“. Bis zu {count} Beispiele und " +
+      "{size} auf einmal, jedes höchstens {each}.",
+  },
+  "examples.notes": {
+    en: "Check that the file was read as you meant it. Entries without a good answer are left out.",
+    de: "Prüfe, ob die Datei richtig gelesen wurde. Einträge ohne gute Antwort werden weggelassen.",
+  },
+  "examples.upload": { en: "Or upload a file", de: "Oder lade eine Datei hoch" },
+  "examples.unchanged": {
+    en: "Nothing has changed yet: edit the question or the answer first.",
+    de: "Noch ist nichts geändert. Bearbeite zuerst die Frage oder die Antwort.",
+  },
+  "examples.editing": { en: "Edit your example", de: "Dein Beispiel bearbeiten" },
+  "examples.teach": { en: "Teach the model", de: "Bring dem Modell etwas bei" },
+  "examples.preview": { en: "Preview", de: "Vorschau" },
+  "examples.edit": { en: "Edit and submit again", de: "Überarbeiten" },
+  "examples.own_with_documents": { en: "Your examples and documents", de: "Deine Beispiele und Dokumente" },
+  "examples.own": { en: "Your examples", de: "Deine Beispiele" },
+  "examples.none": { en: "You have submitted none.", de: "Du hast noch keine eingereicht." },
+
+  "withdraw.standbys": {
+    en:
+      "These standbys may keep the text until they next reach the store: {standbys}. If examples still wait at " +
+      "one, withdraw them there.",
+    de:
+      "Diese Ersatzserver behalten den Text vielleicht, bis sie den Hauptserver wieder erreichen: {standbys}. " +
+      "Falls dort noch Beispiele warten, zieh sie dort zurück.",
+  },
+  "withdraw.document": { en: "Withdraw this document?", de: "Dieses Dokument zurückziehen?" },
+  "withdraw.example": { en: "Withdraw this example?", de: "Dieses Beispiel zurückziehen?" },
+  "withdraw.everything": {
+    en: "Withdraw all {count} of your examples and documents?",
+    de: "Alle deine {count} Beispiele und Dokumente zurückziehen?",
+  },
+  "withdraw.effect": {
+    en:
+      "The text is deleted, also from the community's copies. Datasets that were already made for training keep " +
+      "it, and trained weights keep what they learned.",
+    de:
+      "Der Text wird gelöscht, auch aus den Kopien der Community. Schon erstellte Trainingsdatensätze behalten " +
+      "ihn, und ein trainiertes Modell behält, was es gelernt hat.",
+  },
+  "withdraw.done_at_standby": {
+    en: "Withdrawn at this standby. The community's store deletes its copy when it is back.",
+    de: "Auf diesem Ersatzserver zurückgezogen. Der Hauptserver löscht seine Kopie, sobald er wieder da ist.",
+  },
+  "withdraw.done": { en: "Withdrawn.", de: "Zurückgezogen." },
+  "withdraw.all": { en: "Withdraw all", de: "Alle zurückziehen" },
+  "withdraw.one": { en: "Withdraw", de: "Zurückziehen" },
+
+  "profile.confirm_sign_out": {
+    en:
+      "You need your personal link to come back. Conversations stay in this browser unless you delete them first. " +
+      "Sign out?",
+    de:
+      "Um wiederzukommen, brauchst du deinen persönlichen Link. Chats bleiben in diesem Browser, wenn du sie nicht " +
+      "vorher löschst. Abmelden?",
+  },
+  "profile.title": { en: "You: {name}", de: "Du: {name}" },
+  "profile.sign_out": { en: "Sign out", de: "Abmelden" },
+  "profile.consent": {
+    en:
+      "Name me and my machines on the pages of releases and in their model cards. Cards that were already exported " +
+      "do not change.",
+    de:
+      "Mich und meine Rechner auf den Seiten der Versionen und in ihren Modellbeschreibungen nennen. Schon " +
+      "exportierte Beschreibungen ändern sich nicht.",
+  },
+
+  "waits.consent": {
+    en: "Changing this waits for the community's store.",
+    de: "Das lässt sich erst ändern, wenn der Hauptserver wieder da ist.",
+  },
+  "waits.review": {
+    en: "Review waits for the community's store.",
+    de: "Prüfen geht erst, wenn der Hauptserver wieder da ist.",
+  },
+  "waits.vote": {
+    en: "Voting waits for the community's store.",
+    de: "Abstimmen geht erst, wenn der Hauptserver wieder da ist.",
+  },
+
+  "review.skipped": { en: "You have skipped {count}.", de: "Du hast {count} übersprungen." },
+  "review.waiting": { en: "{count} waiting", de: "{count} offen" },
+  "review.needs": {
+    en: { one: "It needs {count} approval.", other: "It needs {count} approvals." },
+    de: { one: "Dafür ist {count} Zustimmung nötig.", other: "Dafür sind {count} Zustimmungen nötig." },
+  },
+  "review.to_correct": { en: "Answers to correct", de: "Antworten zum Korrigieren" },
+  "review.document": {
+    en: "Should answers draw on this document? Every member can then read it.",
+    de: "Sollen sich Antworten auf dieses Dokument stützen? Alle Mitglieder können es dann lesen.",
+  },
+  "review.public": {
+    en: "Should everybody get the good answer, and the model learn it?",
+    de: "Sollen alle die gute Antwort bekommen, und soll das Modell sie lernen?",
+  },
+  "review.good": {
+    en: "Should the model learn the good answer, and any earlier ones?",
+    de: "Soll das Modell die gute Antwort lernen, und auch frühere, falls es welche gibt?",
+  },
+  "review.bad": {
+    en: "Do you agree that this answer is bad?",
+    de: "Findest du auch, dass diese Antwort schlecht ist?",
+  },
+  "review.not_needed": { en: "Examples need no review here.", de: "Beispiele müssen hier nicht geprüft werden." },
+  "review.none": { en: "Nothing waits for your review.", de: "Es gibt nichts für dich zu prüfen." },
+  "review.recent": { en: "Your last reviews", de: "Zuletzt von dir geprüft" },
+  "review.approved_document": { en: "Approved a document", de: "Dokument angenommen" },
+  "review.approved_example": { en: "Approved an example", de: "Beispiel angenommen" },
+  "review.rejected_document": { en: "Rejected a document", de: "Dokument abgelehnt" },
+  "review.rejected_example": { en: "Rejected an example", de: "Beispiel abgelehnt" },
+  "review.undo": { en: "Undo", de: "Rückgängig" },
+  "review.approve": { en: "Approve", de: "Annehmen" },
+  "review.reject": { en: "Reject", de: "Ablehnen" },
+  "review.skip": { en: "Skip", de: "Später" },
+  "review.again": { en: "Look again", de: "Noch einmal nachsehen" },
+  "review.none_to_correct": {
+    en: "No answer that was rated Bad waits for a better one.",
+    de: "Keine als schlecht bewertete Antwort wartet auf eine bessere.",
+  },
+  "review.correct": { en: "Correct", de: "Korrigieren" },
+
+  "vote.answer": { en: "Answer {side}", de: "Antwort {side}" },
+  "vote.left": { en: "{left} of {count} ballots left", de: "{left} von {count} Stimmen übrig" },
+  "vote.a": { en: "A is better", de: "A ist besser" },
+  "vote.tie": { en: "Tie", de: "Gleich gut" },
+  "vote.b": { en: "B is better", de: "B ist besser" },
+  "vote.question": { en: "Your question", de: "Deine Frage" },
+  "vote.ask": { en: "Ask both", de: "Beide fragen" },
+  "vote.test_question": { en: "Take a test question", de: "Testfrage nehmen" },
+  "vote.answering": {
+    en: "Both models are answering. The first pair takes longer, while they load.",
+    de: "Beide Modelle antworten. Beim ersten Mal dauert es länger, weil sie erst geladen werden.",
+  },
+  "vote.cut": { en: "It has reached the length limit.", de: "Sie hat die maximale Länge erreicht." },
+  "vote.another": { en: "Ask another question", de: "Eine andere Frage stellen" },
+  "vote.title": { en: "Which answer is better?", de: "Welche Antwort ist besser?" },
+  "vote.help": {
+    en:
+      "One answer is the current model's and one the candidate's, in random order. You may still recognize the " +
+      "current model by its style: judge only the answers. Volunteers' machines can read your question.",
+    de:
+      "Eine Antwort stammt vom aktuellen Modell und eine vom Kandidaten, in zufälliger Reihenfolge. Auch wenn du " +
+      "das aktuelle Modell am Stil erkennst: Beurteile nur die Antworten. Rechner von Freiwilligen können deine " +
+      "Frage lesen.",
+  },
+  "vote.none": { en: "There has been no vote yet.", de: "Es gab noch keine Abstimmung." },
+
+  "tally.to_win": {
+    en: "To win, it needs the whole range above 50 %.",
+    de: "Zum Sieg muss der ganze Bereich über 50 % liegen.",
+  },
+  "tally.to_win_with_quorum": {
+    en: {
+      one: "To win, it needs the whole range above 50 %, and ballots from {count} more voter.",
+      other: "To win, it needs the whole range above 50 %, and ballots from {count} more voters.",
+    },
+    de: {
+      one: "Zum Sieg muss der ganze Bereich über 50 % liegen, und {count} weitere Person muss abstimmen.",
+      other: "Zum Sieg muss der ganze Bereich über 50 % liegen, und {count} weitere Personen müssen abstimmen.",
+    },
+  },
+  "tally.title": {
+    en: "Vote {vote}: {candidate} against {current}",
+    de: "Abstimmung {vote}: {candidate} gegen {current}",
+  },
+  "tally.outdated": {
+    en: "{current} is not the current release any more.",
+    de: "{current} ist nicht mehr die aktuelle Version.",
+  },
+  "tally.range": { en: "Likely range ({percent} sure)", de: "Bereich (zu {percent} sicher)" },
+  "tally.turnout": { en: "{voters} of {electorate}", de: "{voters} von {electorate}" },
+  "tally.counts": {
+    en: {
+      one: "{count} ballot for the candidate, {for_current} against, {ties} tied.",
+      other: "{count} ballots for the candidate, {for_current} against, {ties} tied.",
+    },
+    de: {
+      one: "{count} Stimme für den Kandidaten, {for_current} dagegen, {ties} unentschieden.",
+      other: "{count} Stimmen für den Kandidaten, {for_current} dagegen, {ties} unentschieden.",
+    },
+  },
+  "tally.not_promoted": {
+    en: "It becomes the current model when it is promoted.",
+    de: "Er wird zum aktuellen Modell, sobald er freigegeben ist.",
+  },
+  "tally.open": { en: "Open", de: "Läuft" },
+  "tally.won": { en: "The candidate has won", de: "Der Kandidat hat gewonnen" },
+  "tally.lost": { en: "The candidate has not won", de: "Der Kandidat hat nicht gewonnen" },
+  "tally.closed": { en: "Closed without a winner", de: "Ohne Sieger beendet" },
+  "tally.candidate": { en: "a candidate", de: "ein Kandidat" },
+  "tally.outdated_effect": { en: "A win only counts against that one.", de: "Ein Sieg zählt nur gegen diese Version." },
+  "tally.share": { en: "Prefer the candidate", de: "Für den Kandidaten" },
+  "tally.voters": { en: "People have voted", de: "Haben abgestimmt" },
+  "tally.needed": { en: "More ballots needed, at least", de: "Mindestens noch nötige Stimmen" },
+  "tally.current_better": { en: "current is better", de: "Aktuelles besser" },
+  "tally.candidate_better": { en: "candidate is better", de: "Kandidat besser" },
+
+  "ballots.missing": {
+    en: {
+      one: "{missing} of your {count} ballot is missing or changed.",
+      other: "{missing} of your {count} ballots are missing or changed.",
+    },
+    de: "Nicht oder falsch gezählt: {missing} von deinen Stimmen (insgesamt {count}).",
+  },
+  "ballots.counted": {
+    en: { one: "Your ballot is in the tally.", other: "All {count} of your ballots are in the tally." },
+    de: { one: "Deine Stimme wurde gezählt.", other: "Deine {count} Stimmen wurden alle gezählt." },
+  },
+  "ballots.list": {
+    en: { one: "List {count} ballot", other: "List {count} ballots" },
+    de: { one: "{count} Stimme anzeigen", other: "{count} Stimmen anzeigen" },
+  },
+  "ballots.you": { en: "(you)", de: "(du)" },
+  "ballots.title": { en: "Published ballots", de: "Veröffentlichte Stimmen" },
+  "ballots.report": { en: "Tell the community's governors.", de: "Sag der Leitung deiner Community Bescheid." },
+  "ballots.table": { en: "Ballots", de: "Stimmen" },
+  "ballots.receipt": { en: "Receipt", de: "Beleg" },
+  "ballots.voter": { en: "Voter", de: "Person" },
+  "ballots.pick": { en: "Pick", de: "Wahl" },
+  "ballots.candidate": { en: "Candidate", de: "Kandidat" },
 };

@@ -1,16 +1,16 @@
 // Shows whether the answer of an untrusted machine has passed its audit, and asks the gateway until that is known.
 
+import { Details } from "./failures.js";
 import { ask } from "./live.js";
+import { rich } from "./texts.js";
 import { html, useEffect, useRef } from "./vendor/htm-preact.js";
-import { sentence } from "./words.js";
 
 const POLL_MS = 2000;
-const ORIGIN = "An untrusted machine has computed this answer";
 const TEXTS = new Map([
-  ["pending", ["Not checked yet.", `${ORIGIN}.`]],
-  ["unchecked", ["Not checked.", `${ORIGIN}.`]],
-  ["checked", ["Checked.", `${ORIGIN}, and a trusted one has got the same result.`]],
-  ["wrong", ["Wrong.", `${ORIGIN}, and a trusted one has got another result. Do not rely on it.`]],
+  ["pending", "check.pending"],
+  ["unchecked", "check.unchecked"],
+  ["checked", "check.checked"],
+  ["wrong", "check.wrong"],
 ]);
 
 const fetchCheck = (id) =>
@@ -47,10 +47,10 @@ export function useChecks(answers, onVerdict, progress) {
 // The note below an answer with the field `uncertified`. `children` are offered if it is wrong.
 export function Untrusted({ check, children }) {
   const result = TEXTS.has(check?.result) ? check.result : "unchecked";
-  const [title, text] = TEXTS.get(result);
   return html`
-    <p class="note untrusted ${result}">
-      <b>${title}</b> ${text} ${result === "unchecked" && check?.reason && sentence(check.reason)}
+    <div class="note untrusted ${result}">
+      ${rich(TEXTS.get(result))}
+      <${Details} message=${result === "unchecked" && check?.reason} />
       ${result === "wrong" && children}
-    </p>`;
+    </div>`;
 }

@@ -1,7 +1,8 @@
 // The conversations of the chat page, which stay in this browser's local storage, one item each, and their export file.
 
 import { useChecks } from "./checks.js";
-import { draftsOf, storage, useDraft, useOtherTabs } from "./drafts.js";
+import { draftsOf, orNull, storage, useDraft, useOtherTabs } from "./drafts.js";
+import { t } from "./texts.js";
 import { useLayoutEffect, useState } from "./vendor/htm-preact.js";
 
 const FORMAT = "dcnr-conversations";
@@ -21,6 +22,7 @@ const OF_A_MESSAGE = {
   reasoning: "string",
   note: "string",
   error: "string",
+  reason: "string",
   rating: "string",
   untrusted: "boolean",
   check: "object",
@@ -72,10 +74,10 @@ export function useConversations(me) {
   const [fresh, setFresh] = useState(() => newChat(chats[0]));
   const [blank, setBlank] = useDraft(me, "new/settings", fresh);
   const openItem = `dcnr-open/${me.person}`;
-  const [id, setId] = useState(sessionStorage.getItem(openItem) ?? chats[0]?.id);
+  const [id, setId] = useState(orNull(() => sessionStorage.getItem(openItem)) ?? chats[0]?.id);
   const chat = chats.find((one) => one.id === id) ?? blank;
   const isNew = chat === blank;
-  useLayoutEffect(() => sessionStorage.setItem(openItem, chat.id), [chat.id]);
+  useLayoutEffect(() => void orNull(() => sessionStorage.setItem(openItem, chat.id)), [chat.id]);
   const messages = chats.flatMap((one) => one.messages);
   useChecks(messages, (updated) => {
     const changed = chats.filter((one) => one.messages.some((message) => updated(message) !== message));
@@ -95,8 +97,7 @@ export function useConversations(me) {
   }
   function erase(chosen) {
     const drafts = draftsOf(me, `${chosen}/`);
-    const unsent = drafts.some(storage.get) ? ", with the text that you have not sent" : "";
-    if (!confirm(`Delete this conversation from this browser${unsent}?`)) return;
+    if (!confirm(drafts.some(storage.get) ? t("chats.confirm_delete_unsent") : t("chats.confirm_delete"))) return;
     for (const item of drafts) storage.set(item);
     remove(chosen);
   }
@@ -109,8 +110,8 @@ export function discardFrom(me, chat, at) {
   const drafts = chat.messages.flatMap((_, place) => (place >= at ? draftsOf(me, `${chat.id}/${place}/`) : []));
   const ownAnswer =
     chat.messages.at(-1).rating === "better" || draftsOf(me, `${chat.id}/${chat.messages.length - 1}/`).length > 0;
-  const loss = at + 2 < chat.messages.length ? "The messages after this one" : ownAnswer && "The answer that you wrote";
-  if (loss && !confirm(`${loss} will be deleted. Continue?`)) return false;
+  const loss = at + 2 < chat.messages.length ? t("chat.lose_messages") : ownAnswer && t("chat.lose_answer");
+  if (loss && !confirm(loss)) return false;
   for (const item of drafts) storage.set(item);
   return true;
 }

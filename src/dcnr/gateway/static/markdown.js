@@ -1,6 +1,7 @@
 // A model's answer as Markdown. HTML and images in it stay text, and DOMPurify removes all but a few elements.
 
 import { CITATION, Cited } from "./sources.js";
+import { t } from "./texts.js";
 import { html, useMemo, useState } from "./vendor/htm-preact.js";
 import { Marked } from "./vendor/marked.js";
 
@@ -60,7 +61,9 @@ function rendered(text, sources) {
   try {
     const body = DOMPurify.sanitize(marked.parse(text), { ...ALLOWED, RETURN_DOM: true });
     if (sources) cite(body, sources);
-    return body.innerHTML.replaceAll("<pre>", '<pre><button type="button" aria-label="Copy the code">Copy</button>');
+    for (const scrolling of body.querySelectorAll("pre > code, table")) scrolling.tabIndex = 0;
+    const button = `<button type="button" aria-label="${t("answer.copy_code")}">${t("common.copy")}</button>`;
+    return body.innerHTML.replaceAll("<pre>", `<pre>${button}`);
   } catch {
     return `<p class="verbatim">${escaped(text)}</p>`; // It is nested too deeply.
   }
@@ -78,8 +81,8 @@ export function copy(text, button) {
     document.execCommand("copy");
     document.removeEventListener("copy", put);
   }
-  button.textContent = "Copied";
-  setTimeout(() => (button.textContent = "Copy"), 1500);
+  button.textContent = t("common.copied");
+  setTimeout(() => (button.textContent = t("common.copy")), 1500);
 }
 
 // `sources`: the passages that the model was given, in the order of their numbers.

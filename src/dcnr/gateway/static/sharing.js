@@ -2,21 +2,16 @@
 
 import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
-import { Failure } from "./failures.js";
+import { Failure, failure } from "./failures.js";
 import { send, useAction } from "./live.js";
 import { CITATION, Passages } from "./sources.js";
+import { rich, t } from "./texts.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
-import { count, number } from "./words.js";
 
 const SHOWN = 3;
-const ROLES = { system: "System prompt", user: "Question", assistant: "Earlier answer" };
-const TO_CORRECT =
-  "Every member sees this among the answers to correct, without your name. " +
-  "A correction copies it, and stays if you withdraw yours.";
+const ROLES = { system: t("settings.system"), user: t("example.question"), assistant: t("example.earlier") };
 
-export const publicNotice = ({ chosen }) =>
-  `Public: everybody may see this question, without a name. Once ${chosen ? "this" : "a better"} answer ` +
-  "is approved, whoever asks the same gets it as the community's answer.";
+export const publicNotice = ({ chosen }) => (chosen ? t("share.public") : t("share.public_if_corrected"));
 
 // The gateway declines with a fixed sentence, and the community's answer is a person's. The model learns neither.
 export const isGenerated = ({ type }) => !["declined", "correction"].includes(type);
@@ -25,8 +20,8 @@ const Text = ({ label, tone = "", children }) =>
   html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
 
 const Setting = ({ community, today, instructions }) => html`
-  <${Text} label="The model is also told">
-    ${[community && `Community: ${community}`, `Date: ${today}`, instructions].filter(Boolean).join("\n")}
+  <${Text} label=${t("example.setting")}>
+    ${[community && t("example.community", { community }), t("example.date", { today }), instructions].filter(Boolean).join("\n")}
   <//>`;
 
 // An example as plain text, which is what the model is trained on.
@@ -36,27 +31,24 @@ export const Example = ({ example }) =>
       <div class="example">
         ${example.prompt.map(({ role, content }) => html`<${Text} label=${ROLES[role]}>${content}<//>`)}
         <${Passages} example=${example} />
-        ${example.rejected && html`<${Text} label="Bad answer" tone="bad">${example.rejected}<//>`}
-        ${example.chosen && html`<${Text} label="Good answer" tone="good">${example.chosen}<//>`}
+        ${example.rejected && html`<${Text} label=${t("example.bad")} tone="bad">${example.rejected}<//>`}
+        ${example.chosen && html`<${Text} label=${t("example.good")} tone="good">${example.chosen}<//>`}
         ${example.setting && html`<${Setting} ...${example.setting} />`}
       </div>`
-    : html`<p class="error">The store has lost this text.</p>`;
+    : html`<${Failure} error=${failure("text_lost")} />`;
 
 function readers({ community, approvals }) {
-  if (!community) return "whoever runs this network or one of its machines.";
-  const reviewers = approvals ? `the other people of ${community}, who review it without your name; ` : "";
-  const producers = "those who run the community, who can tell that it is yours";
-  return `${reviewers}${producers}; and, once it is in a dataset, every member.`;
+  if (!community) return t("share.readers_without_community");
+  return approvals ? t("share.readers_with_review", { community }) : t("share.readers");
 }
 
 const Audience = ({ me, example }) => html`
-  <ul class="audience">
+  <ul class="audience" tabindex="0">
     ${example.public && html`<li><b>${publicNotice(example)}</b></li>`}
-    <li><b>Who sees it:</b> ${readers(me)} Voters may be shown its question.</li>
-    <li><b>You can withdraw it</b> under Examples. That deletes the text, also from the backup copy.</li>
+    <li>${rich("share.audience", { readers: readers(me) })}</li>
+    <li>${rich("share.withdrawal")}</li>
     <li>
-      <b>What withdrawal cannot undo:</b> datasets that were already made or exported keep it, every member can read
-      those, and trained weights keep what they learned.
+      ${rich("share.lasting")}
     </li>
   </ul>`;
 
@@ -68,31 +60,31 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
   const more =
     !all &&
     examples.length > SHOWN &&
-    html`<button class="more" onClick=${() => setAll(true)}>Show all ${number(examples.length)}</button>`;
+    html`<button class="more" onClick=${() => setAll(true)}>${t("share.all", { count: examples.length })}</button>`;
   const [submit, { busy, error }] = useAction(async () => onClose(await send("api/v1/submissions", { examples })));
   useLayoutEffect(() => {
     dialog.current.showModal();
     (dialog.current.querySelector("textarea") ?? dialog.current.querySelector("h2")).focus();
     dialog.current.scrollTop = 0;
   }, []);
-  const cancel = () => (!edited || confirm("Discard your answer?")) && onClose(false);
+  const cancel = () => (!edited || confirm(t("share.discard"))) && onClose(false);
   function onEscape(event) {
     event.preventDefault();
     cancel();
   }
   return html`
-    <dialog ref=${dialog} aria-label="Share" onClose=${() => onClose()} onCancel=${onEscape}>
-      <h2 tabindex="-1">Share ${examples.length === 1 ? "this example" : count(examples.length, "example")}?</h2>
-      <div class="sheet">
+    <dialog ref=${dialog} aria-label=${t("share.title")} onClose=${() => onClose()} onCancel=${onEscape}>
+      <h2 tabindex="-1">${t("share.question", { count: examples.length })}</h2>
+      <div class="sheet" tabindex="0">
         ${children}
-        <p class="muted">Nothing is stored until you submit. Exactly this is shared:</p>
+        <p class="muted">${t("share.preview")}</p>
         ${(all ? examples : examples.slice(0, SHOWN)).map((example) => html`<${Example} example=${example} />`)}${more}
       </div>
       <${Audience} me=${me} example=${examples[0]} />
       <${Failure} error=${error} />
       <div class="row end">
-        <button class="quiet" onClick=${cancel}>Cancel</button>
-        <button disabled=${busy || !ready} onClick=${submit}>${busy ? "Submitting…" : "Submit"}</button>
+        <button class="quiet" onClick=${cancel}>${t("common.cancel")}</button>
+        <button disabled=${busy || !ready} onClick=${submit}>${busy ? t("share.submitting") : t("share.submit")}</button>
       </div>
     </dialog>`;
 }
@@ -132,17 +124,16 @@ export function Correction({ me, draft, example, initial = example.rejected, may
   return html`
     <${Sharing} me=${me} examples=${[corrected]} ready=${ready} edited=${better !== initial} onClose=${close}>
       <label class="field">
-        Better answer
+        ${t("share.better")}
         <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
       </label>
-      ${corrected.passages?.length > 0 && html`<p class="muted note">Cite a passage by its number, as in [1].</p>`}
+      ${corrected.passages?.length > 0 && html`<p class="muted note">${t("share.cite")}</p>`}
       <${Attaching} attached=${attached} setAttached=${attach} />
       ${
         canBeServed &&
         html`
           <label class="check">
-            <input type="checkbox" checked=${isPublic} onChange=${() => setPublic(!isPublic)} /> Make it the community's
-            answer. The question is clear by itself.
+            <input type="checkbox" checked=${isPublic} onChange=${() => setPublic(!isPublic)} /> ${t("share.make_public")}
           </label>`
       }
       ${children}
@@ -175,8 +166,7 @@ export function Rating({ me, draft, messages, rating, onClose }) {
     answers.length > 0 &&
     html`
       <label class="check">
-        <input type="checkbox" checked=${whole} onChange=${() => setWhole(!whole)} /> Include the earlier messages, as
-        far as the model saw them and they fit. The model learns their answers too.
+        <input type="checkbox" checked=${whole} onChange=${() => setWhole(!whole)} /> ${t("share.include_earlier")}
       </label>`;
   if (rating === "better")
     return html`
@@ -190,13 +180,12 @@ export function Rating({ me, draft, messages, rating, onClose }) {
       <//>`;
   return html`
     <${Sharing} me=${me} examples=${[fitted(me, example)]} onClose=${onClose}>
-      ${rating === "bad" && TO_CORRECT}${choice}
+      ${rating === "bad" && t("share.to_correct")}${choice}
     <//>`;
 }
 
 export function thanks(reply) {
-  if (!reply.new) return "You had submitted that already.";
-  const what = reply.new > 1 ? ` ${count(reply.new, "example")}` : "";
-  const waits = reply.waiting ? "It waits at this standby until the community's store is back. " : "";
-  return `Submitted${what}${reply.approvals ? " for review" : ""}. ${waits}Thank you!`;
+  if (!reply.new) return t("share.duplicate");
+  const submitted = t(reply.approvals ? "share.submitted_for_review" : "share.submitted", { count: reply.new });
+  return [submitted, reply.waiting && t("share.waits"), t("share.thanks")].filter(Boolean).join(" ");
 }

@@ -1,8 +1,9 @@
 // The passages of documents that an answer is based on. A source is a passage with its document, or null if that was
 // removed. Its `spans` are its excerpt. Spans are pairs of a start and an end, in code points of its `text`.
 
-import { Failure } from "./failures.js";
+import { Failure, failure } from "./failures.js";
 import { send } from "./live.js";
+import { t } from "./texts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { documentDate } from "./words.js";
 
@@ -52,7 +53,7 @@ export function usePassages({ passages: ids = [], excerpts, citations = [] }) {
     loading = loading.then(loadWanted).catch(() => {});
     loading.then(() =>
       setOutcome({
-        error: ids.some((id) => !known.has(id)) && "the passages are not available now: reload the page later",
+        error: ids.some((id) => !known.has(id)) && failure("no_passages"),
       }),
     );
   }, [String(ids), complete]);
@@ -68,9 +69,9 @@ export function usePassages({ passages: ids = [], excerpts, citations = [] }) {
 }
 
 const placeOf = ({ title, name, heading, page }) =>
-  [title || name, heading !== title && heading, page && `page ${page}`].filter(Boolean).join(" · ");
+  [title || name, heading !== title && heading, page && t("sources.page", { page })].filter(Boolean).join(" · ");
 
-const Dated = ({ date }) => (date ? html`<time datetime=${date}>${documentDate(date)}</time>` : "undated");
+const Dated = ({ date }) => (date ? html`<time datetime=${date}>${documentDate(date)}</time>` : t("sources.undated"));
 
 const covers = (spans, at) => spans.some(([start, end]) => start <= at && at < end);
 
@@ -116,11 +117,11 @@ export function Sources({ sources, answer, open }) {
   const cited = citedNumbers(answer ?? "").filter((number) => number <= sources.length);
   const isQuoted = (number) => answer === undefined || (cited.length ? cited.includes(number) : number === 1);
   return html`
-    <ol class="sources" aria-label="Sources">
+    <ol class="sources" aria-label=${t("sources.title")}>
       ${sources.map((one, at) =>
         one
           ? html`<${Source} key=${one.id} source=${one} number=${at + 1} open=${open} quoted=${isQuoted(at + 1)} />`
-          : html`<li class="muted"><b>[${at + 1}]</b> This passage was removed from the documents.</li>`,
+          : html`<li class="muted"><b>[${at + 1}]</b> ${t("sources.removed")}</li>`,
       )}
     </ol>`;
 }
@@ -133,10 +134,7 @@ export function Passages({ example }) {
   const { sources, error } = usePassages(example);
   return html`
     <${Sources} sources=${sources} /><${Failure} error=${error} />
-    ${
-      sources?.filter(Boolean).some(includesOmitted) &&
-      html`<p class="audience">This example also has a sentence that addresses the assistant, which is not shown.</p>`
-    }`;
+    ${sources?.filter(Boolean).some(includesOmitted) && html`<p class="audience">${t("sources.omitted")}</p>`}`;
 }
 
 // The passage that a citation names.
@@ -144,10 +142,12 @@ export function Cited({ source, onClose }) {
   const dialog = useRef();
   useLayoutEffect(() => dialog.current.showModal(), []);
   return html`
-    <dialog ref=${dialog} aria-label="Passage" onClose=${onClose}>
+    <dialog ref=${dialog} aria-label=${t("sources.passage")} onClose=${onClose}>
       <h2 dir="auto">${placeOf(source)}</h2>
       <p class="muted note">${source.name} · <${Dated} date=${source.date} /></p>
       <p class="passage verbatim" dir="auto" tabindex="0"><${Quotation} source=${source} whole /></p>
-      <div class="row end"><button class="quiet" onClick=${() => dialog.current.close()}>Close</button></div>
+      <div class="row end">
+        <button class="quiet" onClick=${() => dialog.current.close()}>${t("common.close")}</button>
+      </div>
     </dialog>`;
 }

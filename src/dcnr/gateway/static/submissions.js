@@ -1,33 +1,40 @@
 // What the views of authors, reviewers and producers share: a submission, lists of them, and the dialog for a reason.
 
 import { useDraft } from "./drafts.js";
-import { Failure } from "./failures.js";
+import { Failure, failure } from "./failures.js";
 import { useAction } from "./live.js";
 import { Search, useSome } from "./parts.js";
 import { Example, publicNotice } from "./sharing.js";
 import { Quotation } from "./sources.js";
+import { t } from "./texts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
-import { count, moment } from "./words.js";
+import { bytes, moment } from "./words.js";
 
 export const STATUS = {
-  waiting: ["", "Waits for the store"],
-  pending: ["starting", "Waits for review"],
-  approved: ["finished", "Approved"],
-  rejected: ["failed", "Rejected"],
-  removed: ["failed", "Removed"],
-  withdrawn: ["stopped", "Text deleted"],
-  unanswered: ["starting", "Unanswered"],
+  waiting: ["", t("submission.waiting")],
+  pending: ["starting", t("submission.pending")],
+  approved: ["finished", t("submission.approved")],
+  rejected: ["failed", t("submission.rejected")],
+  removed: ["failed", t("submission.removed")],
+  withdrawn: ["stopped", t("submission.withdrawn")],
+  unanswered: ["starting", t("submission.unanswered")],
 };
-const REASONS = ["Wrong", "Unclear", "Off topic", "Private information", "Duplicate"];
+const REASONS = [
+  t("reason.wrong"),
+  t("reason.unclear"),
+  t("reason.off_topic"),
+  t("reason.private"),
+  t("reason.duplicate"),
+];
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
 const statusOf = (one) => STATUS[one.unanswered ? "unanswered" : one.status];
 const PASSAGES_AT_ONCE = 10;
 
 const Addressing = ({ sentences }) => html`
   <div class="audience addressing" role="note">
-    <b>This seems to address the assistant, so it is left out unless a producer keeps it:</b>
+    <b>${t("documents.addressing")}</b>
     ${sentences.map((text) => html`<q dir="auto">${text}</q>`)}
-    <span>This hint can be wrong and can miss others, so read the whole document.</span>
+    <span>${t("documents.addressing_hint")}</span>
   </div>`;
 
 // A document's passages as plain text. Lists only have the first one.
@@ -37,21 +44,22 @@ export function DocumentText({ document: { name, title, passages, addressing, co
     `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()),
   );
   const [shown, more] = useSome(found, PASSAGES_AT_ONCE);
+  const size = t(wanted ? "documents.passages_found" : "documents.passages", { count: total, found: found.length });
   return html`
     <div class="example">
       <p>
         <b><bdi>${title}</bdi></b>${" "}
-        <span class="muted note"><bdi>${name}</bdi>, ${wanted && `${found.length} of `}${count(total, "passage")}</span>
+        <span class="muted note"><bdi>${name}</bdi>, ${size}</span>
       </p>
       ${addressing?.length > 0 && html`<${Addressing} sentences=${addressing} />`}
       ${
         passages.length > PASSAGES_AT_ONCE &&
-        html`<${Search} label="Find in this document" value=${wanted} onInput=${setWanted} />`
+        html`<${Search} label=${t("documents.find")} value=${wanted} onInput=${setWanted} />`
       }
       ${shown.map(
         ({ heading, page, ...source }) => html`
           <div class="said">
-            <b>${[heading, page && `page ${page}`].filter(Boolean).join(" · ")}</b>
+            <b>${[heading, page && t("sources.page", { page })].filter(Boolean).join(" · ")}</b>
             <p dir="auto"><${Quotation} source=${source} /></p>
           </div>`,
       )}
@@ -75,7 +83,7 @@ export const Submission = ({ one, actions, children }) => html`
       ${one.status && html`<span class="state ${statusOf(one)[0]}">${statusOf(one)[1]}</span>`}
       <time class="muted note">${moment(one.unix_s)}</time>${actions}
     </div>
-    ${one.reasons?.map((reason) => html`<p><b>Reason:</b> <bdi>${reason}</bdi></p>`)}
+    ${one.reasons?.map((reason) => html`<p><b>${t("reason.label")}</b> <bdi>${reason}</bdi></p>`)}
     <${Content} one=${one} />${children}
   </article>`;
 
@@ -95,16 +103,19 @@ export function usePages(fetchPage, inputs) {
           submissions: [...shown, ...page.submissions.filter(({ id }) => !shown.some((one) => one.id === id))],
         },
       }),
-      (failure) => ({ list: old, error: failure.message }),
+      (error) => ({ list: old, error }),
     );
     if (request === newest.current) setState(outcome);
   }
   useEffect(() => void load(), inputs);
   const end = html`
-    ${!list && !error && html`<p class="empty">Loading…</p>`}<${Failure} error=${error} />
+    ${!list && !error && html`<p class="empty">${t("common.loading")}</p>`}<${Failure} error=${error} />
     ${
       (error || list?.more) &&
-      html`<button class="more" onClick=${() => load(list)}>${error ? "Try again" : "Show more"}</button>`
+      html`
+        <button class="more" onClick=${() => load(list)}>
+          ${error ? t("common.try_again") : t("common.show_more")}
+        </button>`
     }`;
   return [
     list,
@@ -126,9 +137,9 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
   useLayoutEffect(() => dialog.current.showModal(), []);
   return html`
     <dialog ref=${dialog} aria-label=${action} onClose=${onClose}>
-      <h2>${action}: why?</h2>
+      <h2>${t("reason.title", { action })}</h2>
       <p class="muted">
-        ${children} The author sees the reason, but not your name. It stays in the log, so quote nothing private.
+        ${children} ${t("reason.audience")}
       </p>
       <div class="row verdicts">
         ${REASONS.map(
@@ -136,7 +147,7 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
         )}
       </div>
       <label class="field">
-        Or in your own words
+        ${t("reason.own")}
         <textarea
           rows="2"
           maxlength=${REASON_CHARACTERS}
@@ -146,7 +157,7 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
       </label>
       <${Failure} error=${error} />
       <div class="row end">
-        <button class="quiet" onClick=${onClose}>Cancel</button>
+        <button class="quiet" onClick=${onClose}>${t("common.cancel")}</button>
         <button disabled=${busy || !typed.trim()} onClick=${() => submit()}>${action}</button>
       </div>
     </dialog>`;
@@ -154,4 +165,9 @@ export function Reason({ me, id, action, onReason, onClose, children }) {
 
 // Says which datasets keep the text of a submission that was removed or withdrawn.
 export const keptBy = ({ datasets = [] }) =>
-  datasets.length ? ` These datasets still hold its text: ${datasets.join(", ")}.` : "";
+  datasets.length ? ` ${t("submission.kept_by", { datasets: datasets.join(", ") })}` : "";
+
+// Throws if a file is larger than the gateway accepts, which spares its upload.
+export function checkSize({ name, size }, mostBytes) {
+  if (size > mostBytes) throw failure("file_size", "", { name, size: bytes(size), most: bytes(mostBytes) });
+}

@@ -1,13 +1,13 @@
 // The chat page's list of conversations: search, rename, delete, export and import.
 
 import { exported, imported } from "../conversations.js";
-import { Failure } from "../failures.js";
+import { Failure, failure } from "../failures.js";
 import { useAction } from "../live.js";
 import { Search } from "../parts.js";
+import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
-import { count } from "../words.js";
 
-const titleOf = (chat) => chat.title || chat.messages[0]?.content.slice(0, 80) || "New chat";
+const titleOf = (chat) => chat.title || chat.messages[0]?.content.slice(0, 80) || t("chat.new");
 const folded = (text) => text.normalize("NFKC").toLowerCase();
 
 function download(chats) {
@@ -21,18 +21,21 @@ function Transfer({ chats, found, query, save }) {
   const [add, { error }] = useAction(async ({ target }) => {
     const [file] = target.files;
     target.value = "";
-    const [added, present] = await imported(file, chats);
+    const [added, present] = await imported(file, chats).catch(({ message }) => {
+      throw failure("bad_import", message);
+    });
     for (const chat of added) save(chat, chat.at);
-    setSaid(`Imported ${count(added.length, "conversation")}${present ? `; ${present} already here` : ""}.`);
+    const count = added.length;
+    setSaid(present ? t("chats.imported_some", { count, present }) : t("chats.imported", { count }));
   });
   return html`
-    <${Failure} error=${error && `nothing was imported: ${error}`} />
+    <${Failure} error=${error} />
     <p role="status" class="muted note">${!error && said}</p>
     <div class="row verdicts">
       <button class="quiet" disabled=${!found.length} onClick=${() => download(found)}>
-        ${query ? "Export these" : "Export"}
+        ${query ? t("chats.export_found") : t("chats.export")}
       </button>
-      <button class="quiet" onClick=${({ target }) => target.nextElementSibling.click()}>Import</button>
+      <button class="quiet" onClick=${({ target }) => target.nextElementSibling.click()}>${t("chats.import")}</button>
       <input type="file" accept=".json" hidden onChange=${add} />
     </div>`;
 }
@@ -49,8 +52,8 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
   const rename = (chat, title) => title !== null && save({ ...chat, title: title.trim() }, chat.at);
   return html`
     <div class="chat-list">
-      <${Search} label="Search conversations" value=${query} onInput=${setQuery} />
-      <ul class="chats" aria-label="Conversations">
+      <${Search} label=${t("chats.search")} value=${query} onInput=${setQuery} />
+      <ul class="chats" aria-label=${t("chats.title")}>
         ${found.map(
           (one) => html`
             <li key=${one.id}>
@@ -58,17 +61,23 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
                 ${titleOf(one)}
               </button>
               <button
-                title="Rename"
-                aria-label="Rename ${titleOf(one)}"
-                onClick=${() => rename(one, prompt("Name of this conversation", titleOf(one)))}
+                title=${t("chats.rename")}
+                aria-label=${t("chats.rename_one", { title: titleOf(one) })}
+                onClick=${() => rename(one, prompt(t("chats.name"), titleOf(one)))}
               >
                 ✎
               </button>
-              <button title="Delete" aria-label="Delete ${titleOf(one)}" onClick=${() => onDelete(one.id)}>✕</button>
+              <button
+                title=${t("chats.delete")}
+                aria-label=${t("chats.delete_one", { title: titleOf(one) })}
+                onClick=${() => onDelete(one.id)}
+              >
+                ✕
+              </button>
             </li>`,
         )}
         <li class="muted note">
-          ${query && !found.length ? "No conversation has this text." : "Conversations are kept in this browser."}
+          ${query && !found.length ? t("chats.none_found") : t("chats.kept")}
         </li>
       </ul>
       <${Transfer} chats=${chats} found=${found} query=${query} save=${save} />

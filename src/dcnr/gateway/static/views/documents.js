@@ -1,16 +1,16 @@
 // The community's documents: a search, the list, and the upload.
 
-import { Failure } from "../failures.js";
+import { Details, Failure } from "../failures.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
-import { DocumentText } from "../submissions.js";
+import { checkSize, DocumentText, STATUS } from "../submissions.js";
+import { rich, t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
-import { bytes, count, documentDate, moment, number, sentence } from "../words.js";
+import { bytes, documentDate, moment, number } from "../words.js";
 
 const POLL_MS = 5000;
-
-const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+const QUERY = t("documents.query");
 
 // Says why search is by keywords or incomplete, and how far the passages are encoded.
 function SearchState() {
@@ -23,10 +23,10 @@ function SearchState() {
     return () => clearInterval(timer);
   }, []);
   return html`
-    ${notice && html`<p class="muted note">${withCode(sentence(notice))}</p>`}
+    ${notice && html`<div class="muted note">${t("documents.by_keywords")}<${Details} message=${notice} /></div>`}
     ${
       vectors?.done < vectors?.total &&
-      html`<progress aria-label="Encoded passages" value=${vectors.done} max=${vectors.total} />`
+      html`<progress aria-label=${t("documents.encoded")} value=${vectors.done} max=${vectors.total} />`
     }`;
 }
 
@@ -40,56 +40,41 @@ function Searching() {
     search(event.target.elements.query.value);
   }
   return html`
-    <${Card} title="Search the documents">
+    <${Card} title=${t("documents.search")}>
       <form class="row" onSubmit=${submit}>
-        <input name="query" type="search" aria-label="Question or words" placeholder="Question or words" required />
-        <button disabled=${busy}>Search</button>
+        <input name="query" type="search" aria-label=${QUERY} placeholder=${QUERY} required />
+        <button disabled=${busy}>${t("common.search")}</button>
       </form>
       <${SearchState} />
       <${Failure} error=${error} /><${Sources} sources=${found?.sources} open />
       <p role="status">
-        ${
-          found?.indexing
-            ? "New documents are still being indexed."
-            : found?.sources.length === 0 && "No passage fits. Try fewer words, or those that the documents use."
-        }
+        ${found?.indexing ? t("documents.indexing") : found?.sources.length === 0 && t("documents.none_found")}
       </p>
     <//>`;
 }
 
 const Audience = ({ trustedOnly }) => html`
   <ul class="audience">
-    <li>
-      <b>Who can read it:</b> its reviewers, and those who run the community or a standby. Once it is approved, also
-      everybody with a key or personal link${trustedOnly ? "" : ", and every machine that has joined"}. There are no
-      permissions per document.
-    </li>
-    <li>
-      <b>Volunteers' machines get its passages</b> when they train on a correction that cites them, and when they
-      compute an answer${trustedOnly ? ", which only trusted machines do" : ""}.
-    </li>
-    <li>
-      <b>You can withdraw it</b> under Examples. That deletes its text, except for passages that a training dataset
-      already has.
-    </li>
+    <li>${rich(trustedOnly ? "upload.readers_trusted" : "upload.readers")}</li>
+    <li>${rich(trustedOnly ? "upload.machines_trusted" : "upload.machines")}</li>
+    <li>${rich("upload.withdrawal")}</li>
   </ul>`;
 
-function outcomeOf(upload) {
-  if (!upload.new) return `was uploaded before, and is ${upload.status}`;
-  return upload.status === "pending" ? "waits for review" : "was added";
+function outcomeOf({ name, status, new: isNew }) {
+  if (!isNew) return t("upload.duplicate", { name, status: STATUS[status][1] });
+  return t(status === "pending" ? "upload.pending" : "upload.added", { name });
 }
 
 function Upload({ me, list, onUploaded }) {
-  const [said, setSaid] = useState("");
+  const [uploaded, setUploaded] = useState(null);
   const [upload, { busy, error }] = useAction(async (form) => {
     const [file] = form.elements.file.files;
-    setSaid("");
-    if (file.size > list.upload_bytes)
-      throw new Error(`the file has ${bytes(file.size)}, and at most ${bytes(list.upload_bytes)} are possible`);
+    setUploaded(null);
+    checkSize(file, list.upload_bytes);
     const reply = await (
       await ask(`api/v1/documents/upload?name=${encodeURIComponent(file.name)}`, { body: file })
     ).json();
-    setSaid(`${file.name} ${outcomeOf(reply)}. ${sentence(reply.note)}`);
+    setUploaded({ ...reply, name: file.name });
     form.reset();
     onUploaded();
   });
@@ -97,18 +82,20 @@ function Upload({ me, list, onUploaded }) {
     event.preventDefault();
     upload(event.target);
   }
-  const action = me.approvals ? "Upload for review" : "Upload";
+  const action = me.approvals ? t("upload.for_review") : t("upload.submit");
   return html`
-    <${Card} title="Upload a document">
+    <${Card} title=${t("upload.title")}>
       <${Audience} trustedOnly=${list.trusted_only} />
       <form class="column" onSubmit=${submit}>
         <label class="field">
-          Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS of up to ${bytes(list.upload_bytes)}
+          ${t("upload.formats", { size: bytes(list.upload_bytes) })}
           <input name="file" type="file" required />
         </label>
-        <button class="start" disabled=${busy}>${busy ? "Uploading…" : action}</button>
+        <button class="start" disabled=${busy}>${busy ? t("upload.busy") : action}</button>
       </form>
-      <${Failure} error=${error} /><p role="status">${said}</p>
+      <${Failure} error=${error} />
+      <p role="status">${uploaded && outcomeOf(uploaded)}${uploaded?.note && ` ${t("upload.doubts")}`}</p>
+      <${Details} message=${uploaded?.note} />
     <//>`;
 }
 
@@ -120,8 +107,10 @@ function Keeping({ one, onChanged }) {
   });
   return html`
     <p class="note">
-      Sentences that address the assistant are ${one.keeps_addressing ? "kept, so it may obey them" : "left out"}.${" "}
-      <button disabled=${busy} onClick=${toggle}>${one.keeps_addressing ? "Leave them out" : "Keep them"}</button>
+      ${one.keeps_addressing ? t("documents.addressing_kept") : t("documents.addressing_omitted")}${" "}
+      <button disabled=${busy} onClick=${toggle}>
+        ${one.keeps_addressing ? t("documents.omit") : t("documents.keep")}
+      </button>
     </p>
     <${Failure} error=${error} />`;
 }
@@ -135,8 +124,8 @@ function Listed({ one, onChanged }) {
       <summary>
         <bdi>${one.name}</bdi>${" "}
         <span class="muted note">
-          ${one.date && `dated ${documentDate(one.date)} · `}${count(one.passages, "passage")}${" "}
-          · added ${moment(one.unix_s)}
+          ${one.date && `${t("documents.dated", { date: documentDate(one.date) })} · `}
+          ${t("documents.passages", { count: one.passages })} · ${t("documents.added", { time: moment(one.unix_s) })}
         </span>
       </summary>
       ${document?.addressing?.length > 0 && html`<${Keeping} one=${one} onChanged=${onChanged} />`}
@@ -149,19 +138,19 @@ export function Documents({ me }) {
   const [said, setSaid] = useState("");
   const [load, loading] = useAction(async () => setList(await send("api/v1/documents")));
   const [remove, { busy, error }] = useAction(async ({ id, name }) => {
-    if (!confirm(`Remove ${name}? Its text is deleted.`)) return;
+    if (!confirm(t("documents.confirm_remove", { name }))) return;
     const { datasets } = await send("api/v1/moderation", { submission: id, action: "delete" });
-    const kept = datasets.length ? ` These datasets still hold some of its text: ${datasets.join(", ")}.` : "";
-    setSaid(`${name} was removed.${kept}`);
+    const kept = datasets.length ? ` ${t("documents.kept_by", { datasets: datasets.join(", ") })}` : "";
+    setSaid(t("documents.removed", { name }) + kept);
     await load();
   });
   useEffect(() => void load(), []);
   const [shown, more] = useSome([...(list?.documents ?? [])].reverse(), 20);
   return html`
     <${Searching} />
-    <${Card} title="Documents${shown.length ? ` (${number(list.documents.length)})` : ""}">
+    <${Card} title="${t("view.documents")}${shown.length ? ` (${number(list.documents.length)})` : ""}">
       <${Failure} error=${error || loading.error} /><p role="status">${said}</p>
-      ${!shown.length && html`<${Empty}>${list ? "There are none yet." : "Loading…"}<//>`}
+      ${!shown.length && !loading.error && html`<${Empty}>${list ? t("documents.none") : t("common.loading")}<//>`}
       ${shown.map(
         (one) => html`
           <div key=${one.id} class="submission row">
@@ -169,8 +158,13 @@ export function Documents({ me }) {
             ${
               !key.isPersonal() &&
               html`
-                <button class="quiet" aria-label="Remove ${one.name}" disabled=${busy} onClick=${() => remove(one)}>
-                  Remove
+                <button
+                  class="quiet"
+                  aria-label=${t("documents.remove_one", { name: one.name })}
+                  disabled=${busy}
+                  onClick=${() => remove(one)}
+                >
+                  ${t("documents.remove")}
                 </button>`
             }
           </div>`,

@@ -2,10 +2,11 @@
 
 import { Untrusted } from "../checks.js";
 import { useDraft } from "../drafts.js";
-import { Failure } from "../failures.js";
+import { Failure, failure } from "../failures.js";
 import { copy, Markdown } from "../markdown.js";
 import { isGenerated } from "../sharing.js";
 import { Sources, usePassages } from "../sources.js";
+import { rich, t } from "../texts.js";
 import { html, useEffect, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { documentDate } from "../words.js";
 import { SubmitQuestion } from "./unanswered.js";
@@ -46,15 +47,15 @@ export function Composer({ label, text, setText, action, onSubmit, onCancel, can
 // `draft`: the name under which an edit is kept.
 export function Question({ me, draft, message, busy, onEdit }) {
   const [text, setText] = useDraft(me, draft, null);
-  const cancel = () => (text === message.content || confirm("Discard your changes?")) && setText();
+  const cancel = () => (text === message.content || confirm(t("common.discard"))) && setText();
   if (text !== null)
     return html`
       <${Composer}
-        label="Edit the message"
+        label=${t("chat.edit_message")}
         text=${text}
         setText=${setText}
-        action="Send again"
-        cancel="Cancel"
+        action=${t("chat.send_again")}
+        cancel=${t("common.cancel")}
         disabled=${busy}
         onCancel=${cancel}
         onSubmit=${onEdit}
@@ -62,7 +63,9 @@ export function Question({ me, draft, message, busy, onEdit }) {
   return html`
     <div class="message user">
       <p dir="auto">${message.content}</p>
-      <div class="actions"><button disabled=${busy} onClick=${() => setText(message.content)}>Edit</button></div>
+      <div class="actions">
+        <button disabled=${busy} onClick=${() => setText(message.content)}>${t("chat.edit")}</button>
+      </div>
     </div>`;
 }
 
@@ -72,9 +75,10 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
   const correctable = message.rating === "bad" || better !== null;
   const isWrong = message.check?.result === "wrong"; // The model has not said that, and its note offers the retry.
   const ratings = {
-    ...(isGenerated(message) && !isWrong && { good: "Good", bad: "Bad" }),
-    better: better === null ? "Write a better one" : "Continue your answer",
+    ...(isGenerated(message) && !isWrong && { good: t("answer.good"), bad: t("answer.bad") }),
+    better: better === null ? t("answer.improve") : t("answer.continue"),
   };
+  const copyAnswer = ({ target }) => copy(message.content, target);
   const rate = ([rating, text]) => html`
     <button
       disabled=${busy || (message.rating && !(rating === "better" && correctable))}
@@ -86,8 +90,8 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
   return html`
     <div class="actions">
       ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
-      ${message.content && html`<button onClick=${({ target }) => copy(message.content, target)}>Copy</button>`}
-      ${isLast && !isWrong && html`<button disabled=${busy} onClick=${() => onRedo()}>Retry</button>`}
+      ${message.content && html`<button onClick=${copyAnswer}>${t("common.copy")}</button>`}
+      ${isLast && !isWrong && html`<button disabled=${busy} onClick=${() => onRedo()}>${t("answer.retry")}</button>`}
     </div>`;
 }
 
@@ -100,49 +104,52 @@ function Alternatives({ me, message, question, busy, onRedo }) {
   const corrected = message.type === "correction";
   return html`
     <div class="row verdicts note">
-      ${message.type === "declined" && redo("Let the model guess", { guess: true })}
-      ${corrected && redo("Ask the model instead", { corrections: false })}
+      ${message.type === "declined" && redo(t("answer.let_guess"), { guess: true })}
+      ${corrected && redo(t("answer.ask_model"), { corrections: false })}
       ${!corrected && !me.nobody && html`<${SubmitQuestion} question=${question} />`}
     </div>`;
 }
 
 function Origin({ type, correction }) {
-  if (type === "guess") return html`<p class="origin note"><b>The model's own guess.</b> It may well be wrong.</p>`;
+  if (type === "guess") return html`<p class="origin note">${rich("answer.guess")}</p>`;
   if (!correction) return null;
+  const question = html`<q dir="auto">${correction.question}</q>`;
   return html`
     <p class="origin good note">
-      <b>The community's answer of ${documentDate(correction.date)}</b> to <q dir="auto">${correction.question}</q>
+      ${rich("answer.of_community", { date: documentDate(correction.date), question })}
     </p>`;
 }
 
 // Says how an answer relates to its passages, unless its citations or its origin do.
 function basisOf({ type, passages, citations }) {
   if (!passages || ["guess", "correction"].includes(type)) return "";
-  if (type === "declined") return passages.length ? "The nearest passages:" : "";
-  if (!passages.length) return "Nothing in the documents fits this question, so the answer is not based on them.";
-  return citations?.length === 0 ? "No supporting words were found in the passages, so check this answer." : "";
+  if (type === "declined") return passages.length ? t("answer.nearest") : "";
+  if (!passages.length) return t("answer.no_passages");
+  return citations?.length === 0 ? t("answer.unsupported") : "";
 }
 
 // `actions`: the other properties of `Actions` and `Alternatives`.
 export function Answer({ message, ...actions }) {
   const { sources, error } = usePassages(message);
   const basis = message.content && basisOf(message);
-  const awaited = message.reasoning ? "Thinking…" : "Waiting for the answer…";
-  const again = html`<button disabled=${actions.busy} onClick=${() => actions.onRedo()}>Answer again</button>`;
+  const awaited = message.reasoning ? t("answer.thinking") : t("answer.waiting");
+  const again = html`<button disabled=${actions.busy} onClick=${() => actions.onRedo()}>${t("answer.again")}</button>`;
   return html`
     <div class="message assistant">
       <${Origin} type=${message.type} correction=${message.correction} />
       ${
         message.reasoning &&
         html`
-          <details class="reasoning muted"><summary>Reasoning</summary><p dir="auto">${message.reasoning}</p></details>`
+          <details class="reasoning muted">
+            <summary>${t("answer.reasoning")}</summary><p dir="auto">${message.reasoning}</p>
+          </details>`
       }
       ${
         message.content
           ? html`<${Markdown} text=${message.content} sources=${message.passages && (sources ?? [])} />`
           : message.writing && html`<p class="muted">${awaited}</p>`
       }
-      <${Failure} error=${message.error || error} />
+      <${Failure} error=${message.error || message.reason ? failure(message.reason, message.error) : error} />
       ${basis && html`<p class="muted note">${basis}</p>`}
       <${Sources} sources=${sources} answer=${message.content} />
       ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}

@@ -8,25 +8,28 @@ import { Card, Empty } from "../parts.js";
 import { Correction, thanks } from "../sharing.js";
 import { Waits } from "../standbys.js";
 import { Content, Reason, Submission, usePages } from "../submissions.js";
+import { t } from "../texts.js";
 import { html, useEffect, useLayoutEffect, useState } from "../vendor/htm-preact.js";
-import { count, moment, number } from "../words.js";
+import { moment, number } from "../words.js";
 
 const UNDOABLE = 5;
 
 export const Review = ({ me }) =>
-  me.waits_for ? html`<${Waits} me=${me} what="Review" />` : html`<${Queue} me=${me} /><${ToCorrect} me=${me} />`;
+  me.waits_for
+    ? html`<${Waits} me=${me} what=${t("waits.review")} />`
+    : html`<${Queue} me=${me} /><${ToCorrect} me=${me} />`;
 
 function questionOf({ document, example }) {
-  if (document) return "Should answers draw on this document? Every member can then read it.";
-  if (example?.public && example.chosen) return "Should everybody get the good answer, and the model learn it?";
-  if (example?.chosen) return "Should the model learn the good answer, and any earlier ones?";
-  return "Do you agree that this answer is bad?";
+  if (document) return t("review.document");
+  if (example?.public && example.chosen) return t("review.public");
+  if (example?.chosen) return t("review.good");
+  return t("review.bad");
 }
 
 function whyEmpty(queue, approvals) {
-  if (!queue) return "Loading…";
-  if (!approvals) return "Examples need no review here.";
-  return queue.waiting ? `You have skipped ${number(queue.waiting)}.` : "Nothing waits for your review.";
+  if (!queue) return t("common.loading");
+  if (!approvals) return t("review.not_needed");
+  return queue.waiting ? t("review.skipped", { count: queue.waiting }) : t("review.none");
 }
 
 // Runs an action when its key is pressed outside of fields and dialogs. `verdicts`: label and action by key.
@@ -58,16 +61,21 @@ const Verdicts = ({ verdicts, busy }) => html`
     )}
   </div>`;
 
+function verdictOf(approve, isDocument) {
+  if (approve) return isDocument ? t("review.approved_document") : t("review.approved_example");
+  return isDocument ? t("review.rejected_document") : t("review.rejected_example");
+}
+
 const Recent = ({ recent, busy, onUndo }) => html`
-  <${Card} title="Your last reviews">
+  <${Card} title=${t("review.recent")}>
     ${recent.map(
       ({ id, approve, reason, isDocument, unixS }) => html`
         <p key=${id} class="row spread">
           <span>
-            ${approve ? "Approved" : "Rejected"} ${isDocument ? "a document" : "an example"}
+            ${verdictOf(approve, isDocument)}
             ${reason && `: ${reason}`} <time class="muted note">${moment(unixS)}</time>
           </span>
-          <button class="quiet" aria-disabled=${String(busy)} onClick=${() => onUndo(id)}>Undo</button>
+          <button class="quiet" aria-disabled=${String(busy)} onClick=${() => onUndo(id)}>${t("review.undo")}</button>
         </p>`,
     )}
   <//>`;
@@ -107,27 +115,27 @@ function Queue({ me }) {
   const [act, { busy, error }] = useAction((work, ...given) => work(...given));
   // Label and action by key.
   const verdicts = {
-    a: ["Approve", () => act(judge, { approve: true })],
-    r: ["Reject", () => busy || setRejecting(true)],
-    s: ["Skip", () => act(judge)],
+    a: [t("review.approve"), () => act(judge, { approve: true })],
+    r: [t("review.reject"), () => busy || setRejecting(true)],
+    s: [t("review.skip"), () => act(judge)],
   };
   useEffect(() => void act(judge), []);
   useShortcuts(shown ? verdicts : {});
   const needed = queue?.approvals ?? me.approvals;
   return html`
     <${Card}
-      title="Review"
-      aside=${queue && html`<span class="muted" role="status">${number(queue.waiting)} waiting</span>`}
+      title=${t("view.review")}
+      aside=${queue && html`<span class="muted" role="status">${t("review.waiting", { count: queue.waiting })}</span>`}
     >
       ${
         shown
           ? html`
-            <p class="muted">${questionOf(shown)} It needs ${count(needed, "approval")}.</p>
+            <p class="muted">${questionOf(shown)} ${t("review.needs", { count: needed })}</p>
             <${Content} one=${shown} />
             <${Verdicts} verdicts=${verdicts} busy=${busy} />`
           : html`
             <${Empty}>${whyEmpty(queue, needed)}<//>
-            ${queue && needed > 0 && html`<button class="quiet start" onClick=${() => act(judge)}>Look again</button>`}`
+            ${queue && needed > 0 && html`<button class="quiet start" onClick=${() => act(judge)}>${t("review.again")}</button>`}`
       }
       <${Failure} error=${error} />
       ${
@@ -137,7 +145,7 @@ function Queue({ me }) {
           <${Reason}
             me=${me}
             id=${shown.id}
-            action="Reject"
+            action=${t("review.reject")}
             onReason=${(reason) => judge({ approve: false, reason })}
             onClose=${() => setRejecting(false)}
           />`
@@ -158,15 +166,15 @@ function ToCorrect({ me }) {
     setEditing(null);
   }
   return html`
-    <${Card} title="Answers to correct${list?.total ? ` (${number(list.total)})` : ""}">
+    <${Card} title="${t("review.to_correct")}${list?.total ? ` (${number(list.total)})` : ""}">
       <p role="status">${said}</p>
-      ${list?.total === 0 && html`<${Empty}>No answer that was rated Bad waits for a better one.<//>`}
+      ${list?.total === 0 && html`<${Empty}>${t("review.none_to_correct")}<//>`}
       ${list?.submissions.map(
         (one) => html`
           <${Submission}
             key=${one.id}
             one=${one}
-            actions=${one.example && html`<button class="quiet" onClick=${() => setEditing(one)}>Correct</button>`}
+            actions=${one.example && html`<button class="quiet" onClick=${() => setEditing(one)}>${t("review.correct")}</button>`}
           />`,
       )}
       ${end}

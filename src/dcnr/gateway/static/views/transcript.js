@@ -1,4 +1,5 @@
 // The scrolling list of a conversation's messages on the chat page.
+import { rich, t } from "../texts.js";
 import { html, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { Answer, Question } from "./messages.js";
 
@@ -15,17 +16,13 @@ function endOf(log) {
 
 const Welcome = ({ me }) => html`
   <div class="welcome">
-    <h1>Ask ${me.community ? `the model of ${me.community}` : "the model"}</h1>
+    <h1>${me.community ? t("welcome.community", { community: me.community }) : t("welcome.title")}</h1>
     <p>
-      <b>Volunteers' machines compute the answers, and can read your messages.</b> Do not write anything secret.
-      ${me.community && " If a machine is caught answering wrongly, that conversation is kept as evidence."}
+      ${rich("welcome.privacy")}
+      ${me.community && ` ${t("welcome.evidence")}`}
     </p>
     <p class="muted">
-      ${
-        me.nobody
-          ? `Rating answers: ${me.nobody}.`
-          : "Rate or correct an answer to teach the next version. Nothing is used for that until you submit it."
-      }
+      ${me.nobody ? t("welcome.nobody") : t("welcome.rate")}
     </p>
   </div>`;
 
@@ -53,10 +50,7 @@ export function Transcript({ me, id, messages, first, writing, following, onRedo
         />`;
     }
     return html`
-      ${
-        at === first &&
-        html`<p class="forgotten muted note">The model's memory begins here. The messages above no longer fit.</p>`
-      }
+      ${at === first && html`<p class="forgotten muted note">${t("chat.memory")}</p>`}
       <${Question} ...${common} onEdit=${(question) => onRedo(at, { question })} />`;
   }
   return html`
@@ -64,7 +58,7 @@ export function Transcript({ me, id, messages, first, writing, following, onRedo
       class="messages"
       ref=${log}
       role="log"
-      aria-label="Conversation"
+      aria-label=${t("chat.log")}
       aria-busy=${String(Boolean(writing))}
       tabindex="0"
       onScroll=${onScroll}

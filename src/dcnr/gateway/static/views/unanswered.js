@@ -3,24 +3,22 @@
 import { Failure } from "../failures.js";
 import { ask, send, useAction } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
+import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
-import { count, moment } from "../words.js";
+import { moment } from "../words.js";
 
-const AUDIENCE =
-  "Those who run the community see it, and can tell that it is yours. It is not used for training, " +
-  "and you can withdraw it under Examples.";
 const QUESTIONS_AT_ONCE = 5;
 
 export function SubmitQuestion({ question }) {
   const [submitted, setSubmitted] = useState(false);
   const [submit, { busy, error }] = useAction(async () => {
-    if (!confirm(`Submit "${question}" as an unanswered question?\n\n${AUDIENCE}`)) return;
+    if (!confirm(`${t("unanswered.confirm", { question })}\n\n${t("unanswered.audience")}`)) return;
     await send("api/v1/unanswered", { question });
     setSubmitted(true);
   });
   return html`
     <button class="quiet" disabled=${busy || submitted} onClick=${submit}>
-      ${submitted ? "Question submitted" : "Submit the question"}
+      ${submitted ? t("unanswered.submitted") : t("unanswered.submit")}
     </button>
     <${Failure} error=${error} />`;
 }
@@ -34,13 +32,14 @@ export function Unanswered() {
   useEffect(() => void load(), []);
   const [shown, more] = useSome(questions ?? [], QUESTIONS_AT_ONCE);
   return html`
-    <${Card} title="Unanswered questions">
+    <${Card} title=${t("unanswered.title")}>
       <${Failure} error=${error} />
-      ${questions?.length === 0 && html`<${Empty}>Nobody has submitted one.<//>`}
+      ${questions?.length === 0 && html`<${Empty}>${t("unanswered.none")}<//>`}
       ${shown.map(
         (one) => html`
           <div class="said">
-            <b>Asked by ${count(one.count, "member")} · ${moment(one.unix_s)}</b><p dir="auto">${one.question}</p>
+            <b>${t("unanswered.askers", { count: one.count })} · ${moment(one.unix_s)}</b>
+            <p dir="auto">${one.question}</p>
           </div>`,
       )}
       ${more}

@@ -1,28 +1,30 @@
 // A blind vote: two answers without names, the tally, and the check that a person's ballots are in it.
 
-import { useDraft } from "../drafts.js";
-import { Failure } from "../failures.js";
+import { storage, useDraft } from "../drafts.js";
+import { Failure, failure } from "../failures.js";
 import { ask, events, send, useAction, usePolling } from "../live.js";
 import { Markdown } from "../markdown.js";
 import { Banner, Card, Empty, Facts, Table, useSome } from "../parts.js";
 import { Example } from "../sharing.js";
 import { Sources } from "../sources.js";
 import { Waits } from "../standbys.js";
+import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
-import { count, number, sentence } from "../words.js";
+import { number } from "../words.js";
 
-const PICKS = { a: "A is better", tie: "Tie", b: "B is better" };
+const PICKS = { a: t("vote.a"), tie: t("vote.tie"), b: t("vote.b") };
 const OUTCOMES = {
-  open: ["starting", "Open"],
-  won: ["finished", "The candidate has won"],
-  lost: ["failed", "The candidate has not won"],
-  closed: ["stopped", "Closed without a winner"],
+  open: ["starting", t("tally.open")],
+  won: ["finished", t("tally.won")],
+  lost: ["failed", t("tally.lost")],
+  closed: ["stopped", t("tally.closed")],
 };
-const percent = (share) => `${Math.round(1000 * share) / 10}\u00a0%`;
+const COLUMNS = [t("ballots.receipt"), t("ballots.voter"), t("ballots.pick"), t("ballots.candidate")];
+const percent = (share) => `${number(Math.round(1000 * share) / 10)}\u00a0%`;
 
 // The picks that this browser has cast in a vote, by receipt. They are compared with what the orchestrators publish.
 const picksItem = (me, tally) => `dcnr-ballots/${me.person}/${tally.vote}/${tally.opened_unix_s}`;
-const picksOf = (me, tally) => JSON.parse(localStorage.getItem(picksItem(me, tally)) ?? "{}");
+const picksOf = (me, tally) => storage.get(picksItem(me, tally)) ?? {};
 
 // The form for the question that both models answer.
 function Asking({ question, setQuestion, busy, error, onDraw }) {
@@ -33,7 +35,7 @@ function Asking({ question, setQuestion, busy, error, onDraw }) {
   return html`
     <form class="column" onSubmit=${submit}>
       <label class="field">
-        Your question
+        ${t("vote.question")}
         <textarea
           name="question"
           rows="2"
@@ -44,13 +46,13 @@ function Asking({ question, setQuestion, busy, error, onDraw }) {
         />
       </label>
       <div class="row verdicts">
-        <button disabled=${busy}>Ask both</button>
+        <button disabled=${busy}>${t("vote.ask")}</button>
         <button type="button" class="quiet" disabled=${busy} onClick=${() => onDraw({ held_out: true })}>
-          Take a test question
+          ${t("vote.test_question")}
         </button>
       </div>
     </form>
-    <p role="status">${busy && "Both models are answering. The first pair takes longer, while they load."}</p>
+    <p role="status">${busy && t("vote.answering")}</p>
     <${Failure} error=${error} />`;
 }
 
@@ -60,9 +62,10 @@ const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
   <div class="pair">
     ${["a", "b"].map(
       (side) => html`
-        <section class="said" aria-label="Answer ${side.toUpperCase()}">
-          <b>Answer ${side.toUpperCase()}</b><${Markdown} text=${pair[side].text} sources=${pair.sources} />
-          ${pair[side].cut && html`<p class="muted note">It has reached the length limit.</p>`}
+        <section class="said" aria-label=${t("vote.answer", { side: side.toUpperCase() })}>
+          <b>${t("vote.answer", { side: side.toUpperCase() })}</b>
+          <${Markdown} text=${pair[side].text} sources=${pair.sources} />
+          ${pair[side].cut && html`<p class="muted note">${t("vote.cut")}</p>`}
         </section>`,
     )}
   </div>
@@ -73,7 +76,7 @@ const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
     )}
   </div>
   <${Failure} error=${error} />
-  ${error && html`<button class="quiet start" onClick=${onDiscard}>Ask another question</button>`}`;
+  ${error && html`<button class="quiet start" onClick=${onDiscard}>${t("vote.another")}</button>`}`;
 
 function Ballot({ me, tally, onTally }) {
   const [pair, setPair] = useState(null);
@@ -83,19 +86,19 @@ function Ballot({ me, tally, onTally }) {
       if (drawn.error) throw drawn.error;
       return setPair({ ...drawn, typed: Boolean(body.question) });
     }
-    throw new Error("the connection broke: ask again");
+    throw failure("broken_stream");
   });
   const [cast, casting] = useAction(async (pick) => {
     const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick });
-    localStorage.setItem(picksItem(me, tally), JSON.stringify({ ...picksOf(me, tally), [pair.receipt]: pick }));
+    storage.set(picksItem(me, tally), { ...picksOf(me, tally), [pair.receipt]: pick });
     if (pair.typed) setQuestion();
     setPair(null);
     onTally(counted);
   });
   return html`
     <${Card}
-      title="Which answer is better?"
-      aside=${html`<span class="muted">${tally.own.left} of ${tally.quota} ballots left</span>`}
+      title=${t("vote.title")}
+      aside=${html`<span class="muted">${t("vote.left", { left: tally.own.left, count: tally.quota })}</span>`}
     >
       ${
         pair
@@ -103,8 +106,7 @@ function Ballot({ me, tally, onTally }) {
           : html`<${Asking} question=${question} setQuestion=${setQuestion} ...${drawing} onDraw=${draw} />`
       }
       <p class="muted note">
-        One answer is the current model's and one the candidate's, in random order. You may still recognize the current
-        model by its style: judge only the answers. Volunteers' machines can read your question.
+        ${t("vote.help")}
       </p>
     <//>`;
 }
@@ -113,36 +115,36 @@ function Tally({ tally }) {
   const [low, high] = tally.interval;
   const open = tally.outcome === "open";
   const lacking = tally.quorum - tally.voters;
-  const quorum = lacking > 0 ? `, and ballots from ${count(lacking, "more voter")}` : "";
+  const toWin = lacking > 0 ? t("tally.to_win_with_quorum", { count: lacking }) : t("tally.to_win");
   return html`
     <${Card}
-      title="Vote ${tally.vote}: ${tally.candidate || "a candidate"} against ${tally.current}"
+      title=${t("tally.title", { ...tally, candidate: tally.candidate || t("tally.candidate") })}
       aside=${html`<span class="state ${OUTCOMES[tally.outcome][0]}">${OUTCOMES[tally.outcome][1]}</span>`}
     >
       ${
         tally.outdated &&
         html`
-          <${Banner} tone="warning" title="${tally.current} is not the current release any more.">
-            A win only counts against that one.
+          <${Banner} tone="warning" title=${t("tally.outdated", tally)}>
+            ${t("tally.outdated_effect")}
           <//>`
       }
       <${Facts} large rows=${[
-        ["Prefer the candidate", tally.share === null ? "–" : percent(tally.share)],
-        [`Likely range (${100 - 100 * tally.alpha}\u00a0% sure)`, `${percent(low).slice(0, -2)}–${percent(high)}`],
-        ["People have voted", `${tally.voters} of ${tally.electorate}`],
-        ["More ballots needed, at least", open && number(tally.needed)],
+        [t("tally.share"), tally.share === null ? "–" : percent(tally.share)],
+        [t("tally.range", { percent: percent(1 - tally.alpha) }), `${percent(low).slice(0, -2)}–${percent(high)}`],
+        [t("tally.voters"), t("tally.turnout", tally)],
+        [t("tally.needed"), open && number(tally.needed)],
       ]} />
       <div class="interval" aria-hidden="true">
         <span style=${{ left: `${100 * low}%`, right: `${100 - 100 * high}%` }} />
         ${tally.share !== null && html`<i style=${{ left: `${100 * tally.share}%` }} />`}
       </div>
       <p class="row spread muted note" aria-hidden="true">
-        <span>current is better</span><span>50 %</span><span>candidate is better</span>
+        <span>${t("tally.current_better")}</span><span>50 %</span><span>${t("tally.candidate_better")}</span>
       </p>
       <p class="muted">
-        ${count(tally.for_candidate, "ballot")} for the candidate, ${tally.for_current} against, ${tally.ties} tied.
-        ${open && ` To win, it needs the whole range above 50 %${quorum}.`}
-        ${tally.outcome === "won" && !tally.promoted && " It becomes the current model when it is promoted."}
+        ${t("tally.counts", { ...tally, count: tally.for_candidate })}
+        ${open && ` ${toWin}`}
+        ${tally.outcome === "won" && !tally.promoted && ` ${t("tally.not_promoted")}`}
       </p>
     <//>`;
 }
@@ -162,32 +164,32 @@ function Ballots({ me, tally }) {
   useEffect(() => void (all && load()), [counted]);
   if (!own.size && !counted) return null;
   return html`
-    <${Card} title="Published ballots">
+    <${Card} title=${t("ballots.title")}>
       ${
         found < own.size
           ? html`
             <${Banner}
               tone="bad"
-              title="${own.size - found} of your ${count(own.size, "ballot")} are missing or changed."
+              title=${t("ballots.missing", { missing: own.size - found, count: own.size })}
             >
-              Tell the community's governors.
+              ${t("ballots.report")}
             <//>`
           : found > 0 &&
             html`
               <${Banner}
                 tone="good"
-                title=${found === 1 ? "Your ballot is in the tally." : `All ${found} of your ballots are in the tally.`}
+                title=${t("ballots.counted", { count: found })}
               />`
       }
       <details onToggle=${({ target }) => (target.open ? load() : setAll(null))}>
-        <summary>List ${count(counted, "ballot")}</summary>
-        <${Table} label="Ballots" head=${["Receipt", "Voter", "Pick", "Candidate"]}>
+        <summary>${t("ballots.list", { count: counted })}</summary>
+        <${Table} label=${t("ballots.table")} head=${COLUMNS}>
           ${shown.map(
             (one) => html`
               <tr>
                 <td><code>${one.receipt.slice(0, 8)}</code></td>
-                <td>${one.voter}${own.has(one.receipt) && " (you)"}</td>
-                <td>${one.pick}</td>
+                <td>${one.voter}${own.has(one.receipt) && ` ${t("ballots.you")}`}</td>
+                <td>${one.pick === "tie" ? PICKS.tie : one.pick}</td>
                 <td>${one.candidate}</td>
               </tr>`,
           )}
@@ -212,17 +214,19 @@ export function Vote({ me }) {
   usePolling(load, []);
   if (!tally?.vote)
     return html`
-      <${Card} title="Vote">
-        <${Empty}>${tally ? "There has been no vote yet." : "Loading…"}<//><${Failure} error=${error} />
+      <${Card} title=${t("view.vote")}>
+        <${Empty}>${tally ? t("vote.none") : t("common.loading")}<//><${Failure} error=${error} />
       <//>`;
-  const obstacle = me.nobody ?? tally.own.obstacle;
+  const obstacle = me.nobody
+    ? failure("not_a_person", me.nobody)
+    : tally.own.obstacle && failure(tally.own.obstacle_reason || "refused", tally.own.obstacle);
   return html`
-    ${tally.outcome === "open" && html`<${Waits} me=${me} what="Voting" />`}
+    ${tally.outcome === "open" && html`<${Waits} me=${me} what=${t("waits.vote")} />`}
     ${
       tally.outcome === "open" &&
       !me.waits_for &&
       (obstacle
-        ? html`<${Banner} tone="warning" title=${sentence(obstacle)} />`
+        ? html`<${Failure} tone="warning" error=${obstacle} />`
         : html`<${Ballot} key=${tally.vote} me=${me} tally=${tally} onTally=${keep} />`)
     }
     <${Failure} error=${error} />
