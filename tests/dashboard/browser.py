@@ -25,8 +25,9 @@ def _fonts():
 
 
 @asynccontextmanager
-async def browser(host="127.0.0.1", launcher=str, **options):
-    """A page. Afterwards, no script has failed, and only ``host`` was asked. ``launcher`` maps Chromium's path to the program to start."""
+async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **options):
+    """A page. Afterwards, no script has failed, and only ``host`` was asked. ``launcher`` maps Chromium's path to the program to start.
+    ``profile``: a folder that keeps the browser's storage for its next start. ``arguments``: further ones for Chromium."""
     program = shutil.which("chromium") or shutil.which("chromium-browser")
     if program is None or importlib.util.find_spec("playwright") is None:
         reason = "needs chromium, and pip install -e '.[clients]'"
@@ -34,13 +35,19 @@ async def browser(host="127.0.0.1", launcher=str, **options):
     from playwright.async_api import async_playwright
 
     async with async_playwright() as playwright:
-        chromium = await playwright.chromium.launch(
-            executable_path=launcher(program),
-            args=["--disable-gpu", "--disable-quic"],
-            env=os.environ | _fonts(),
-            timeout=PATIENCE_MS,
-        )
-        page, errors, hosts = await chromium.new_page(**options), [], set()
+        settings = {
+            "executable_path": launcher(program),
+            "args": ["--disable-gpu", "--disable-quic", *arguments],
+            "env": os.environ | _fonts(),
+            "timeout": PATIENCE_MS,
+        }
+        if profile:
+            chromium = await playwright.chromium.launch_persistent_context(profile, **settings, **options)
+            page = chromium.pages[0]
+        else:
+            chromium = await playwright.chromium.launch(**settings)
+            page = await chromium.new_page(**options)
+        errors, hosts = [], set()
         page.set_default_timeout(PATIENCE_MS)
         page.on("pageerror", lambda error: errors.append(error))
         page.on("console", lambda said: errors.append(said.text) if "Content Security Policy" in said.text else None)

@@ -171,7 +171,13 @@ class Network:
 
 @asynccontextmanager
 async def served(
-    model: Model, access: Access = LOCAL, watched: Any = None, calls: Any = None, tls: Any = None, **limits: Any
+    model: Model,
+    access: Access = LOCAL,
+    watched: Any = None,
+    calls: Any = None,
+    tls: Any = None,
+    port: int = 0,
+    **limits: Any,
 ) -> AsyncIterator[str]:
     """The address of a gateway in this process. ``calls``: the orchestrator for people."""
     changed = replace(Limits(), **limits)
@@ -180,7 +186,7 @@ async def served(
     server = server_of(application(Network(model), access, changed, watched, people), changed, tls)
     done = asyncio.Event()
     server.main_loop = done.wait  # uvicorn's own polls for the end.
-    with home, socket.create_server(("127.0.0.1", 0), backlog=1024) as listener:
+    with home, socket.create_server(("127.0.0.1", port), backlog=1024) as listener:
         serving = asyncio.create_task(server.serve([listener]))
         try:
             yield f"http://127.0.0.1:{listener.getsockname()[1]}"
