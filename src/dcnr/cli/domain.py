@@ -15,7 +15,7 @@ import typer
 from dcnr.cli.show.output import printable, warn
 from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.installation import extra_command
-from dcnr.platform import processes
+from dcnr.platform import files, processes
 from dcnr.roles.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain
 
 DomainOption = Annotated[
@@ -81,6 +81,15 @@ def agree_to_terms(directory: str, accepted: bool) -> None:
     sys.stderr.flush()
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise Refused("the terms were not accepted, so no certificate was requested")
+
+
+def record_consent(domain: Domain, accepted: bool) -> None:
+    """:func:`agree_to_terms`, once for a home and an authority. Services and child processes, which cannot ask, rely on the record."""
+    if not domain.consent_file.exists():
+        agree_to_terms(domain.directory, accepted)
+        files.make_private_folder(domain.home)
+        files.make_private_folder(domain.folder)
+        domain.consent_file.touch()
 
 
 def check_domain(domain: str) -> None:

@@ -13,6 +13,14 @@ from urllib.parse import urlsplit
 import typer
 
 from dcnr.cli.connection import find_network
+from dcnr.cli.domain import (
+    AcceptTermsOption,
+    AcmeDirectoryOption,
+    DomainOption,
+    domain_of,
+    record_consent,
+    require_ports,
+)
 from dcnr.cli.flags import headings
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import say, warn
@@ -20,12 +28,17 @@ from dcnr.errors import Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.model.weight_formats import precisions
 from dcnr.platform.shell import quote
+from dcnr.roles.https.domain import HTTPS_PORT, Domain, everywhere
 from dcnr.roles.state import state_folder
 from dcnr.system.addresses import is_local, is_loopback, parse_listen, parse_names
 
 if TYPE_CHECKING:
     import ssl
 
+    from dcnr.roles.https.certificate import ManagedCertificate
+
+LISTEN, STANDBY_LISTEN = "127.0.0.1:8000", "0.0.0.0:8000"
+"""The default addresses of a gateway and of a standby's, which ``--domain`` replaces."""
 KEYS = "api-keys"
 """Name of the file with API keys in a gateway's home folder."""
 _ACCESS = "local-access"
@@ -92,27 +105,43 @@ def is_local_url(url: str) -> bool:
 def warn_of_plain_http(url: str) -> None:
     if url.startswith("http:") and not is_local_url(url):
         warn(
-            f"warning: {url} is plain HTTP, so others on the network can read keys and conversations. Give the gateway --tls-cert FILE, "
-            "or put a proxy with HTTPS in front of it"
+            f"warning: {url} is plain HTTP, so others on the network can read keys and conversations. Give the gateway --domain NAME "
+            "or --tls-cert FILE, or put a proxy with HTTPS in front of it"
         )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exposure:
-    """How a gateway is reached: the options that `dcnr gateway` and `dcnr up` share."""
+    """How a gateway is reached: the options that `dcnr gateway`, `dcnr up` and `dcnr standby` share."""
 
     listen: str
     public_url: str
     tls: ssl.SSLContext | None
+    domain: Domain | None = None
 
     @staticmethod
-    def of(listen: str, public_url: str, certificate: Path | None, key: Path | None) -> Exposure:
-        """Checks the options, and warns of plain HTTP beyond loopback. Raises :class:`UsageError`."""
+    def of(
+        listen: str,
+        public_url: str,
+        certificate: Path | None,
+        key: Path | None,
+        domain: Domain | None = None,
+        accept_terms: bool = False,
+    ) -> Exposure:
+        """Checks the options, asks for consent to an authority's terms, and warns of plain HTTP beyond loopback. Raises :class:`DCNRError`."""
         from dcnr.roles.web import tls_context
 
         if key is not None and certificate is None:
             raise UsageError("--tls-key needs --tls-cert")
         url = public_url and parse_url(public_url, "--public-url")
+        if domain is not None:
+            own_url = f"https://{domain.name}"
+            if certificate or url not in ("", own_url) or listen not in (LISTEN, STANDBY_LISTEN):
+                other = "--tls-cert" if certificate else "--public-url" if url else f"the address {listen}"
+                raise UsageError(f"--domain serves {own_url} at port 443 with its own certificate: leave out {other}")
+            require_ports()
+            record_consent(domain, accept_terms)
+            return Exposure(listen=everywhere(HTTPS_PORT), public_url=own_url, tls=None, domain=domain)
         exposure = Exposure(listen=listen, public_url=url, tls=tls_context(certificate, key) if certificate else None)
         warn_of_plain_http(url if url.startswith("http:") and not is_local_url(url) else exposure.url(listen))
         return exposure
@@ -123,7 +152,14 @@ class Exposure:
         return not is_local(self.listen) or bool(self.public_url and not is_local_url(self.public_url))
 
     def url(self, address: str) -> str:
-        return f"{'https' if self.tls else 'http'}://{address}"
+        return self.public_url if self.domain else f"{'https' if self.tls else 'http'}://{address}"
+
+    def managed_certificate(self) -> ManagedCertificate | None:
+        if self.domain is None:
+            return None
+        from dcnr.roles.https.certificate import ManagedCertificate
+
+        return ManagedCertificate(self.domain, warn)
 
     def offers(self, address: str) -> str:
         from dcnr.roles.web import reachable_url
@@ -204,7 +240,11 @@ class CommunityKeys:
             self.open(url, self._report.read_text(encoding="utf-8"))
 
 
-@headings({"Access": "listen public_url tls_cert tls_key api_key_file allow_host allow_origin"})
+@headings(
+    {
+        "Access": "listen domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_host allow_origin"
+    }
+)
 def gateway(
     listen: Annotated[
         str,
@@ -212,7 +252,10 @@ def gateway(
             metavar="ADDR",
             help="Address to listen on, as HOST:PORT. If other machines reach it, or in a community, requests need an API key.",
         ),
-    ] = "127.0.0.1:8000",
+    ] = LISTEN,
+    domain: DomainOption = "",
+    accept_terms: AcceptTermsOption = False,
+    acme_directory: AcmeDirectoryOption = "",
     public_url: PublicUrlOption = "",
     tls_cert: TlsCertOption = None,
     tls_key: TlsKeyOption = None,
@@ -236,7 +279,9 @@ def gateway(
     listen, origins = parse_listen(listen), parse_origins(allow_origin)
     check_precision(serve_precision)
     folder = home or state_folder() / "gateway"
-    exposure = Exposure.of(listen, public_url, tls_cert, tls_key)
+    exposure = Exposure.of(
+        listen, public_url, tls_cert, tls_key, domain_of(domain, acme_directory, folder), accept_terms
+    )
     file = api_key_file or (folder / KEYS if exposure.needs_keys else None)
     network_address = find_network(network)
     keys = open_keys(exposure.url(listen), file)
@@ -244,7 +289,7 @@ def gateway(
 
     run_gateway(
         network=network_address,
-        listen=listen,
+        listen=exposure.listen,
         home=folder,
         keys=keys,
         keys_for=CommunityKeys(folder).open,
@@ -253,5 +298,6 @@ def gateway(
         precision=serve_precision,
         public_url=exposure.public_url,
         tls=exposure.tls,
+        certificate=exposure.managed_certificate(),
         ready=lambda address: say(f"{exposure.offers(address)} (Ctrl-C ends it)"),
     )

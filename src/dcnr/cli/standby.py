@@ -13,9 +13,16 @@ import typer
 
 from dcnr.cli.charter import write_new
 from dcnr.cli.connection import leave_note, standby_address
+from dcnr.cli.domain import (
+    AcceptTermsOption,
+    AcmeDirectoryOption,
+    DomainOption,
+    domain_of,
+)
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import (
     KEYS,
+    STANDBY_LISTEN,
     AllowOriginOption,
     ApiKeyFileOption,
     Exposure,
@@ -53,7 +60,7 @@ _CATCH_UP_S = 86400.0
     {
         "Resources": "disk up down pnode_home home",
         "Connections": "listen metrics",
-        "OpenAI-compatible API and pages": "http public_url tls_cert tls_key api_key_file allow_origin",
+        "OpenAI-compatible API and pages": "http domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_origin",
         "After a takeover": "split_for_speed",
     }
 )
@@ -63,7 +70,10 @@ def standby(
         typer.Argument(help="An invite of the community, or a file that has it. Only needed the first time."),
     ] = None,
     listen: Annotated[str, typer.Option(metavar="ADDR", help="Address for PNodes, as HOST:PORT.")] = "0.0.0.0:50050",
-    http: Annotated[str, typer.Option(metavar="ADDR", help="Address of the gateway, as HOST:PORT.")] = "0.0.0.0:8000",
+    http: Annotated[str, typer.Option(metavar="ADDR", help="Address of the gateway, as HOST:PORT.")] = STANDBY_LISTEN,
+    domain: DomainOption = "",
+    accept_terms: AcceptTermsOption = False,
+    acme_directory: AcmeDirectoryOption = "",
     public_url: PublicUrlOption = "",
     tls_cert: TlsCertOption = None,
     tls_key: TlsKeyOption = None,
@@ -93,7 +103,14 @@ def standby(
     folder, listen = home or standby_home(), parse_listen(listen)
     limits = parse_limits({name: value for name, value in {"disk": disk, "up": up, "down": down}.items() if value})
     target = read_invite(invite) if invite else None
-    exposure = Exposure.of(parse_listen(http, "--http"), public_url, tls_cert, tls_key)
+    exposure = Exposure.of(
+        parse_listen(http, "--http"),
+        public_url,
+        tls_cert,
+        tls_key,
+        domain_of(domain, acme_directory, folder),
+        accept_terms,
+    )
     keys = open_keys(exposure.url(exposure.listen), api_key_file or folder / KEYS)
     from dcnr.roles.gateway import GatewayOptions
     from dcnr.roles.standby import run_standby
@@ -110,6 +127,7 @@ def standby(
         origins=parse_origins(allow_origin),
         public_url=exposure.public_url,
         tls=exposure.tls,
+        certificate=exposure.managed_certificate(),
         ready=lambda address: tell(exposure.offers(address)),
     )
     options = StandbyOptions(

@@ -12,9 +12,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import every_network, up_note
+from dcnr.cli.domain import (
+    AcceptTermsOption,
+    AcmeDirectoryOption,
+    DomainOption,
+    domain_of,
+)
 from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import (
     KEYS,
+    LISTEN,
     AllowOriginOption,
     ApiKeyFileOption,
     CommunityKeys,
@@ -76,7 +83,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 @headings(
     {
         "PNodes": "pnodes threads memory device gpu_memory cache_limit name portable",
-        "OpenAI-compatible API and dashboard": "http public_url tls_cert tls_key api_key_file allow_origin",
+        "OpenAI-compatible API and dashboard": "http domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
         "Inference": "split_for_speed",
@@ -139,6 +146,9 @@ def up(
         ),
     ] = None,
     allow_origin: AllowOriginOption = "",
+    domain: DomainOption = "",
+    accept_terms: AcceptTermsOption = False,
+    acme_directory: AcmeDirectoryOption = "",
     public_url: PublicUrlOption = "",
     tls_cert: TlsCertOption = None,
     tls_key: TlsKeyOption = None,
@@ -197,10 +207,12 @@ def up(
         "--api-key-file": key_file,
     }
     exposure = None
-    if http is not None:
-        exposure = Exposure.of(parse_listen(http, "--http"), public_url, tls_cert, tls_key)
+    if http is not None or domain:
+        http = LISTEN if http is None else parse_listen(http, "--http")
+        own_domain = domain_of(domain, acme_directory, folder / "gateway")
+        exposure = Exposure.of(http, public_url, tls_cert, tls_key, own_domain, accept_terms)
         key_file = key_file or (folder / "gateway" / KEYS if exposure.needs_keys else None)
-        passed |= {"--listen": exposure.listen, "--api-key-file": key_file}
+        passed |= {"--listen": http, "--api-key-file": key_file, "--domain": domain, "--acme-directory": acme_directory}
         gateway = tuple(word for option, value in passed.items() if value for word in (option, str(value)))
     elif given := [option for option, value in passed.items() if value]:
         raise UsageError(f"{given[0]} needs --http")

@@ -7,7 +7,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,13 +19,14 @@ from dcnr.platform import processes
 from dcnr.protocol import messages as m
 from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import process_in, report_ready, supervised
-from dcnr.roles.web import address_of, listening, reachable_url, server_of
+from dcnr.roles.web import address_of, listening, reachable_url, server_of, tls_context
 from dcnr.system.addresses import is_local
 
 if TYPE_CHECKING:
     from dcnr.client.connect import AsyncClient
     from dcnr.client.requests import Requests
     from dcnr.people.examples import RatedExample
+    from dcnr.roles.https.certificate import ManagedCertificate
 
 logger = logging.getLogger(__name__)
 
@@ -51,11 +52,17 @@ class GatewayOptions:
     precision: str = ""
     public_url: str = ""
     tls: ssl.SSLContext | None = None
+    certificate: ManagedCertificate | None = None
+    """A certificate that the gateway gets and renews itself, in place of ``tls``."""
     model: str = ""
     model_aliases: tuple[str, ...] = ()
     """Further names by which requests may ask for ``model``."""
     warn: Callable[[str], None] = logger.warning
     ready: Callable[[str], None] = lambda address: None
+
+    def renewing(self) -> AbstractAsyncContextManager[None]:
+        """The block in which :func:`serve_gateway` must run, so that ``certificate`` exists and stays valid."""
+        return self.certificate.renewing() if self.certificate else nullcontext()
 
 
 @function_of(GatewayOptions)
@@ -70,7 +77,8 @@ async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
 
     stopping, announcing = asyncio.Event(), asyncio.Event()
     announcing.set()
-    await serve_gateway(options, listener, connect_async(options.network), stopping, announcing, signals=True)
+    async with options.renewing():
+        await serve_gateway(options, listener, connect_async(options.network), stopping, announcing, signals=True)
 
 
 async def serve_gateway(
@@ -94,7 +102,8 @@ async def serve_gateway(
     from dcnr.roles.text_models import TextModels
 
     address = address_of(options.listen, listener)
-    public_url, tls, model = options.public_url, options.tls, options.model
+    public_url, certificate, model = options.public_url, options.certificate, options.model
+    tls = tls_context(certificate.domain.certificate_file, None) if certificate else options.tls
     names = (*options.hosts, *filter(None, [urlsplit(public_url).hostname]))
     allowed = frozenset(name.lower() for name in names) if is_local(options.listen) else None
     access = Access(keys=options.keys, hosts=allowed, origins=frozenset(options.origins), public_url=public_url)
@@ -129,6 +138,11 @@ async def serve_gateway(
         await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S if announcing.is_set() else 0)
         tasks |= {asyncio.create_task(end_when_stopping()), asyncio.create_task(people.library.watch())}
         tasks.add(asyncio.create_task(models.keep_current_loaded()))
+        if certificate is not None:
+            from dcnr.roles.metrics.domains import DomainGauges
+
+            app.state.gateway.metrics.registry.register(DomainGauges(lambda: [certificate.state]))
+            tasks.add(asyncio.create_task(_report_domain(client, certificate, announcing)))
         if not access.keys:
             tasks.add(asyncio.create_task(local.watch()))
             if supervised():  # `dcnr up` tells the user of the key as soon as its gateway is ready.
@@ -159,6 +173,18 @@ async def _announce(client: Requests, url: str, announcing: asyncio.Event, *, pu
         except DCNRError as error:  # Only producers may, and older orchestrators have no people.
             logger.info("personal links will not name this gateway: %s", error)
         return
+
+
+async def _report_domain(client: Requests, certificate: ManagedCertificate, announcing: asyncio.Event) -> None:
+    """Keeps the orchestrator informed of the certificate. Until a standby takes over, its own reports carry that state."""
+    await announcing.wait()
+    while True:
+        certificate.changed.clear()
+        with suppress(DCNRError):  # The orchestrator may be away or older, and only takes reports of producers.
+            await client.expect(m.ReportDomain(state=certificate.state), m.DomainState)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(m.DOMAIN_REPORT_S):
+                await certificate.changed.wait()
 
 
 def _read_examples(name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:

@@ -59,6 +59,11 @@ class _Lifetime:
         self._listening, self._is_store, self._stopping = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def run(self) -> int:
+        self._known()  # A wrong invite is refused before a certificate is ordered.
+        async with self._options.gateway.renewing():
+            return await self._run_roles()
+
+    async def _run_roles(self) -> int:
         folder, options, key = self._folder, self._options, self._folder.key.key.hex()
         mirror = await open_store(str(options.home / "store"), os.environ)
         gateway = asyncio.create_task(self._gateway())

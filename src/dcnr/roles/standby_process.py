@@ -281,6 +281,8 @@ class StandbyProcess:
     def own_state(self) -> m.StandbyState:
         state = m.StandbyState(peer=self._folder.peer, addresses=self._addresses, age_s=self.role.age_s)
         gateway = self._options.gateway
+        if gateway.certificate is not None:
+            state = replace(state, domains=(gateway.certificate.state,))
         host, _, port = self._http.rpartition(":")
         # Without a direct address, no URL is derived: one in this standby's LAN would lead people elsewhere to another machine.
         if gateway.public_url or not state.direct:

@@ -38,6 +38,8 @@ def listening(address: str) -> Iterator[socket.socket]:
     with listener:
         machine.allow_rebinding(listener)
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # On Windows, connections only inherit it.
+        if host == "::" and socket.has_dualstack_ipv6():
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         try:
             listener.bind(place)
             listener.listen()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli import layers
+from dcnr.cli.domain import record_consent, refuse_root, require_ports
 from dcnr.cli.gateway import open_keys
 from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption
@@ -59,6 +60,12 @@ def install(
     parsed = root.command.commands[name].make_context(name, arguments, parent=root)
     _prepare_secrets(parsed.params)
     service = define(parsed, lifecycle.choose_manager(system))
+    if service.domain is not None:
+        if system:
+            refuse_root()
+        else:
+            require_ports()
+        record_consent(service.domain, parsed.params["accept_terms"])
     if processes.is_root() and service.manager != "task-scheduler":
         warn("warning: the service runs as root. An account without privileges is safer")
     if name == "orchestrator" and serves_community(

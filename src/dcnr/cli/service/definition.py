@@ -10,9 +10,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from dcnr.cli.domain import domain_of
 from dcnr.errors import UsageError
 from dcnr.platform import files
 from dcnr.platform.durable import read_file, replacing
+from dcnr.roles.https.domain import Domain
 from dcnr.roles.state import state_folder
 
 HOMES = {"join": "joined"} | {name: name for name in ("pnode", "orchestrator", "gateway", "standby", "up")}
@@ -71,6 +73,12 @@ class Service:
     @property
     def is_pnode(self) -> bool:
         return self.command in ("join", "pnode")
+
+    @property
+    def domain(self) -> Domain | None:
+        """The ``--domain`` of a gateway or a standby."""
+        options = dict(word.split("=", 1) for word in self.arguments if "=" in word)
+        return domain_of(options.get("--domain", ""), options.get("--acme-directory", ""), Path(self.home))
 
     @property
     def inherited_paths(self) -> list[str]:

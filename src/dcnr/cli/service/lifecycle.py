@@ -113,10 +113,11 @@ def _start(service: Service) -> None:
 
 
 def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
-    """Whether the process ``pid`` or a descendant has its home, no longer needs an invite, and listens for requests."""
+    """Whether the process ``pid`` or a descendant has its home, no longer needs an invite, listens for requests, and has its certificate."""
     import psutil
 
     from dcnr.membership.community import COMMUNITY
+    from dcnr.roles.https.self_check import gateway_probe
     from dcnr.roles.joining import is_member
 
     home = Path(service.home)
@@ -130,6 +131,9 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
         joined = (home / COMMUNITY).exists() if service.command == "standby" else is_member(home)
         if any(word == "--lan" or is_invite(word) for word in service.arguments) and not joined:
             return False
+        if (domain := service.domain) is not None:
+            # The sockets of a process with a capability are hidden from its own account.
+            return bool(gateway_probe(domain.name)) and domain.certificate_file.exists()
         listens = any(one.status == psutil.CONN_LISTEN for one in process.net_connections())
         return listens or (service.is_pnode and waited_s > _PNODE_SETTLED_S)
     except psutil.NoSuchProcess:

@@ -44,7 +44,6 @@ IOWeight=1
 IOSchedulingClass=idle
 OOMScoreAdjust=500"""
 _ISOLATION = """\
-CapabilityBoundingSet=
 ProtectSystem=strict
 ProtectHome=tmpfs
 PrivateTmp=yes
@@ -54,6 +53,8 @@ ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes"""
 """Settings that need namespaces. ``ProcSubset`` is absent, because it would hide /proc/stat and /proc/meminfo."""
+_WEB_PORTS = "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE"
+"""Lets an unprivileged account bind ports 80 and 443. Only the system's manager can grant that."""
 _NO_DEVICES = "PrivateDevices=yes\nProtectClock=yes"
 """Each of these settings would deny a PNode its GPU."""
 _HIDDEN = ("/home", "/var/home", "/root", "/run/user", "/tmp", "/var/tmp")
@@ -82,6 +83,7 @@ def unit_text(service: Service, user: int | None, isolated: bool = True) -> str:
     ]
     if isolated:
         writable = (service.home, *service.writable)
+        lines += [_WEB_PORTS if service.domain and user is not None else "CapabilityBoundingSet="]
         lines += [_ISOLATION, "PrivateUsers=yes" if user is None else "ProtectProc=invisible"]
         lines += [] if service.is_pnode else [_NO_DEVICES]
         lines += [f"BindPaths={_quoted(path)}" for path in writable]

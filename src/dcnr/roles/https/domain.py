@@ -25,8 +25,13 @@ class Domain:
         return self.home / "acme" / hashlib.sha256(self.directory.encode()).hexdigest()[:12]
 
     @property
+    def consent_file(self) -> Path:
+        """An empty file that exists once the operator has accepted the authority's terms."""
+        return self.folder / "terms-accepted"
+
+    @property
     def account_file(self) -> Path:
-        """The account's private key. It only exists if the authority's terms have been accepted."""
+        """The account's private key."""
         return self.folder / "account.key"
 
     @property
