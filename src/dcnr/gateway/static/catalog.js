@@ -146,6 +146,25 @@ export const CATALOG = {
   "page.views": { en: "Views", de: "Ansichten" },
   "page.connecting": { en: "Connecting…", de: "Verbindung wird aufgebaut…" },
 
+  "outage.silent": { en: "This address does not answer.", de: "Diese Adresse antwortet nicht." },
+  "outage.unavailable": { en: "This address does not work right now.", de: "Diese Adresse funktioniert gerade nicht." },
+  "outage.continue": {
+    en: "Continue at {links}. The link takes your key along. Your conversations stay with this address.",
+    de: "Mach weiter bei {links}. Der Link nimmt deinen Schlüssel mit. Deine Gespräche bleiben bei dieser Adresse.",
+  },
+  "outage.or": { en: "or", de: "oder" },
+  "outage.not_encrypted": { en: "(not encrypted)", de: "(unverschlüsselt)" },
+  "outage.wait": {
+    en: "This page keeps trying. If it lasts although your internet works, tell whoever runs your community.",
+    de:
+      "Diese Seite versucht es weiter. Wenn es so bleibt, obwohl dein Internet geht, sag den Verantwortlichen " +
+      "deiner Community Bescheid.",
+  },
+  "outage.meanwhile": {
+    en: "This page goes on by itself when that is back. You can still chat and submit examples.",
+    de: "Danach geht es hier von selbst weiter. Du kannst weiterhin chatten und Beispiele einreichen.",
+  },
+
   "badge.review": { en: "{count} to review", de: "{count} zu prüfen" },
   "badge.open": { en: "open", de: "läuft" },
   "badge.vote": { en: "vote", de: "abstimmen" },
@@ -172,6 +191,10 @@ export const CATALOG = {
     de:
       "Öffne zum Chatten und Abstimmen deinen persönlichen Link oder gib deinen Schlüssel ein. Für die Verwaltung " +
       "brauchst du einen API-Schlüssel. Dieser Browser merkt sich den Schlüssel.",
+  },
+  "sign_in.paste_link": {
+    en: "Copy your personal link and paste it here. This app remembers it.",
+    de: "Kopiere deinen persönlichen Link und füge ihn hier ein. Diese App merkt ihn sich.",
   },
   "sign_in.key": { en: "API key", de: "Schlüssel" },
   "sign_in.submit": { en: "Show", de: "Weiter" },
@@ -239,24 +262,15 @@ export const CATALOG = {
       "Das Modell ist neu hier. Ein paar Minuten lang antwortet es vielleicht auch dann, wenn in den Dokumenten " +
       "nichts dazu steht.",
   },
-  "serving.loading": {
-    en: "The model is loading. You can type already.",
-    de: "Das Modell wird geladen. Du kannst schon schreiben.",
+  "serving.loading": { en: "The model is loading.", de: "Das Modell wird geladen." },
+  "serving.loaded": { en: "The model is loading: {percent} %.", de: "Das Modell wird geladen: {percent} %." },
+  "serving.type_already": { en: "You can type already.", de: "Du kannst schon schreiben." },
+  "serving.keep_open": {
+    en: "Keep this page open, and the answer will come by itself.",
+    de: "Lass diese Seite offen, dann kommt die Antwort von selbst.",
   },
-  "serving.loaded": {
-    en: "The model is loading: {percent} %. You can type already.",
-    de: "Das Modell wird geladen: {percent} %. Du kannst schon schreiben.",
-  },
-  "serving.busy": {
-    en: {
-      one: "The machines are busy: {count} request in the queue.",
-      other: "The machines are busy: {count} requests in the queue.",
-    },
-    de: {
-      one: "Die Rechner sind ausgelastet: {count} Anfrage wartet.",
-      other: "Die Rechner sind ausgelastet: {count} Anfragen warten.",
-    },
-  },
+  "serving.place": { en: "You are number {place} in the queue.", de: "Du bist Nummer {place} in der Warteschlange." },
+  "serving.next": { en: "You are next.", de: "Du bist als Nächstes dran." },
   "serving.progress": { en: "Loading", de: "Ladefortschritt" },
   "serving.validates": {
     en: "The answer is checked before it is shown.",

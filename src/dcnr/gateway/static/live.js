@@ -10,6 +10,8 @@ const SILENCE_MS = 20000; // The server sends something at least every 15 s.
 const RETRY_MS = [500, 1000, 2000, 5000];
 const RETRIES = 8;
 const POLL_MS = 15000;
+// By this id, the gateway finds the place of this page's question in the queue.
+const PAGE_ID = crypto.getRandomValues(new Uint32Array(2)).join("-");
 
 const pause = (failures) => new Promise((then) => setTimeout(then, RETRY_MS[Math.min(failures, RETRY_MS.length - 1)]));
 
@@ -23,7 +25,7 @@ export const gateways = {
 export const key = {
   get: () => storage.getText(KEY) ?? "",
   set(value) {
-    gateways.set();
+    if (value !== key.get()) gateways.set();
     storage.setText(KEY, value);
   },
   isPersonal: () => key.get().startsWith("dcnr-person-"),
@@ -32,7 +34,8 @@ export const key = {
     const found = /^#key=([\w-]+)/.exec(location.hash);
     if (!found) return false;
     key.set(found[1]);
-    gateways.set(new URLSearchParams(location.hash).getAll("standby"));
+    // Those that a profile has named are newer than a link's.
+    if (!gateways.get().length) gateways.set(new URLSearchParams(location.hash).getAll("standby"));
     history.replaceState(null, "", location.pathname);
     return true;
   },
@@ -49,7 +52,7 @@ function reported(error) {
 
 // Sends a request with the API key. Throws an error with the server's `message`, `reason` and `status`.
 export async function ask(path, { body, signal } = {}) {
-  const headers = key.get() ? { Authorization: `Bearer ${key.get()}` } : {};
+  const headers = { "DCNR-Page": PAGE_ID, ...(key.get() && { Authorization: `Bearer ${key.get()}` }) };
   const [content, type] =
     body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };

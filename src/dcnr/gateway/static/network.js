@@ -1,10 +1,11 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
 
+import { CommunityHeader, keepOnDevice } from "./app.js";
 import { Failure, failure } from "./failures.js";
 import { gateways, key, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
-import { Card, Empty, Header } from "./parts.js";
-import { OtherGateways, useOutage } from "./standbys.js";
+import { Card, Empty } from "./parts.js";
+import { Outage, useOutage } from "./standbys.js";
 import { t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { Chat } from "./views/chat.js";
@@ -66,14 +67,13 @@ const OF_THE_GATEWAY = {
   datasets: [t("view.datasets"), Datasets],
 };
 
-// Returns the route in `#/machines/ID`, its view with its subject, and the navigation.
+// Returns the route in `#/machines/ID`, its view with its subject, the navigation, and its title.
 function useView(views, main, profile) {
   const [, name = "", subject = ""] = location.hash.split("/");
   const route = Object.hasOwn(views, name) ? name : Object.keys(views)[0];
   const [title, View] = views[route];
   const moved = useRef(false);
   useEffect(() => {
-    document.title = `${title} · DCNR`;
     if (moved.current && !main.current.contains(document.activeElement)) main.current.focus({ preventScroll: true });
     if (moved.current) scrollTo(0, 0);
     moved.current = true;
@@ -84,7 +84,7 @@ function useView(views, main, profile) {
       current=${route}
       badges=${useBadges(profile.me)}
     />`;
-  return [route, (more) => html`<${View} subject=${subject} profile=${profile} ...${more} />`, navigation];
+  return [route, (more) => html`<${View} subject=${subject} profile=${profile} ...${more} />`, navigation, title];
 }
 
 // The profile of the key, which `load` fetches and `keep` replaces.
@@ -101,7 +101,7 @@ function useProfile() {
 function Dashboard({ attempt, onKey }) {
   const { state, broken, refused } = useLive(attempt);
   const [main, profile] = [useRef(), useProfile()];
-  const [route, view, navigation] = useView(OF_THE_GATEWAY, main, profile);
+  const [route, view, navigation, title] = useView(OF_THE_GATEWAY, main, profile);
   useEffect(() => void (state?.keyed && profile.load()), [state?.keyed]);
   const live = state && !broken && !state.away;
   function content() {
@@ -110,7 +110,7 @@ function Dashboard({ attempt, onKey }) {
     return html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`;
   }
   return html`
-    <${Header} live=${live}>${state?.keyed && navigation}<//>
+    <${CommunityHeader} title=${title} live=${live}>${state?.keyed && navigation}<//>
     <main ref=${main} tabindex="-1">
       <div class="banners" role="status"><${Condition} state=${state} broken=${broken} all=${route === ""} /></div>
       ${content()}
@@ -120,14 +120,14 @@ function Dashboard({ attempt, onKey }) {
 // A person's page needs no stream of the network's state, which visitors could use up.
 function PersonalPage({ onKey }) {
   const [main, profile] = [useRef(), useProfile()];
-  const [, view, navigation] = useView(OF_A_PERSON, main, profile);
+  const [, view, navigation, title] = useView(OF_A_PERSON, main, profile);
   const outage = useOutage(profile.keep);
   useEffect(() => void profile.load(), []);
   return html`
-    <${Header} who=${profile.me?.name ?? ""}>${navigation}<//>
+    <${CommunityHeader} title=${title} who=${profile.me?.name ?? ""}>${navigation}<//>
     <main ref=${main} tabindex="-1">
-      <div class="banners" role="status"><${OtherGateways} outage=${outage} /></div>
-      ${view()}${profile.error && html`<${SignIn} onKey=${onKey} />`}
+      <div class="banners" role="status"><${Outage} error=${outage} /></div>
+      ${(profile.me || !outage) && view()}${profile.error && !outage && html`<${SignIn} onKey=${onKey} />`}
     </main>`;
 }
 
@@ -146,4 +146,5 @@ function Page() {
 }
 
 key.fromLink();
+keepOnDevice();
 render(html`<${Page} />`, document.getElementById("page"));

@@ -3,6 +3,7 @@ import { Details, Failure } from "./failures.js";
 import { t } from "./texts.js";
 import { html, useState } from "./vendor/htm-preact.js";
 
+const ICON = new URL("icon.svg", import.meta.url).href;
 const COLOURS = [
   "#3b82f6",
   "#f59e0b",
@@ -74,9 +75,9 @@ export const Search = ({ label, value, onInput }) => html`
   />`;
 
 // The top bar. It ends with the name of a person (`who`), or else with the state of the connection.
-export const Header = ({ live, who, children }) => html`
+export const Header = ({ name = "DCNR", live, who, children }) => html`
   <header class="top">
-    <span class="brand"><img src="static/icon.svg" alt="" width="24" height="24" />DCNR</span>
+    <span class="brand"><img src=${ICON} alt="" width="24" height="24" /><bdi>${name}</bdi></span>
     ${children}
     ${
       who === undefined

@@ -37,15 +37,26 @@ export function useServing(model, waiting) {
 export const Unaudited = ({ reason }) =>
   reason && html`<${Failure} tone="warning" error=${failure("unaudited", reason)} />`;
 
-export function Serving({ serving: { ready, error, reason, progress = 0, queue, gate, validates }, waiting }) {
+const placeText = (place) => (place > 1 ? t("serving.place", { place }) : t("serving.next"));
+
+// The place of this page's request, for a view that shows it only while that is open.
+export function QueuePlace() {
+  const { place } = useServing("current", true);
+  return place > 0 && html`${" "}<b>${placeText(place)}</b>`;
+}
+
+export function Serving({ serving: { ready, error, reason, progress = 0, place, gate, validates }, waiting }) {
   if (error || reason) return html`<${Failure} tone="warning" error=${error ?? failure("no_machine", reason)} />`;
+  const queued = waiting && place > 0 && html`<p><b>${placeText(place)}</b></p>`;
   if (!ready)
     return html`
+      ${queued}
       <p class="muted">
-        ${progress > 0 ? t("serving.loaded", { percent: Math.round(100 * progress) }) : t("serving.loading")}
+        ${progress > 0 ? t("serving.loaded", { percent: Math.round(100 * progress) }) : t("serving.loading")}${" "}
+        ${waiting ? t("serving.keep_open") : t("serving.type_already")}
         <progress value=${progress} aria-label=${t("serving.progress")} />
       </p>`;
-  if (waiting && queue > 0) return html`<p class="muted">${t("serving.busy", { count: queue })}</p>`;
+  if (queued) return queued;
   if (waiting && validates) return html`<p class="muted">${t("serving.validates")}</p>`;
   return gate === "calibrating" && html`<p class="muted">${t("serving.calibrating")}</p>`;
 }

@@ -1,5 +1,6 @@
 // What needs no key: the network's totals, and the form for a key.
 
+import { isInstalled } from "../app.js";
 import { Failure, failure } from "../failures.js";
 import { key } from "../live.js";
 import { Card, Facts } from "../parts.js";
@@ -21,13 +22,17 @@ export const Totals = ({ totals }) => html`
 export function SignIn({ refused, onKey }) {
   function submit(event) {
     event.preventDefault();
-    key.set(event.target.elements.key.value.trim());
+    const entered = event.target.elements.key.value.trim();
+    // An installed app has no address bar, so it takes links here.
+    const [, fragment] = /^https?:[^#]*(#.+)/.exec(entered) ?? [];
+    if (fragment) return location.replace(fragment);
+    key.set(entered);
     onKey();
   }
   return html`
     <${Card} title=${t("sign_in.title")}>
       <p class="muted">
-        ${t("sign_in.help")}
+        ${isInstalled ? t("sign_in.paste_link") : t("sign_in.help")}
       </p>
       <form class="row" onSubmit=${submit}>
         <input

@@ -11,6 +11,7 @@ import { Waits } from "../standbys.js";
 import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { number } from "../words.js";
+import { QueuePlace } from "./serving.js";
 
 const PICKS = { a: t("vote.a"), tie: t("vote.tie"), b: t("vote.b") };
 const OUTCOMES = {
@@ -52,7 +53,7 @@ function Asking({ question, setQuestion, busy, error, onDraw }) {
         </button>
       </div>
     </form>
-    <p role="status">${busy && t("vote.answering")}</p>
+    <p role="status">${busy && t("vote.answering")}${busy && html`<${QueuePlace} />`}</p>
     <${Failure} error=${error} />`;
 }
 
