@@ -35,11 +35,13 @@ def open_vote(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Open a vote between a candidate and `current`. The people who exist now can take part. A candidate gets one vote."""
+    """Open a vote between a candidate and `current`. The people who are confirmed now can take part. A candidate gets one vote."""
     with open_client(network) as net:
         with progress_bar() as progress:
             tally = net.open_vote(candidate, name=name, ballots=ballots, on_progress=progress)
         _print(tally, json)
+        if count := sum(one.unconfirmed for one in net.people()):
+            warn(f"warning: unconfirmed people cannot take part in this vote; `dcnr people list` shows {count}")
         tell_mirrored(net, "people")
 
 

@@ -21,6 +21,7 @@ from dcnr.gateway import (
     contributions,
     dashboard,
     documents,
+    joining,
     models,
     monitoring,
     responses_api,
@@ -60,7 +61,7 @@ def application(
         *checks.ROUTES,
     ]
     if people is not None:
-        personal += [*contributions.ROUTES, *ballots.routes(), *search.ROUTES]
+        personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
         personal += documents.routes(read_document) if read_document else ()
     routes = [*personal, *monitoring.ROUTES, *(contributions.PRODUCER_ROUTES if people else ())]
     if watched is not None:

@@ -45,7 +45,7 @@ def key_of(request: Request) -> str:
     return "" if request.state.caller is None else str(request.state.caller.key)
 
 
-def route(path: str, handler: Handler, *, post: str = "") -> Route:
+def route(path: str, handler: Handler, *, post: str = "", name: str | None = None) -> Route:
     """An endpoint that pages of other origins do not reach, whatever ``--allow-origin`` says.
 
     ``post``: the content type of a POST endpoint, which HTML forms cannot send. The handler gets a JSON body, or else the query, as fields.
@@ -64,7 +64,7 @@ def route(path: str, handler: Handler, *, post: str = "") -> Route:
         reply = await handler(request, fields)
         return reply if isinstance(reply, Response) else JSONResponse(reply, headers={"Cache-Control": "no-store"})
 
-    return Route(f"/api/v1/{path}", endpoint, methods=["POST" if post else "GET"])
+    return Route(f"/api/v1/{path}", endpoint, methods=["POST" if post else "GET"], name=name)
 
 
 async def _me(request: Request, fields: Fields) -> dict[str, Any]:

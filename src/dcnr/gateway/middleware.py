@@ -10,6 +10,7 @@ import ipaddress
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers
@@ -30,6 +31,9 @@ _UPLOADS_OPEN = 4
 """Number of uploaded documents that are in memory at once."""
 _UPLOAD_S = 300.0
 """Time in which an uploaded document must arrive: 25 MiB at 0.7 Mbit/s."""
+_JOIN = "/api/v1/join"
+_JOINS_OPEN, _JOIN_BYTES, _JOIN_S = 64, 2048, 5.0
+"""Limits of the only requests whose bodies are read without a key: their number, a body's size, and the time in which it must arrive."""
 _FORWARDING = (
     "forwarded",
     "x-forwarded",
@@ -145,6 +149,23 @@ class CrossOrigin(CORSMiddleware):
         return super().preflight_response(request_headers) if allowed else _origin_refusal(origin)
 
 
+class _Kind(Enum):
+    """The kinds of requests. Each has its own limit of open ones, so visitors cannot crowd out members."""
+
+    KEYED = auto()
+    VISITOR = auto()
+    UPLOAD = auto()
+    JOIN = auto()
+
+
+def _kind_of(path: str, *, keyed: bool) -> _Kind:
+    if path == _JOIN:
+        return _Kind.JOIN
+    if not keyed:
+        return _Kind.VISITOR
+    return _Kind.UPLOAD if path == _DOCUMENT_UPLOAD else _Kind.KEYED
+
+
 class RequestGuard:
     """Middleware that checks access and limits, reads a request's body, and runs the application until the client disconnects."""
 
@@ -166,15 +187,20 @@ class RequestGuard:
         """
         self._personal, self._keys = personal, keys
         self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
-        self._upload_limits = replace(
-            limits,
-            http_body_bytes=limits.document_upload_bytes,
-            http_requests=_UPLOADS_OPEN,
-            request_timeout_s=_UPLOAD_S,
-        )
-        self._open: Counter[tuple[bool, bool]] = Counter()
-        """Number of open HTTP requests, by whether they are authorized and whether they are uploads. Each kind has its own limit, so
-        visitors cannot crowd out members."""
+        self._limits_by_kind = {
+            _Kind.KEYED: limits,
+            _Kind.VISITOR: replace(limits, http_requests=limits.http_visitor_requests),
+            _Kind.UPLOAD: replace(
+                limits,
+                http_body_bytes=limits.document_upload_bytes,
+                http_requests=_UPLOADS_OPEN,
+                request_timeout_s=_UPLOAD_S,
+            ),
+            _Kind.JOIN: replace(
+                limits, http_body_bytes=_JOIN_BYTES, http_requests=_JOINS_OPEN, request_timeout_s=_JOIN_S
+            ),
+        }
+        self._open: Counter[_Kind] = Counter()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] == HEALTH:
@@ -189,18 +215,18 @@ class RequestGuard:
         except DCNRError as error:
             refused, caller = refusal(error), None
         keyed = refused is None and (not access.needs_key(headers) or "authorization" in headers)
-        upload = keyed and scope["path"] == _DOCUMENT_UPLOAD
-        limits = self._upload_limits if upload else self._limits
-        self._open[keyed, upload] += 1
+        kind = _kind_of(scope["path"], keyed=keyed)
+        limits = self._limits_by_kind[kind]
+        self._open[kind] += 1
         self._metrics.open.inc()
         try:
-            refused = refused or self._over_limit(headers, limits, keyed, upload)
+            refused = refused or self._over_limit(headers, limits, kind)
             if refused is None:
                 same_origin, own_key = self._access.is_same_origin(headers), access.has_key(_bearer(headers))
                 scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
                 scope["state"] |= {"own_key": own_key, "private": access.hosts is not None and not access.public_url}
                 # Otherwise visitors could fill all slots with bodies that never arrive.
-                content = await self._read(receive, limits) if keyed else b""
+                content = b"" if kind is _Kind.VISITOR else await self._read(receive, limits)
                 if content is None:
                     return
                 if isinstance(content, bytes):
@@ -210,7 +236,7 @@ class RequestGuard:
             await refused(scope, receive, response)
         finally:
             admission.close()
-            self._open[keyed, upload] -= 1
+            self._open[kind] -= 1
             self._metrics.open.dec()
             path = self._metrics.known(scope["path"])
             self._metrics.requests.labels(path=path, status=response.status or "gone").inc()
@@ -238,9 +264,9 @@ class RequestGuard:
             raise Refused(f"a personal key does not reach {scope['path'][:100]!r}. {path_advice(scope['path'])}")
         return None, caller
 
-    def _over_limit(self, headers: Headers, limits: Limits, keyed: bool, upload: bool) -> Response | None:
-        most = limits.http_requests if keyed else limits.http_visitor_requests
-        if self._open[keyed, upload] > most:
+    def _over_limit(self, headers: Headers, limits: Limits, kind: _Kind) -> Response | None:
+        most = limits.http_requests
+        if self._open[kind] > most:
             return refusal(NoCapacity(f"{most} requests are open already: try again later"))
         length = headers.get("content-length", "0")
         return self._too_large(limits) if length.isdecimal() and int(length) > limits.http_body_bytes else None

@@ -28,14 +28,16 @@ class Caller:
     key: str = field(repr=False)
     weight: float = 1.0
     """The person's share of the queue: 1 without validated work, and ``person_weight_most`` with the most."""
+    unconfirmed: bool = False
 
 
 class PersonalKeys:
-    """A gateway's cache of the key hashes. It is only fetched when a request has a personal key."""
+    """A gateway's cache of the key hashes. It is only fetched when a request has a personal key or a join link."""
 
     def __init__(self, calls: PeopleCalls, limits: Limits) -> None:
         self._calls, self._limits = calls, limits
         self._people: dict[str, m.PersonInfo] = {}
+        self._links: frozenset[str] = frozenset()
         self._most_flops = 0.0
         self.voting = False
         """Whether a vote is open."""
@@ -47,6 +49,7 @@ class PersonalKeys:
         """Number of requests with unknown keys that wait for a fetch."""
         self._rates = TokenBuckets(limits.person_requests_per_minute / 60, limits.person_requests_per_minute)
         self._open: Counter[str] = Counter()
+        self._open_unconfirmed = 0
 
     async def authenticate(self, key: str) -> Caller | None:
         """Returns the person with this key, if there is one. Raises :class:`Unavailable` if no orchestrator has said so recently."""
@@ -68,7 +71,17 @@ class PersonalKeys:
             return None
         share = info.flops / self._most_flops if self._most_flops else 0.0
         # The square root gives a small machine a noticeable advantage, too.
-        return Caller(person=info.person, key=key, weight=1 + (limits.person_weight_most - 1) * math.sqrt(share))
+        weight = 1 + (limits.person_weight_most - 1) * math.sqrt(share)
+        return Caller(person=info.person, key=key, weight=weight, unconfirmed=info.unconfirmed)
+
+    async def knows_link(self, id: str) -> bool:
+        """Whether a join link exists. Any number of wrong ones share one fetch. Raises :class:`Unavailable`."""
+        if id not in self._links:
+            now = asyncio.get_running_loop().time()
+            await self._fetched(now, self._limits.people_stale_s)
+            if self._fetched_at < now:
+                raise Unavailable("join links cannot be checked now: no orchestrator answers", reason_code="join_waits")
+        return id in self._links
 
     async def _fetched(self, since: float, patience_s: float) -> None:
         """Waits for a fetch that has begun at or after ``since``, until one fails or the time is up."""
@@ -93,6 +106,7 @@ class PersonalKeys:
             self._problem = str(error)
             return
         self._people = {one.key_sha256: one for one in reply.people}
+        self._links = frozenset(reply.links)
         self._most_flops = max((one.flops for one in reply.people), default=0.0)
         self._fetched_at, self._problem, self.voting = begun, "", reply.voting
 
@@ -102,12 +116,17 @@ class PersonalKeys:
         limits, person = self._limits, caller.person
         if self._open[person] >= limits.person_requests_open:
             raise NoCapacity(f"a person can have {limits.person_requests_open} open requests: wait for one to end")
+        # Otherwise the keys from one leaked link could keep everybody else from chatting and voting.
+        if caller.unconfirmed and self._open_unconfirmed >= limits.http_requests // 2:
+            raise NoCapacity(f"unconfirmed people have {self._open_unconfirmed} open requests already: try again later")
         if not self._rates.take(person, asyncio.get_running_loop().time()):
             raise NoCapacity(
                 f"a person can send {limits.person_requests_per_minute} requests a minute: try again later"
             )
         self._open[person] += 1
+        self._open_unconfirmed += caller.unconfirmed
         try:
             yield
         finally:
             self._open[person] -= 1
+            self._open_unconfirmed -= caller.unconfirmed

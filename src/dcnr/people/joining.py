@@ -18,15 +18,6 @@ USES, DAYS = 50, 7.0
 DAYS_MOST = 36500.0
 DAY_S = 86400.0
 
-UNKNOWN_LINK = "this join link is unknown: check that it is complete"
-REVOKED_LINK = "this join link was revoked: ask for a new one"
-EXPIRED_LINK = "this join link has expired: ask for a new one"
-USED_UP_LINK = "this join link is used up: ask for a new one"
-COMMUNITY_FULL = f"the community is full: it has {PEOPLE_MOST:,} people"
-NAME_TAKEN = "this name is taken, or looks like one that is: choose another"
-NAME_INVALID = f"a name has up to {NAME_CHARACTERS} printable characters with a letter or digit, and no dash in front"
-UNCONFIRMED = "you have joined by a link, so you can review and vote only after a producer has confirmed you"
-
 _ID_DIGITS = 12
 _BLANKS = (0x20, 0x34F, 0x115F, 0x1160, 0x17B4, 0x17B5, 0x2800, 0xFFFC)
 _VARIATION_SELECTORS = (*range(0x180B, 0x1810), *range(0xFE00, 0xFE10), *range(0xE0100, 0xE01F0))
@@ -38,6 +29,10 @@ _LOOKALIKES = str.maketrans("авекмнорстухіјѕαβεζηικμνο�
 
 def link_id(secret_sha256: str) -> str:
     return secret_sha256[:_ID_DIGITS]
+
+
+def unknown_link() -> Refused:
+    return Refused("this join link is unknown: check that it is complete", reason_code="link_unknown")
 
 
 def _skeleton(name: str) -> str:
@@ -71,15 +66,15 @@ def admitting(directory: Directory, secret: str, unix_s: float) -> JoinLink:
     digest = key_sha256(secret)
     link = directory.links.get(link_id(digest))
     if link is None or link.secret_sha256 != digest:
-        raise Refused(UNKNOWN_LINK)
+        raise unknown_link()
     if link.revoked:
-        raise Refused(REVOKED_LINK)
+        raise Refused("this join link was revoked: ask for a new one", reason_code="link_revoked")
     if unix_s > link.until_unix_s:
-        raise Refused(EXPIRED_LINK)
+        raise Refused("this join link has expired: ask for a new one", reason_code="link_expired")
     if len(directory.joined_by(link.id)) >= link.uses:
-        raise Refused(USED_UP_LINK)
+        raise Refused("this join link is used up: ask for a new one", reason_code="link_used_up")
     if len(directory.people) >= PEOPLE_MOST:
-        raise Refused(COMMUNITY_FULL)
+        raise Refused(f"a network has at most {PEOPLE_MOST:,} people", reason_code="community_full")
     return link
 
 
@@ -89,13 +84,15 @@ def join(directory: Directory, secret: str, name: str, key: str, unix_s: float) 
         return None
     link, name = admitting(directory, secret, unix_s), " ".join(name.split())
     # A producer passes the name to commands, where a dash would make it an option.
-    if len(name) > NAME_CHARACTERS or not name.isprintable() or name.startswith("-"):
-        raise UsageError(NAME_INVALID)
-    skeleton = _skeleton(name)
+    is_plain = len(name) <= NAME_CHARACTERS and name.isprintable() and not name.startswith("-")
+    skeleton = _skeleton(name) if is_plain else ""
     if not any(map(str.isalnum, skeleton)):
-        raise UsageError(NAME_INVALID)
+        raise UsageError(
+            f"expected a name of up to {NAME_CHARACTERS} printable characters, with a letter or digit, and no dash in front",
+            reason_code="name_invalid",
+        )
     if skeleton == OWNER or any(_skeleton(one.name) == skeleton for one in directory.people.values()):
-        raise UsageError(NAME_TAKEN)
+        raise UsageError("this name is taken, or looks like one that is: choose another", reason_code="name_taken")
     added = directory.add(name, key_sha256(key), unix_s)
     return added and added | {"do": "join", "link": link.id}
 

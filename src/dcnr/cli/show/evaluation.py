@@ -131,7 +131,7 @@ def show_learned(net: Client, run: Run, network: str | None) -> None:
         return
     voters = False
     with suppress(DCNRError):  # Older orchestrators have no people.
-        voters = bool(net.people()) and net.named_release(CURRENT) is not None
+        voters = any(not one.unconfirmed for one in net.people()) and net.named_release(CURRENT) is not None
     where = f" --network {quote(network)}" if network else ""
     try:
         _compare(net, base, run.id, record)

@@ -193,7 +193,10 @@ class People:
     async def _confirmed(self, key: str) -> Person:
         """Authenticates a request that decides something, or that shows other people's submissions."""
         if (person := await self._person(key)).unconfirmed:
-            raise Refused(joining.UNCONFIRMED)
+            raise Refused(
+                "you have joined by a link, so you can review and vote only after a producer has confirmed you",
+                reason_code="unconfirmed",
+            )
         return person
 
     def _profile(self, person: Person) -> dict[str, Any]:

@@ -1,0 +1,69 @@
+"""The endpoints by which a person gets a key from a join link, and takes it to another device."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import secrets
+from typing import Any
+
+import segno
+from starlette.requests import Request
+from starlette.routing import Route
+
+from dcnr.completions.fields import Fields
+from dcnr.errors import NoCapacity, Refused, Unavailable
+from dcnr.gateway.contributions import JSON, key_of, people_of, route
+from dcnr.gateway.static_files import PUBLIC
+from dcnr.membership.rate_limit import TokenBuckets
+from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
+from dcnr.people.joining import link_id, unknown_link
+from dcnr.protocol import messages as m
+
+_REQUESTS_PER_S, _REQUESTS_AT_ONCE = 2.0, 300
+"""Rate limit of each link, which protects the orchestrator. A hall of 100 people needs two or three requests each."""
+_NONCE_CHARACTERS = 32
+"""Least length of a nonce: 128 bits in hex. Whoever has the link and guesses the nonce has the key."""
+_URL_CHARACTERS = 300
+"""Longest address in a QR code: a domain name with scheme and port."""
+
+
+def _new_key(secret: str, fields: Fields) -> str:
+    """Derives a personal key from the client's nonce, so that a retry after a lost response gets the same key at every gateway."""
+    nonce = fields.text("nonce") or secrets.token_hex(KEY_BYTES)
+    if len(nonce) < _NONCE_CHARACTERS:
+        raise fields.wrong("nonce", f"at least {_NONCE_CHARACTERS} random characters")
+    return KEY_PREFIX + hmac.digest(secret.encode(), nonce.encode(), "sha256")[:KEY_BYTES].hex()
+
+
+async def _device_link(request: Request, fields: Fields) -> dict[str, Any]:
+    """Returns the caller's personal link at the address ``url``, and the rows of its QR code, in which 1 is dark."""
+    if not key_of(request):
+        raise Refused("only a personal key has a link", reason_code="not_a_person")
+    url = fields.text("url")
+    if not url.startswith(("http://", "https://")) or len(url) > _URL_CHARACTERS:
+        raise fields.wrong("url", f"the gateway's address, of up to {_URL_CHARACTERS} characters")
+    link = f"{url.rstrip('/')}/#key={key_of(request)}"
+    code = await asyncio.to_thread(segno.make_qr, link)
+    return {"link": link, "qr_code": ["".join(map(str, row)) for row in code.matrix_iter()]}
+
+
+def routes() -> list[Route]:
+    rates = TokenBuckets(_REQUESTS_PER_S, _REQUESTS_AT_ONCE)
+
+    async def join(request: Request, fields: Fields) -> dict[str, Any]:
+        """Adds a person. Without a ``name``, it only checks the link, and returns a key if the ``nonce`` has joined before."""
+        people, secret = people_of(request), fields.text("secret")
+        link, key = link_id(key_sha256(secret)), _new_key(secret, fields)
+        message = m.JoinByLink(secret=secret, key=key, name=fields.text("name"), check_only=fields.get("name") is None)
+        if not await people.keys.knows_link(link):
+            raise unknown_link()
+        if not rates.take(link, asyncio.get_running_loop().time()):
+            raise NoCapacity("too many people use this link at once: try again later")
+        try:
+            reply = await people.calls.document(message)
+        except Unavailable as error:
+            raise Unavailable(str(error), reason_code="join_waits") from error
+        return reply | {"key": key if reply["name"] else ""}
+
+    return [route("join", join, post=JSON, name=PUBLIC), route("me/link", _device_link, post=JSON)]
