@@ -140,6 +140,194 @@ export const CATALOG = {
     en: "{name} has {size}, and at most {most} are possible: divide it.",
     de: "{name} ist {size} groß, möglich sind höchstens {most}. Teile die Datei auf.",
   },
+  "failure.no_model": {
+    en: "Your community has not chosen a model yet. Ask whoever runs it to set one up.",
+    de: "Deine Community hat noch kein Modell ausgewählt. Bitte die Verantwortlichen, eines einzurichten.",
+  },
+  "failure.no_trusted_machine": {
+    en:
+      "This needs one of the community's trusted machines, and none is ready. Try again later, or ask whoever runs " +
+      "your community to switch one on.",
+    de:
+      "Dafür ist ein vertrauenswürdiger Rechner nötig, und keiner ist bereit. Versuch es später noch einmal oder " +
+      "bitte die Verantwortlichen deiner Community, einen einzuschalten.",
+  },
+  "failure.failed_check": {
+    en: "The answer could not be confirmed by a second machine. Ask again.",
+    de: "Die Antwort konnte nicht von einem zweiten Rechner bestätigt werden. Frag noch einmal.",
+  },
+  "failure.check_not_found": {
+    en: "It is no longer known whether this answer was checked. Ask again if it matters.",
+    de: "Ob diese Antwort geprüft wurde, ist nicht mehr bekannt. Frag noch einmal, wenn es wichtig ist.",
+  },
+  "failure.model_changed": {
+    en: "The model has just been replaced. Ask again.",
+    de: "Das Modell wurde gerade ausgetauscht. Frag noch einmal.",
+  },
+  "failure.message_too_long": {
+    en: "The message is too long for this model. Shorten it, or send it in parts.",
+    de: "Die Nachricht ist zu lang für dieses Modell. Kürze sie oder schick sie in Teilen.",
+  },
+  "failure.too_many_requests": {
+    en: "You have sent too much at once. Close other tabs of this page, wait a minute, and try again.",
+    de:
+      "Du hast zu viel auf einmal gesendet. Schließe andere Tabs dieser Seite, warte eine Minute und versuch es " +
+      "noch einmal.",
+  },
+  "failure.wrong_address": {
+    en:
+      "The page does not work at this address. Open the link that you were given, or tell whoever runs your " +
+      "community.",
+    de:
+      "Unter dieser Adresse funktioniert die Seite nicht. Öffne den Link, den du bekommen hast, oder sag den " +
+      "Verantwortlichen deiner Community Bescheid.",
+  },
+  "failure.standby": {
+    en:
+      "This is a standby, which cannot do that without the community's main server. Try again later, or use your " +
+      "usual address.",
+    de:
+      "Das ist ein Ersatzserver, der das ohne den Hauptserver nicht kann. Versuch es später noch einmal oder nimm " +
+      "deine gewohnte Adresse.",
+  },
+  "failure.no_search": {
+    en:
+      "The documents cannot be searched right now. Try again in a few minutes. If it lasts, tell whoever runs your " +
+      "community.",
+    de:
+      "Die Dokumente lassen sich gerade nicht durchsuchen. Versuch es in ein paar Minuten noch einmal. Wenn es so " +
+      "bleibt, sag den Verantwortlichen deiner Community Bescheid.",
+  },
+  "failure.removed": {
+    en: "This has been removed or withdrawn meanwhile. Reload the page.",
+    de: "Das wurde inzwischen entfernt oder zurückgezogen. Lade die Seite neu.",
+  },
+  "failure.not_deleted": {
+    en:
+      "It is withdrawn, but its text could not be deleted yet. Try again. If it lasts, tell whoever runs your " +
+      "community.",
+    de:
+      "Der Beitrag ist zurückgezogen, aber sein Text konnte noch nicht gelöscht werden. Versuch es noch einmal. " +
+      "Wenn es so bleibt, sag den Verantwortlichen deiner Community Bescheid.",
+  },
+  "failure.not_rated": {
+    en: "This is the community's answer, which is not rated. Write a better one if it is wrong.",
+    de: "Das ist die Antwort der Community, sie wird nicht bewertet. Schreib eine bessere, wenn sie falsch ist.",
+  },
+  "failure.empty_question": {
+    en: "The question is empty. Type one first.",
+    de: "Die Frage ist leer. Gib zuerst eine ein.",
+  },
+  "failure.question_too_long": {
+    en: "This question is too long to be submitted. Ask it again in fewer words.",
+    de: "Diese Frage ist zu lang zum Einreichen. Stell sie noch einmal kürzer.",
+  },
+  "failure.wrong_citation": {
+    en: "The answer cites a passage that it does not have. Correct the number in square brackets.",
+    de: "Die Antwort zitiert eine Textstelle, die es nicht gibt. Korrigiere die Nummer in den eckigen Klammern.",
+  },
+  "failure.no_new_answer": {
+    en: "The answer is empty, or the same as the model's. Write your own.",
+    de: "Die Antwort ist leer oder dieselbe wie die des Modells. Schreib eine eigene.",
+  },
+  "failure.example_too_long": {
+    en: "An example is too long. Shorten its question or its answer.",
+    de: "Ein Beispiel ist zu lang. Kürze die Frage oder die Antwort.",
+  },
+  "failure.no_examples": {
+    en: "No example was found. Check that the file has questions with good answers.",
+    de: "Es wurde kein Beispiel gefunden. Prüfe, ob die Datei Fragen mit guten Antworten enthält.",
+  },
+  "failure.too_many_examples": {
+    en: "These are too many examples at once. Divide them among several files.",
+    de: "Das sind zu viele Beispiele auf einmal. Verteile sie auf mehrere Dateien.",
+  },
+  "failure.examples_format": {
+    en:
+      "The examples in this file could not be read. Save it as CSV (UTF-8), with the names Question and Answer in " +
+      "the first row.",
+    de:
+      "Die Beispiele in dieser Datei ließen sich nicht lesen. Speichere sie als CSV (UTF-8), mit „Question“ und " +
+      "„Answer“ in der ersten Zeile.",
+  },
+  "failure.daily_quota": {
+    en: "This is more than you can submit in one day. Submit less, or try again tomorrow.",
+    de: "Das ist mehr, als du an einem Tag einreichen kannst. Reiche weniger ein oder versuch es morgen wieder.",
+  },
+  "failure.duplicate_document": {
+    en: "The community has this file already, perhaps under another name. You need not upload it again.",
+    de:
+      "Die Community hat diese Datei schon, vielleicht unter anderem Namen. Du musst sie nicht noch einmal " +
+      "hochladen.",
+  },
+  "failure.file_format": {
+    en: "This kind of file cannot be read. Save it as PDF, DOCX or text, and upload that.",
+    de: "Diese Art von Datei lässt sich nicht lesen. Speichere sie als PDF, DOCX oder Text und lade sie dann hoch.",
+  },
+  "failure.file_unreadable": {
+    en: "This file could not be read: it is damaged or too complex. Save it again, in another format or in parts.",
+    de:
+      "Diese Datei ließ sich nicht lesen: Sie ist beschädigt oder zu komplex. Speichere sie neu, in einem anderen " +
+      "Format oder in Teilen.",
+  },
+  "failure.file_encrypted": {
+    en: "This file has a password or an old format. Save it again in a current format, without a password.",
+    de: "Diese Datei hat ein Passwort oder ein altes Format. Speichere sie ohne Passwort in einem aktuellen Format.",
+  },
+  "failure.file_encoding": {
+    en: "The characters in this file could not be read. Save it again as UTF-8, or as PDF.",
+    de: "Die Zeichen in dieser Datei ließen sich nicht lesen. Speichere sie neu als UTF-8 oder als PDF.",
+  },
+  "failure.file_without_text": {
+    en: "This file has no text. If it is a scan or a photo, run text recognition (OCR) on it first.",
+    de:
+      "Diese Datei enthält keinen Text. Wenn es ein Scan oder Foto ist, lass zuerst eine Texterkennung (OCR) " +
+      "darüberlaufen.",
+  },
+  "failure.not_installed": {
+    en: "The server is not set up for this. Send the technical details to whoever runs your community.",
+    de:
+      "Dafür ist der Server nicht eingerichtet. Schick die technischen Details an die Verantwortlichen deiner " +
+      "Community.",
+  },
+  "failure.own_submission": {
+    en: "You cannot review what you have submitted yourself. Leave it to the others.",
+    de: "Eigene Beiträge kannst du nicht prüfen. Überlass das den anderen.",
+  },
+  "failure.review_final": {
+    en: "This review can no longer be undone. If it was a mistake, tell whoever runs your community.",
+    de:
+      "Diese Prüfung lässt sich nicht mehr rückgängig machen. Wenn sie ein Versehen war, sag den Verantwortlichen " +
+      "deiner Community Bescheid.",
+  },
+  "failure.vote_closed": {
+    en: "This vote has ended. Reload the page to see its result.",
+    de: "Diese Abstimmung ist beendet. Lade die Seite neu, um das Ergebnis zu sehen.",
+  },
+  "failure.not_in_electorate": {
+    en: "Only those who could vote when this vote was opened can take part. Wait for the next one.",
+    de: "Mitmachen kann nur, wer schon zu Beginn dieser Abstimmung stimmberechtigt war. Warte auf die nächste.",
+  },
+  "failure.no_ballots_left": {
+    en: "You have cast all of your ballots. Come back later for the result.",
+    de: "Du hast alle deine Stimmen abgegeben. Schau später nach dem Ergebnis.",
+  },
+  "failure.question_used": {
+    en: "You have voted on this question: ask another one.",
+    de: "Über diese Frage hast du schon abgestimmt. Stell eine andere.",
+  },
+  "failure.no_test_question": {
+    en: "There is no test question left for you: ask one of your own.",
+    de: "Es gibt keine Testfrage mehr für dich. Stell eine eigene.",
+  },
+  "failure.pair_forgotten": {
+    en: "These two answers have expired, so your pick was not counted. Ask again.",
+    de: "Diese beiden Antworten sind abgelaufen, deine Wahl wurde deshalb nicht gezählt. Frag noch einmal.",
+  },
+  "failure.ballot_final": {
+    en: "Your first pick has been counted, and cannot be changed. Go on with another question.",
+    de: "Deine erste Wahl wurde schon gezählt und lässt sich nicht ändern. Mach mit einer anderen Frage weiter.",
+  },
 
   "page.live": { en: "Live", de: "Verbunden" },
   "page.not_connected": { en: "Not connected", de: "Getrennt" },
@@ -318,6 +506,74 @@ export const CATALOG = {
   "settings.think": { en: "Think first (slower)", de: "Erst nachdenken (langsamer)" },
 
   "releases.current": { en: "current", de: "aktuell" },
+  "releases.from_scratch": { en: "none, it was trained from scratch", de: "keines, es wurde von Grund auf trainiert" },
+  "releases.from_folder": { en: "imported from a folder", de: "aus einem Ordner importiert" },
+  "releases.not_recorded": { en: "not recorded", de: "nicht erfasst" },
+  "releases.no_audits": { en: "none without a community", de: "keine ohne Community" },
+  "releases.dataset": { en: "Dataset version", de: "Datensatz" },
+  "releases.authors": { en: "Examples by", de: "Beispiele von" },
+  "releases.reviewers": { en: "Reviewed by", de: "Geprüft von" },
+  "releases.volunteers": { en: "Machines lent by", de: "Rechner von" },
+  "releases.audits": { en: "Audits", de: "Kontrollen" },
+  "releases.loss": { en: "Validation loss", de: "Fehler auf Testdaten" },
+  "releases.not_measured": { en: "not measured", de: "nicht gemessen" },
+  "releases.added": { en: "Added", de: "Hinzugefügt" },
+  "releases.base": { en: "Base model", de: "Basismodell" },
+  "releases.license": { en: "License", de: "Lizenz" },
+  "releases.unknown": { en: "not known", de: "unbekannt" },
+  "releases.data": { en: "Data", de: "Daten" },
+  "releases.training": { en: "Training", de: "Training" },
+  "releases.precision": { en: "Base precision in training", de: "Genauigkeit der Basis im Training" },
+  "releases.vote": { en: "Vote", de: "Abstimmung" },
+  "releases.id": { en: "Id", de: "Kennung" },
+  "releases.recipe": { en: "Recipe", de: "Trainingsrezept" },
+  "releases.all": { en: "← All releases", de: "← Alle Versionen" },
+  "releases.name": { en: "Name", de: "Name" },
+  "releases.size": { en: "Size", de: "Größe" },
+  "releases.origin": { en: "From", de: "Herkunft" },
+  "releases.none": { en: "No release has been promoted yet.", de: "Es wurde noch keine Version freigegeben." },
+  "releases.revision": { en: "{hub}, revision {revision}", de: "{hub}, Revision {revision}" },
+  "releases.base_from": { en: "{base}, from {source}", de: "{base}, aus {source}" },
+  "releases.unnamed_people": {
+    en: { one: "{count} unnamed person", other: "{count} unnamed people" },
+    de: { one: "{count} ungenannten Person", other: "{count} ungenannten Personen" },
+  },
+  "releases.unnamed_machines": {
+    en: { one: "{count} unnamed machine", other: "{count} unnamed machines" },
+    de: { one: "{count} ungenannter Rechner", other: "{count} ungenannte Rechner" },
+  },
+  "releases.handle": { en: "handle {handle}", de: "Kennung {handle}" },
+  "releases.loss_at": { en: "{loss} at step {step}", de: "{loss} bei Schritt {step}" },
+  "releases.audited": {
+    en:
+      "{audited_steps} of {steps} steps that machines took were checked by other machines; machines caught with " +
+      "wrong results: {quarantines}",
+    de:
+      "{audited_steps} von {steps} Schritten wurden von anderen Rechnern nachgerechnet; Rechner mit falschen " +
+      "Ergebnissen: {quarantines}",
+  },
+  "releases.vote_result": {
+    en: "Number {vote}: {outcome}. {voters} of {electorate} people voted.",
+    de: "Nummer {vote}: {outcome}. Beteiligung: {voters} von {electorate}.",
+  },
+  "releases.vote_share": {
+    en: "That is a share of {share} (likely {low} to {high}).",
+    de: "Das ist ein Anteil von {share} (wahrscheinlich {low} bis {high}).",
+  },
+  "releases.examples": {
+    en: { one: "{count} training example", other: "{count} training examples" },
+    de: { one: "{count} Trainingsbeispiel", other: "{count} Trainingsbeispiele" },
+  },
+  "releases.steps": {
+    en: { one: "{count} step", other: "{count} steps" },
+    de: { one: "{count} Schritt", other: "{count} Schritte" },
+  },
+  "releases.none_for_operators": {
+    en: "A release is a model's weights under a name. There is none yet: {command} makes one.",
+    de:
+      "Eine Version besteht aus den Gewichten eines Modells und einem Namen. Es gibt noch keine: {command} " +
+      "erstellt eine.",
+  },
 
   "check.pending": {
     en: "<b>Not checked yet.</b> An untrusted machine has computed this answer.",

@@ -19,10 +19,10 @@ export const isGenerated = ({ type }) => !["declined", "correction"].includes(ty
 const Text = ({ label, tone = "", children }) =>
   html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
 
-const Setting = ({ community, today, instructions }) => html`
-  <${Text} label=${t("example.setting")}>
-    ${[community && t("example.community", { community }), t("example.date", { today }), instructions].filter(Boolean).join("\n")}
-  <//>`;
+function Setting({ community, today, instructions }) {
+  const lines = [community && t("example.community", { community }), t("example.date", { today }), instructions];
+  return html`<${Text} label=${t("example.setting")}>${lines.filter(Boolean).join("\n")}<//>`;
+}
 
 // An example as plain text, which is what the model is trained on.
 export const Example = ({ example }) =>
@@ -84,7 +84,7 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
       <${Failure} error=${error} />
       <div class="row end">
         <button class="quiet" onClick=${cancel}>${t("common.cancel")}</button>
-        <button disabled=${busy || !ready} onClick=${submit}>${busy ? t("share.submitting") : t("share.submit")}</button>
+        <button disabled=${busy || !ready} onClick=${submit}>${t(busy ? "share.submitting" : "share.submit")}</button>
       </div>
     </dialog>`;
 }
@@ -133,7 +133,8 @@ export function Correction({ me, draft, example, initial = example.rejected, may
         canBeServed &&
         html`
           <label class="check">
-            <input type="checkbox" checked=${isPublic} onChange=${() => setPublic(!isPublic)} /> ${t("share.make_public")}
+            <input type="checkbox" checked=${isPublic} onChange=${() => setPublic(!isPublic)} />
+            ${t("share.make_public")}
           </label>`
       }
       ${children}

@@ -135,7 +135,11 @@ function Queue({ me }) {
             <${Verdicts} verdicts=${verdicts} busy=${busy} />`
           : html`
             <${Empty}>${whyEmpty(queue, needed)}<//>
-            ${queue && needed > 0 && html`<button class="quiet start" onClick=${() => act(judge)}>${t("review.again")}</button>`}`
+            ${
+              queue &&
+              needed > 0 &&
+              html`<button class="quiet start" onClick=${() => act(judge)}>${t("review.again")}</button>`
+            }`
       }
       <${Failure} error=${error} />
       ${
@@ -174,7 +178,10 @@ function ToCorrect({ me }) {
           <${Submission}
             key=${one.id}
             one=${one}
-            actions=${one.example && html`<button class="quiet" onClick=${() => setEditing(one)}>${t("review.correct")}</button>`}
+            actions=${
+              one.example &&
+              html`<button class="quiet" onClick=${() => setEditing(one)}>${t("review.correct")}</button>`
+            }
           />`,
       )}
       ${end}

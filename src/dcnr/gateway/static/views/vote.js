@@ -14,14 +14,14 @@ import { number } from "../words.js";
 import { QueuePlace } from "./serving.js";
 
 const PICKS = { a: t("vote.a"), tie: t("vote.tie"), b: t("vote.b") };
-const OUTCOMES = {
+export const OUTCOMES = {
   open: ["starting", t("tally.open")],
   won: ["finished", t("tally.won")],
   lost: ["failed", t("tally.lost")],
   closed: ["stopped", t("tally.closed")],
 };
 const COLUMNS = [t("ballots.receipt"), t("ballots.voter"), t("ballots.pick"), t("ballots.candidate")];
-const percent = (share) => `${number(Math.round(1000 * share) / 10)}\u00a0%`;
+export const percent = (share) => `${number(Math.round(1000 * share) / 10)}\u00a0%`;
 
 // The picks that this browser has cast in a vote, by receipt. They are compared with what the orchestrators publish.
 const picksItem = (me, tally) => `dcnr-ballots/${me.person}/${tally.vote}/${tally.opened_unix_s}`;
