@@ -247,7 +247,9 @@ class Answers:
         replica, check = response.replica, response.check
         del completion.given[response.request.given :]
         completion.finish = ""
-        error = Unavailable(f"the response of an untrusted replica was {check.result}: {check.reason}")
+        error = Unavailable(
+            f"the response of an untrusted replica was {check.result}: {check.reason}", reason_code="failed_check"
+        )
         self._record_failure(replica, completion, error, response.asked_at)
         if check.result == WRONG:
             completion.rejection = None
@@ -308,7 +310,10 @@ class Answers:
                 if chunk is None:
                     raise Unavailable(f"PNode {replica.peer[:12]} has ended the response too early")
                 if self._replicas.excludes(replica):
-                    raise Unavailable(f"the results of the replica at PNode {replica.peer[:12]} were wrong")
+                    raise Unavailable(
+                        f"the results of the replica at PNode {replica.peer[:12]} were wrong",
+                        reason_code="failed_check",
+                    )
                 accepted = len(response.tokens)
                 try:
                     if replica.audited and chunk.tokens:
@@ -334,7 +339,8 @@ class Answers:
         while True:
             if (await self._replicas.model()).tokenizer != completion.tokenizer:
                 raise Unavailable(
-                    f"{self._target!r} has become a model for which these tokens mean another text: ask again"
+                    f"{self._target!r} has become a model for which these tokens mean another text: ask again",
+                    reason_code="model_changed",
                 )
             now = loop.time()
             self._router.retain(self._replicas.ready)
@@ -347,7 +353,8 @@ class Answers:
                     raise rejection.error
             elif known and not allowed:  # The orchestrator adds a trusted replica by itself, if it can.
                 raise Unavailable(
-                    f"only untrusted PNodes serve {self._target!r} now, and {self._obstacle(known[0], completion)}"
+                    f"only untrusted PNodes serve {self._target!r} now, and {self._obstacle(known[0], completion)}",
+                    reason_code="no_trusted_machine",
                 )
             if 0 < max(map(completion.room, allowed), default=0) < least:
                 if not completion.given:
@@ -372,7 +379,7 @@ class Answers:
             left_s = max(completion.heard_at, self._replicas.moved_at) + self._patience_s(completion, allowed) - now
             if left_s <= 0:
                 why = self._replicas.last_reason or completion.lost or "the PNodes do not finish loading the model"
-                raise Unavailable(f"no replica serves {self._target!r}: {why}")
+                raise Unavailable(f"no replica serves {self._target!r}: {why}", reason_code="no_machine")
             await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
 
     def _patience_s(self, completion: _Completion, allowed: Sequence[m.Replica]) -> float:

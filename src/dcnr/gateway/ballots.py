@@ -228,7 +228,9 @@ def routes() -> list[Route]:
     async def draw(request: Request, fields: Fields) -> Response:
         question = fields.text("question").strip()
         if not question and not fields.flag("held_out"):
-            raise UsageError('expected a question, or "held_out": true', argument="question")
+            raise UsageError(
+                'expected a question, or "held_out": true', argument="question", reason_code="empty_question"
+            )
         message = m.PrepareBallot(key=key_of(request), question=question and question_sha256(question))
         prepared = await people_of(request).calls.expect(message, m.BallotPrepared)
         messages = [{"role": "user", "content": question}] if question else json.loads(prepared.prompt)
@@ -286,7 +288,10 @@ def routes() -> list[Route]:
         if (pick := fields.text("pick")) not in (*SIDES, TIE):
             raise fields.wrong("pick", "a, b or tie")
         if (ballot := pairs.get(caller_of(request).person, {}).get(fields.text("receipt"))) is None:
-            raise Refused("this gateway does not know these answers any more, as after a restart: ask again")
+            raise Refused(
+                "this gateway does not know these answers any more, as after a restart: ask again",
+                reason_code="pair_forgotten",
+            )
         return _for(request, await people_of(request).calls.document(replace(ballot, key=key_of(request), pick=pick)))
 
     return [route("vote", tally), route("vote/pair", draw, post=JSON), route("vote/ballot", cast, post=JSON)]

@@ -33,7 +33,9 @@ def check_entry(id: str, checks: Collection[Check]) -> dict[str, str]:
 async def _retrieve(request: Request) -> Response:
     gateway, id = gateway_of(request), request.path_params["id"]
     if (checks := gateway.checks.get((gateway.person, id))) is None:
-        raise UnknownName("this gateway knows no check of such a response of yours, as after a restart")
+        raise UnknownName(
+            "this gateway knows no check of such a response of yours, as after a restart", reason_code="check_not_found"
+        )
     return JSONResponse(check_entry(id, checks), headers={"Cache-Control": "no-store"})
 
 

@@ -53,7 +53,10 @@ def route(path: str, handler: Handler, *, post: str = "", name: str | None = Non
 
     async def endpoint(request: Request) -> Response:
         if not request.state.same_origin:
-            raise Refused("only the gateway's own pages may send this request. Behind a proxy, give it --public-url")
+            raise Refused(
+                "only the gateway's own pages may send this request. Behind a proxy, give it --public-url",
+                reason_code="wrong_address",
+            )
         if post and request.headers.get("content-type", "").partition(";")[0].strip().lower() != post:
             raise Refused(f"expected Content-Type: {post}")
         if post == JSON:
@@ -116,10 +119,15 @@ async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
             example.check_citations()
             examples.append(example)
         except InvalidData as error:
-            raise InvalidData(f"example {number}: {error}" if len(given) > 1 else str(error)) from error
+            raise InvalidData(
+                f"example {number}: {error}" if len(given) > 1 else str(error), reason_code=error.reason_code
+            ) from error
     texts = tuple(one.to_bytes() for one in await people_of(request).corrections.without_ratings(examples))
     if not texts:
-        raise InvalidData("this is the community's answer, which is not rated: write a better one if it is wrong")
+        raise InvalidData(
+            "this is the community's answer, which is not rated: write a better one if it is wrong",
+            reason_code="not_rated",
+        )
     check_batch(len(texts), sum(map(len, texts)))
     return await people_of(request).calls.document(m.SubmitExamples(key=key_of(request), examples=texts))
 

@@ -45,7 +45,7 @@ def routes(read: ReadDocument) -> tuple[Route, ...]:
         asked = m.ReadDocuments(ids=(request.query_params.get("id", "")[:100],))
         (data,) = (await people_of(request).calls.expect(asked, m.DocumentTexts)).texts
         if not data:
-            raise UnknownName("this document has been removed")
+            raise UnknownName("this document has been removed", reason_code="removed")
         document = DocumentText.from_bytes(data).to_json()
         if not key_of(request):
             return document | {"addressing": await addressing_in(document)}

@@ -115,13 +115,17 @@ class PersonalKeys:
         """Counts a request as open during the block. Raises :class:`NoCapacity` beyond the person's limits."""
         limits, person = self._limits, caller.person
         if self._open[person] >= limits.person_requests_open:
-            raise NoCapacity(f"a person can have {limits.person_requests_open} open requests: wait for one to end")
+            raise NoCapacity(
+                f"a person can have {limits.person_requests_open} open requests: wait for one to end",
+                reason_code="too_many_requests",
+            )
         # Otherwise the keys from one leaked link could keep everybody else from chatting and voting.
         if caller.unconfirmed and self._open_unconfirmed >= limits.http_requests // 2:
             raise NoCapacity(f"unconfirmed people have {self._open_unconfirmed} open requests already: try again later")
         if not self._rates.take(person, asyncio.get_running_loop().time()):
             raise NoCapacity(
-                f"a person can send {limits.person_requests_per_minute} requests a minute: try again later"
+                f"a person can send {limits.person_requests_per_minute} requests a minute: try again later",
+                reason_code="too_many_requests",
             )
         self._open[person] += 1
         self._open_unconfirmed += caller.unconfirmed

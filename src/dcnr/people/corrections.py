@@ -20,7 +20,10 @@ def unanswered(question: str) -> RatedExample:
     """Returns the submission for an unanswered question. Raises :class:`InvalidData`."""
     question = " ".join(question.split())
     if not 0 < len(question) <= QUESTION_CHARACTERS:
-        raise InvalidData(f"expected a question of 1 to {QUESTION_CHARACTERS} characters, found {len(question):,}")
+        raise InvalidData(
+            f"expected a question of 1 to {QUESTION_CHARACTERS} characters, found {len(question):,}",
+            reason_code="question_too_long",
+        )
     return RatedExample.from_json({"prompt": [{"role": "user", "content": question}], "rejected": _NO_ANSWER})
 
 

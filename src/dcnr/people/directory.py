@@ -121,7 +121,10 @@ class Directory(LogState):
     def authenticate(self, key: str, *, community: bool) -> Person:
         """Returns the person with this key; '' = the owner. Raises :class:`NotAdmitted`, and :class:`Refused` if there is no owner."""
         if not key and community:
-            raise Refused("in a community, this needs a personal key: `dcnr people add NAME` prints one")
+            raise Refused(
+                "in a community, this needs a personal key: `dcnr people add NAME` prints one",
+                reason_code="not_a_person",
+            )
         if not key:
             return self.owner
         if (person := self.by_key(key)) is None:

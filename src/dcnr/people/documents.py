@@ -114,7 +114,8 @@ def check_size(size_bytes: int) -> None:
     """Raises :class:`InvalidData` unless a serialized document of this size can be stored."""
     if size_bytes > DOCUMENT_BYTES:
         raise InvalidData(
-            f"a document has at most {DOCUMENT_BYTES >> 20} MiB of text, found {size_bytes / 2**20:.1f}: divide it"
+            f"a document has at most {DOCUMENT_BYTES >> 20} MiB of text, found {size_bytes / 2**20:.1f}: divide it",
+            reason_code="too_large",
         )
 
 

@@ -79,7 +79,10 @@ class RatedExample:
         """Raises :class:`InvalidData` if the good answer cites a passage that it does not have. A year in brackets is no citation."""
         count = len(self.passages)
         if count and (wrong := [number for number in _cited(self.chosen) if len(number) == 1 and int(number) > count]):
-            raise InvalidData(f"the answer cites [{wrong[0]}], but its last passage is [{count}]: correct the number")
+            raise InvalidData(
+                f"the answer cites [{wrong[0]}], but its last passage is [{count}]: correct the number",
+                reason_code="wrong_citation",
+            )
 
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
         """Returns the example with its setting and its passages in the prompt, as in serving. Passages that are not ``known`` are left
@@ -143,7 +146,10 @@ class RatedExample:
             raise InvalidData("only the first message can be a system prompt")
         chosen, rejected = (_text(value.get(name, "")).strip() for name in ("chosen", "rejected"))
         if chosen == rejected:
-            raise InvalidData("the better answer is the same as the model's" if chosen else "the answer is empty")
+            raise InvalidData(
+                "the better answer is the same as the model's" if chosen else "the answer is empty",
+                reason_code="no_new_answer",
+            )
         if (corrects := _text(value.get("corrects") or "")) and not (chosen and is_sha256(corrects)):
             raise InvalidData("expected the id of a submission in corrects, together with a good answer")
         passages = _passages(value.get("passages") or [])
@@ -162,7 +168,10 @@ class RatedExample:
         except UnicodeEncodeError as error:
             raise InvalidData("expected text without lone surrogates (halves of characters)") from error
         if size > EXAMPLE_BYTES:
-            raise InvalidData(f"an example has at most {EXAMPLE_BYTES:,} bytes, found {size:,}: shorten it")
+            raise InvalidData(
+                f"an example has at most {EXAMPLE_BYTES:,} bytes, found {size:,}: shorten it",
+                reason_code="example_too_long",
+            )
         return example
 
 
@@ -224,10 +233,11 @@ def _text(value: Any) -> str:
 def check_batch(count: int, size_bytes: int = 0) -> None:
     """Raises :class:`InvalidData` unless so many examples of this total size can be submitted at once."""
     if not count:
-        raise InvalidData("found no example")
+        raise InvalidData("found no example", reason_code="no_examples")
     if count > BATCH_EXAMPLES or size_bytes > BATCH_BYTES:
         raise InvalidData(
-            f"at most {BATCH_EXAMPLES:,} examples and {BATCH_BYTES >> 20} MiB can be submitted at once: divide them"
+            f"at most {BATCH_EXAMPLES:,} examples and {BATCH_BYTES >> 20} MiB can be submitted at once: divide them",
+            reason_code="too_many_examples",
         )
 
 

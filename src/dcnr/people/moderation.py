@@ -21,7 +21,10 @@ _OUTCOMES = {"remove": REMOVED, "reopen": PENDING, "delete": WITHDRAWN}
 def checked_reason(reason: str) -> str:
     """Returns a reason on one line. Raises :class:`UsageError` if it is too long."""
     if len(reason) > REASON_CHARACTERS:
-        raise UsageError(f"a reason has at most {REASON_CHARACTERS} characters, found {len(reason):,}: shorten it")
+        raise UsageError(
+            f"a reason has at most {REASON_CHARACTERS} characters, found {len(reason):,}: shorten it",
+            reason_code="too_large",
+        )
     return " ".join(reason.split())
 
 
@@ -38,7 +41,9 @@ def check_new(state: Submissions, source_sha256: str) -> None:
     """Raises :class:`Refused` if an uploaded file is an approved document already. The copy would outlast that document's next edition."""
     for one in state.documents.values():
         if one.document and one.document["source_sha256"] == source_sha256:
-            raise Refused(f"the community has this file already, as {one.document['name']}")
+            raise Refused(
+                f"the community has this file already, as {one.document['name']}", reason_code="duplicate_document"
+            )
 
 
 def add_document(state: Submissions, id: str, author: str, document: Mapping[str, Any], who: Entry) -> Entry | None:
@@ -55,7 +60,7 @@ def add_document(state: Submissions, id: str, author: str, document: Mapping[str
 def change_details(state: Submissions, id: str, details: Entry, who: Entry) -> Entry | None:
     """Logs new values for fields of a document's :class:`~.editions.Details`. Raises :class:`UnknownName`."""
     if id not in state.details or id in state.withdrawn:
-        raise UnknownName("there is no such document: it may have been replaced or removed")
+        raise UnknownName("there is no such document: it may have been replaced or removed", reason_code="removed")
     if all(getattr(state.details[id], name) == value for name, value in details.items()):
         return None
     return who | details | {"do": "details", "id": id}
@@ -65,7 +70,10 @@ def undo(state: Submissions, person: str, id: str, unix_s: float) -> Entry | Non
     """Takes back a person's review. The submission is then decided by the other reviews, or waits again."""
     submission = find(state, id)
     if submission.status in (REMOVED, WITHDRAWN):
-        raise Refused(f"the submission has been {submission.status} since, so its review cannot be undone")
+        raise Refused(
+            f"the submission has been {submission.status} since, so its review cannot be undone",
+            reason_code="review_final",
+        )
     if person not in submission.reviews:
         return None
     return {"do": "undo", "person": person, "id": submission.id, "unix_s": unix_s}
@@ -79,7 +87,9 @@ def moderate(submission: Submission, action: str, who: Entry) -> Entry | None:
     if submission.status == _OUTCOMES[action]:
         return None
     if submission.status == WITHDRAWN:
-        raise Refused(f"submission {submission.number} was withdrawn or deleted, and its text is gone")
+        raise Refused(
+            f"submission {submission.number} was withdrawn or deleted, and its text is gone", reason_code="removed"
+        )
     if action == "reopen" and not submission.author:
         raise Refused("a document that a producer has added has no review: remove it instead")
     return who | {"do": action, "id": submission.id}

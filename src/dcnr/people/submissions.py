@@ -228,9 +228,9 @@ class Submissions(LogState):
     def review(self, person: str, id: str, approve: bool, reason: str = "", unix_s: float = 0.0) -> Entry | None:
         """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
         if (submission := self.by_id.get(id)) is None:
-            raise UnknownName("there is no such submission")
+            raise UnknownName("there is no such submission", reason_code="removed")
         if submission.author == person:
-            raise Refused("nobody reviews their own submission")
+            raise Refused("nobody reviews their own submission", reason_code="own_submission")
         entry = {"do": "review", "person": person, "id": id, "approve": approve, "unix_s": unix_s}
         if reason and not approve:
             entry["reason"] = reason
@@ -239,7 +239,7 @@ class Submissions(LogState):
     def own(self, person: str, ids: Sequence[str]) -> None:
         """Raises :class:`UnknownName` unless the person is the author of all these submissions."""
         if any(id not in self.by_id or self.by_id[id].author != person for id in ids):
-            raise UnknownName("you have no such submission")
+            raise UnknownName("you have no such submission", reason_code="removed")
 
     def withdraw(self, ids: Iterable[str]) -> Entry | None:
         new = [id for id in ids if id not in self.withdrawn]

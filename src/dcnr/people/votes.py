@@ -77,17 +77,18 @@ class Vote:
     def left_for(self, person: str) -> int:
         return self.quota - len(self.questions.get(person, ())) if person in self.electorate else 0
 
-    def obstacle(self, person: str, question: str = "") -> str:
-        """Why a person cannot cast a ballot on this question; '' = it would count."""
+    def obstacle(self, person: str, question: str = "") -> Refused | None:
+        """Why a person cannot cast a ballot on this question; ``None`` = it would count."""
         if self.outcome != OPEN:
-            return "this vote has ended"
+            return Refused("this vote has ended", reason_code="vote_closed")
         if person not in self.electorate:
-            return "only the people who had been added when this vote was opened can take part"
+            message = "only the people who had been added when this vote was opened can take part"
+            return Refused(message, reason_code="not_in_electorate")
         if not self.left_for(person):
-            return f"you have cast all of your {self.quota} ballots"
+            return Refused(f"you have cast all of your {self.quota} ballots", reason_code="no_ballots_left")
         if question in self.questions.get(person, ()):
-            return "you have voted on this question: ask another one"
-        return ""
+            return Refused("you have voted on this question: ask another one", reason_code="question_used")
+        return None
 
     def count(self, ballot: Ballot) -> None:
         """Counts a ballot if it is valid, and ends the vote if that decides it."""
@@ -212,11 +213,13 @@ class Votes(LogState):
         if vote.ballots.get(ballot.id) == ballot:
             return None
         if ballot.id in vote.ballots:
-            raise Refused("this ballot has been counted with another pick, which cannot be changed")
+            raise Refused(
+                "this ballot has been counted with another pick, which cannot be changed", reason_code="ballot_final"
+            )
         if ballot.pick not in (*SIDES, TIE) or ballot.candidate not in SIDES:
             raise UsageError(f"expected a ballot that picks a, b or tie, found {ballot.pick[:20]!r}")
         if obstacle := vote.obstacle(ballot.person, ballot.question):
-            raise Refused(obstacle)
+            raise obstacle
         return {"do": "ballot", "vote": vote.number, "ballot": asdict(ballot)}
 
     def close(self) -> Entry | None:

@@ -137,7 +137,7 @@ class Library:
 
     def _check_found(self, found: Sequence[Source]) -> None:
         if self.problem and self.count and not found:
-            raise Unavailable(self.problem)
+            raise Unavailable(self.problem, reason_code="no_search")
 
     async def passages(self, ids: Iterable[str]) -> dict[str, Source]:
         """Returns those of the passages that an approved document has, by their ids."""
@@ -224,7 +224,9 @@ class Library:
             return await self._threads.run(run) if self._approved else None
         except CorruptObject as error:
             if not retry:
-                raise Unavailable(self.problem or "the search index is being rebuilt: try again later") from error
+                raise Unavailable(
+                    self.problem or "the search index is being rebuilt: try again later", reason_code="no_search"
+                ) from error
             self._damaged, self._complete = True, False
             await self.refresh()
             return await self._read(query, retry=False)

@@ -302,7 +302,8 @@ class TextModels:
             await self._forget(name, answers)
             if name == CURRENT and isinstance(error, UnknownName):
                 raise UnknownName(
-                    "no release is promoted: name a model, or promote one with `dcnr model promote`"
+                    "no release is promoted: name a model, or promote one with `dcnr model promote`",
+                    reason_code="no_model",
                 ) from error
             raise
         if model is None:

@@ -26,10 +26,11 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
     extension = PurePosixPath(name).suffix.lower()
     if extension not in _EXTENSIONS or is_compressed(content):
         raise InvalidData(
-            f"{name[:100]}: expected an uncompressed CSV, TSV or JSON Lines file. Save a spreadsheet as CSV"
+            f"{name[:100]}: expected an uncompressed CSV, TSV or JSON Lines file. Save a spreadsheet as CSV",
+            reason_code="examples_format",
         )
     if not content.strip():
-        raise InvalidData(f"{name[:100]} is empty")
+        raise InvalidData(f"{name[:100]} is empty", reason_code="no_examples")
     examples: list[RatedExample] = []
     notes: dict[str, str] = {}
     size_bytes = unanswered = masked = 0
@@ -51,13 +52,16 @@ def read_upload(name: str, content: bytes) -> tuple[list[RatedExample], dict[str
                     try:
                         examples.append(RatedExample.from_json({"prompt": prompt, "chosen": answer["content"]}))
                     except InvalidData as error:
-                        raise InvalidData(f"{conversation.where}: {error}") from error
+                        raise InvalidData(f"{conversation.where}: {error}", reason_code=error.reason_code) from error
                     size_bytes += len(examples[-1].to_bytes())
                     check_batch(len(examples), size_bytes)
         except (InvalidData, UsageError) as error:
-            raise InvalidData(_OPTIONS.sub(f". {_ADVICE}", str(error)[:2000]).replace(str(path), name[:100])) from error
+            message = _OPTIONS.sub(f". {_ADVICE}", str(error)[:2000]).replace(str(path), name[:100])
+            raise InvalidData(message, reason_code=error.reason_code or "examples_format") from error
     if masked and not examples:
-        raise InvalidData(f"{name[:100]}: every example has an answer that is marked as bad or as context")
+        raise InvalidData(
+            f"{name[:100]}: every example has an answer that is marked as bad or as context", reason_code="no_examples"
+        )
     check_batch(len(examples))
     counts = {"without an answer": unanswered, "with a bad answer, or one that is only context": masked}
     return examples, notes | {heading: f"{count:,} left out" for heading, count in counts.items() if count}

@@ -17,10 +17,13 @@ _OPEN_DOCUMENT_MANIFEST = "META-INF/manifest.xml"
 def open_archive(data: bytes, format_name: str) -> ZipFile:
     """Returns the archive of a file in a format such as "DOCX". Raises :class:`InvalidData`."""
     if data.startswith(_OLE_SIGNATURE):
-        raise InvalidData(f"it is encrypted, or in an old Office format: save it as {format_name} without a password")
+        raise InvalidData(
+            f"it is encrypted, or in an old Office format: save it as {format_name} without a password",
+            reason_code="file_encrypted",
+        )
     archive = ZipFile(io.BytesIO(data))
     if sum(one.file_size for one in archive.infolist()) > UNPACKED_BYTES:
-        raise InvalidData(f"it unpacks to more than {UNPACKED_BYTES >> 20} MiB")
+        raise InvalidData(f"it unpacks to more than {UNPACKED_BYTES >> 20} MiB", reason_code="too_large")
     if _OPEN_DOCUMENT_MANIFEST in archive.namelist() and b":encryption-data" in archive.read(_OPEN_DOCUMENT_MANIFEST):
-        raise InvalidData(f"it is encrypted: save it as {format_name} without a password")
+        raise InvalidData(f"it is encrypted: save it as {format_name} without a password", reason_code="file_encrypted")
     return archive

@@ -33,7 +33,9 @@ def decoded(data: bytes, declared: str = "") -> tuple[str, str]:
     non_ascii = len(lenient) - len(lenient.encode("ascii", "ignore"))
     errors = lenient.count("\ufffd")
     if errors and non_ascii > _NON_ASCII_PER_ERROR * errors:
-        raise InvalidData("it has bytes that are invalid in its encoding: save it as UTF-8 again")
+        raise InvalidData(
+            "it has bytes that are invalid in its encoding: save it as UTF-8 again", reason_code="file_encoding"
+        )
     is_latin = may_be_windows([data])
     if is_latin and _CENTRAL_EUROPEAN.search(data):
         encoding = "cp1250"
@@ -44,5 +46,7 @@ def decoded(data: bytes, declared: str = "") -> tuple[str, str]:
     elif best := charset_normalizer.from_bytes(data, cp_isolation=_OTHER_SCRIPTS.split()).best():
         encoding = best.encoding
     else:
-        raise InvalidData("it is no text, or damaged, or its encoding is unknown: save it as UTF-8")
+        raise InvalidData(
+            "it is no text, or damaged, or its encoding is unknown: save it as UTF-8", reason_code="file_encoding"
+        )
     return data.decode(encoding), f"its encoding was guessed as {encoding}"

@@ -1,7 +1,7 @@
 """The sandbox process that turns files into passages: ``python -m dcnr.data.documents.extraction CPU_S MEMORY_BYTES``.
 
-A request is a line with the JSON ``[name, size]``, and the file. Its reply is a line with a JSON message, and a line with the document,
-which is empty if the message is an error. The system ends the process when it has computed for CPU_S on one file.
+A request is a line with the JSON ``[name, size]``, and the file. Its reply is a line with the JSON ``[message, reason code]``, and a line
+with the document, which is empty if the message is an error. The system ends the process when it has computed for CPU_S on one file.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     blocks, title, note = _READERS[kind](data)
     check_size(sum(len(one.text.strip()) for one in blocks))
     if (first := next((one for one in blocks if clean(one.text)), None)) is None:
-        raise InvalidData(f"it has no text ({note})" if note else "it has no text")
+        raise InvalidData(f"it has no text ({note})" if note else "it has no text", reason_code="file_without_text")
     # Metadata are often left over from a template, so a first heading that stands above all others is preferred.
     if [one for one in blocks if 0 < one.level <= first.level and one.text.strip()] == [first]:
         title = first.text
@@ -56,17 +56,17 @@ def main(cpu_s: float, memory_bytes: int) -> None:
     sandbox.limit_memory(memory_bytes)
     while request := sys.stdin.buffer.readline():
         name, size = json.loads(request)
-        data, document = sys.stdin.buffer.read(size), b""
+        data, document, reason_code = sys.stdin.buffer.read(size), b"", ""
         try:
             with sandbox.cpu_time_limit(cpu_s, system_time=True):
                 message, document = extract(name, data)
         except InvalidData as error:
-            message = str(error)
+            message, reason_code = str(error), error.reason_code
         except MemoryError:
             message = f"it needs more than {memory_bytes >> 20} MiB of memory"
         except Exception as error:  # Parsers raise any type for a damaged file. The parent shows the message.
             message = f"it is damaged, or not what its extension says ({str(error)[:100]})"
-        sys.stdout.buffer.write(b"%b\n%b\n" % (json.dumps(message).encode(), document))
+        sys.stdout.buffer.write(b"%b\n%b\n" % (json.dumps([message, reason_code]).encode(), document))
         sys.stdout.buffer.flush()
 
 

@@ -43,29 +43,41 @@ class Reader:
         """Returns a file's document, and a note on doubts. Raises :class:`InvalidData` with the cause, but without the name."""
         if PurePosixPath(name).suffix.lower() not in FORMATS:
             raise InvalidData(
-                "expected text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS, with its usual extension"
+                "expected text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS, with its usual extension",
+                reason_code="file_format",
             )
         if missing := [module for module in _LIBRARIES if find_spec(module) is None]:
-            raise UsageError(f"reading documents needs {', '.join(missing)}: install DCNR with its dependencies")
+            raise UsageError(
+                f"reading documents needs {', '.join(missing)}: install DCNR with its dependencies",
+                reason_code="not_installed",
+            )
         process = self._process = self._process or await children.start_async(
             _MODULE, [self.cpu_s, self.memory_bytes], limit=2 * DOCUMENT_BYTES, stderr=DEVNULL
         )
         try:
             async with asyncio.timeout(self.wall_s):
                 process.stdin.write(b"%b\n%b" % (json.dumps([name, len(data)]).encode(), data))
-                message, document = await process.stdout.readline(), await process.stdout.readline()
+                outcome, document = await process.stdout.readline(), await process.stdout.readline()
                 if not document.endswith(b"\n"):
                     if sandbox.timed_out(await process.wait()):
-                        raise InvalidData(f"it could not be read in {self.cpu_s:g} s of CPU time")
-                    raise InvalidData(f"it is damaged, or needs more than {self.memory_bytes >> 20} MiB of memory")
+                        raise InvalidData(
+                            f"it could not be read in {self.cpu_s:g} s of CPU time", reason_code="file_unreadable"
+                        )
+                    raise InvalidData(
+                        f"it is damaged, or needs more than {self.memory_bytes >> 20} MiB of memory",
+                        reason_code="file_unreadable",
+                    )
         except BaseException as error:
             await self.aclose()
             if isinstance(error, TimeoutError):
-                raise InvalidData(f"it could not be read in {self.wall_s:g} s") from error
+                raise InvalidData(
+                    f"it could not be read in {self.wall_s:g} s", reason_code="file_unreadable"
+                ) from error
             raise
+        message, reason_code = json.loads(outcome)
         if document == b"\n":
-            raise InvalidData(clean(json.loads(message)))
-        return await asyncio.to_thread(DocumentText.from_bytes, document), clean(json.loads(message))
+            raise InvalidData(clean(message), reason_code=reason_code or "file_unreadable")
+        return await asyncio.to_thread(DocumentText.from_bytes, document), clean(message)
 
     async def aclose(self) -> None:
         if (process := self._process) is not None:

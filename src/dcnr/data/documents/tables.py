@@ -71,7 +71,7 @@ def table_blocks(rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 
 
 def check_slots(count: int) -> None:
     if count > SLOTS_MOST:
-        raise InvalidData(f"it has a table of more than {SLOTS_MOST:,} cells: divide it")
+        raise InvalidData(f"it has a table of more than {SLOTS_MOST:,} cells: divide it", reason_code="too_large")
 
 
 def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:

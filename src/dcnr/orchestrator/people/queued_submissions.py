@@ -67,7 +67,10 @@ class QueuedSubmissions(StoredSubmissions):
         by_id = {state.text_of(example, author.id, retracted)[0]: example for example in examples}
         new = [id for id in by_id if state.awaits(id) and queue_key(SUBMIT, id) not in self._entries]
         if len(waiting) + len(new) > effects.limits.standby_queue:
-            raise NoCapacity(f"{len(waiting):,} submissions wait here for the community's store: try again later")
+            raise NoCapacity(
+                f"{len(waiting):,} submissions wait here for the community's store: try again later",
+                reason_code="standby",
+            )
         self.count(author, len(new))
         entry = {"do": SUBMIT, "person": author.id, "unix_s": effects.unix_s()}
 
@@ -85,7 +88,7 @@ class QueuedSubmissions(StoredSubmissions):
         own = [*state.by_author.get(person, ()), *(one.id for one in waiting if one.author == person)]
         chosen = [id for id in own if id not in retracted] if ids is None else ids
         if not {*own, *retracted, *state.withdrawn}.issuperset(chosen):
-            raise UnknownName("you have no such submission")
+            raise UnknownName("you have no such submission", reason_code="removed")
 
         async def retract(id: str) -> bool:
             if id in own:
@@ -95,7 +98,10 @@ class QueuedSubmissions(StoredSubmissions):
             return await self.delete_object(queue_key(SUBMIT, id))
 
         if not all(await concurrently(self._effects, retract, chosen)):
-            raise StoreUnavailable("the submission is withdrawn, but the standby does not delete its text: try again")
+            raise StoreUnavailable(
+                "the submission is withdrawn, but the standby does not delete its text: try again",
+                reason_code="not_deleted",
+            )
         return {"withdrawn": len(chosen), "waiting": True}
 
     async def _by_author(self, person: str) -> dict[str, Submission]:

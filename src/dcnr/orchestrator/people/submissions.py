@@ -120,7 +120,9 @@ class StoredSubmissions:
         # The unconfirmed people of a link share one limit, because they may all be the same stranger.
         if not self._rates.take(author.link if author.unconfirmed else author.id, self._effects.now, examples):
             per_day = self._effects.limits.person_examples_per_day
-            raise NoCapacity(f"a person can submit {per_day:,} examples a day: try again later")
+            raise NoCapacity(
+                f"a person can submit {per_day:,} examples a day: try again later", reason_code="daily_quota"
+            )
 
     async def deliver(self, author: Person, queued: Mapping[str, RatedExample], unix_s: float) -> None:
         """Stores a person's examples from a standby's queue, by their ids there, except those that have arrived or were withdrawn."""
@@ -166,7 +168,10 @@ class StoredSubmissions:
     async def delete_texts(self, ids: Sequence[str]) -> None:
         """Waits until the store has deleted the texts of withdrawn submissions. Raises :class:`StoreUnavailable`."""
         if not all(await concurrently(self._effects, self._delete, ids)):
-            raise StoreUnavailable("the submission is withdrawn, but the store does not delete its text: try again")
+            raise StoreUnavailable(
+                "the submission is withdrawn, but the store does not delete its text: try again",
+                reason_code="not_deleted",
+            )
 
     async def _delete(self, id: str) -> bool:
         """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""

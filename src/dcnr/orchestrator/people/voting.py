@@ -72,10 +72,12 @@ class Voting:
         names = {id: self.releases.named(id) for id in (vote.candidate, vote.current)}
         candidate, current = (id[:12] if release is None else release.name for id, release in names.items())
         present = self.releases.named(CURRENT)
+        obstacle = vote.obstacle(person)
         own = {
             "ballots": vote.published(person) if person else [],
             "left": vote.left_for(person),
-            "obstacle": vote.obstacle(person),
+            "obstacle": str(obstacle or ""),
+            "obstacle_reason": obstacle.reason_code if obstacle else "",
         }
         return vote.summary() | {
             "candidate": candidate,
@@ -89,7 +91,7 @@ class Voting:
         """Checks that a ballot would count, before two answers are generated for it. Raises :class:`Refused`."""
         vote = (await self.votes.fresh()).find(0)
         if obstacle := vote.obstacle(person, message.question):
-            raise Refused(obstacle)
+            raise obstacle
         question, prompt, passages, context = message.question, b"", tuple[str, ...](), b""
         if not question:
             example = await self._held_out(vote, person)
@@ -118,7 +120,10 @@ class Voting:
             example = RatedExample.from_bytes(text)
             if not vote.obstacle(person, example.turns[-1]):
                 return example
-        raise Refused(f"there is no {'further ' if pool else ''}test question: ask one of your own")
+        raise Refused(
+            f"there is no {'further ' if pool else ''}test question: ask one of your own",
+            reason_code="no_test_question",
+        )
 
     async def cast(self, person: str, message: m.CastBallot) -> dict[str, Any]:
         ballot = Ballot(

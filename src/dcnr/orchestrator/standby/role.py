@@ -113,7 +113,7 @@ class StandbyRole:
         self._age.advance(self._effects.now, self._effects.unix_s())
         handled = self._handle_own(event)
         if reason := self.stale:
-            self._parts.models.end_all(Unavailable(reason))
+            self._parts.models.end_all(Unavailable(reason, reason_code="standby"))
         return handled
 
     def _handle_own(self, event: Event) -> bool:
@@ -139,7 +139,7 @@ class StandbyRole:
     async def answer(self, request: int, message: m.Message, default: DefaultAnswer) -> m.Message | None:
         """Answers what needs no decision. Other requests get :class:`Unreachable`, on which a client tries the next orchestrator."""
         if reason := self._refusal(message):
-            raise Unreachable(reason)
+            raise Unreachable(reason, reason_code="standby")
         match message:
             case m.FollowReplicas():
                 await self._parts.models.follow(request, message, self._release)

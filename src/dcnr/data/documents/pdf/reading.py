@@ -41,7 +41,9 @@ def read_pdf(data: bytes) -> Extracted:
         title, has_xfa = document.get_metadata_value("Title"), document.get_formtype() == raw.FORMTYPE_XFA_FULL
         attachments = document.count_attachments()
     if not any(page.lines for page in pages):
-        raise InvalidData("it has no text, like a scan: run text recognition (OCR) on it first")
+        raise InvalidData(
+            "it has no text, like a scan: run text recognition (OCR) on it first", reason_code="file_without_text"
+        )
     blocks = _blocks(pages, outline)
     notes = list(_notes(pages))
     if has_xfa:
@@ -56,10 +58,12 @@ def _open(data: bytes) -> pypdfium2.PdfDocument:
         document = pypdfium2.PdfDocument(data)
     except pypdfium2.PdfiumError as error:
         if error.err_code in (raw.FPDF_ERR_PASSWORD, raw.FPDF_ERR_SECURITY):
-            raise InvalidData("it is encrypted: save it without a password") from error
+            raise InvalidData("it is encrypted: save it without a password", reason_code="file_encrypted") from error
         raise
     if len(document) > PAGES:
-        raise InvalidData(f"it has {len(document):,} pages, expected at most {PAGES:,}: divide it")
+        raise InvalidData(
+            f"it has {len(document):,} pages, expected at most {PAGES:,}: divide it", reason_code="too_large"
+        )
     document.init_forms()
     return document
 
