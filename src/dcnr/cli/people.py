@@ -105,7 +105,7 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
                 for one in people
             ),
         )
-        warn_of(unconfirmed_warnings(people))
+        warn_of(unconfirmed_warnings(sum(one.unconfirmed for one in people)))
     else:
         warn("Nobody has been added yet: `dcnr people add NAME` does that, and `dcnr people link` lets people join.")
 

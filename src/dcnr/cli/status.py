@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show import standbys
+from dcnr.cli.show.invitations import unconfirmed_warnings
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size
 from dcnr.errors import Unavailable
@@ -34,7 +35,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         nodes = net.nodes()
     names = Names(nodes, ids=Verbose.on)
     domains = [*now.domains, *(domain for one in now.standbys for domain in one.domains)]
-    warnings = [*standbys.warnings(now), *_pnode_warnings(nodes)]
+    warnings = [*standbys.warnings(now), *_pnode_warnings(nodes), *unconfirmed_warnings(now.unconfirmed_people)]
     warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
     warnings += [printable(names.in_text(warning)) for warning in now.serving_warnings]
     auditors = [

@@ -510,4 +510,5 @@ class OrchestratorMachine:
             splits=self._models.comparisons(),
             replica_warnings=self._models.replica_warnings(),
             domains=self.domains(),
+            unconfirmed_people=self._clients.people.unconfirmed,
         )

@@ -185,6 +185,8 @@ class Status(Message):
     """For each requested model that has no replica, a failing split, or none that may read documents: the cause, and what would help."""
     domains: tuple[DomainState, ...] = ()
     """The certificates that running gateways have reported. Those of standbys are in ``standbys``."""
+    unconfirmed_people: int = 0
+    """Number of people who have joined by a link, and wait for a producer's confirmation."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from dcnr.cli.show.output import moment, print_json, print_table
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import InviteInfo, JoinLinkInfo, PersonInfo
+    from dcnr.protocol.messages import InviteInfo, JoinLinkInfo
 
 
 def print_qr_code(text: str) -> None:
@@ -46,13 +46,12 @@ def _why_ended(info: InviteInfo | JoinLinkInfo, now_unix_s: float) -> str:
     return "no: used up" if info.joined >= info.uses else ""
 
 
-def unconfirmed_warnings(people: Iterable[PersonInfo]) -> list[str]:
+def unconfirmed_warnings(count: int) -> list[str]:
     """Returns a warning if people wait for confirmation."""
-    count = sum(one.unconfirmed for one in people)
     if not count:
         return []
     subject = "1 person has" if count == 1 else f"{count} people have"
     return [
-        f"{subject} joined by a link, and cannot review or vote yet. Confirm those in `dcnr people list` "
-        "whom you know:  dcnr people confirm NAME"
+        f"{subject} joined by a link, and cannot review or vote yet. `dcnr people list` shows who. "
+        "Confirm those whom you know:  dcnr people confirm NAME"
     ]

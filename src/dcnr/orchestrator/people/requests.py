@@ -65,6 +65,11 @@ class People:
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
 
+    @property
+    def unconfirmed(self) -> int:
+        """Number of unconfirmed people at the last request about people. It needs no store, which a status must not wait for."""
+        return sum(one.unconfirmed for one in self._directory.state.people.values())
+
     async def follow(self) -> None:
         """Replays the logs as they grow, so that a standby has its states and their snapshots before anybody asks it."""
         logs: tuple[StoredLog[Any], ...] = self._directory, self._votes, self._submissions.log
