@@ -1191,4 +1191,87 @@ export const CATALOG = {
   "ballots.voter": { en: "Voter", de: "Person" },
   "ballots.pick": { en: "Pick", de: "Wahl" },
   "ballots.candidate": { en: "Candidate", de: "Kandidat" },
+
+  "join.title": { en: "Welcome", de: "Willkommen" },
+  "join.help": {
+    en:
+      "Choose the name by which the community knows you. You can chat right away, and need no password: this " +
+      "browser remembers you.",
+    de:
+      "Wähle den Namen, unter dem dich die Community kennt. Du kannst sofort chatten und brauchst kein Passwort: " +
+      "Dieser Browser erkennt dich wieder.",
+  },
+  "join.name": { en: "Your name", de: "Dein Name" },
+  "join.submit": { en: "Join", de: "Beitreten" },
+  "join.already": {
+    en: "Already a member on another device or in another browser? Choose “Devices” in the menu there.",
+    de: "Schon auf einem anderen Gerät oder in einem anderen Browser dabei? Wähle dort im Menü „Geräte“.",
+  },
+  "join.waiting": { en: "Waiting for confirmation", de: "Bestätigung steht noch aus" },
+  "failure.unconfirmed": {
+    en:
+      "You can review and vote once you are confirmed. Tell whoever runs your community under which name you " +
+      "joined. You can already chat and submit examples and documents.",
+    de:
+      "Prüfen und abstimmen kannst du, sobald du bestätigt bist. Sag den Verantwortlichen deiner Community, unter " +
+      "welchem Namen du beigetreten bist. Du kannst schon jetzt chatten sowie Beispiele und Dokumente einreichen.",
+  },
+  "failure.link_unknown": {
+    en: "This link is not valid. Part of it may be missing. Ask whoever runs your community for a new one.",
+    de:
+      "Dieser Link ist ungültig. Vielleicht fehlt ein Teil davon. Bitte die Verantwortlichen deiner Community um " +
+      "einen neuen.",
+  },
+  "failure.link_expired": {
+    en: "This link has expired. Ask whoever runs your community for a new one.",
+    de: "Dieser Link ist abgelaufen. Bitte die Verantwortlichen deiner Community um einen neuen.",
+  },
+  "failure.link_used_up": {
+    en: "This link has no places left. Ask whoever runs your community for a new one.",
+    de: "Über diesen Link sind keine Plätze mehr frei. Bitte die Verantwortlichen deiner Community um einen neuen.",
+  },
+  "failure.link_revoked": {
+    en: "This link has been withdrawn. Ask whoever runs your community for a new one.",
+    de: "Dieser Link wurde zurückgezogen. Bitte die Verantwortlichen deiner Community um einen neuen.",
+  },
+  "failure.community_full": {
+    en: "The community is full. Ask whoever runs it to make room for you.",
+    de: "Die Community ist voll. Bitte die Verantwortlichen, einen Platz für dich frei zu machen.",
+  },
+  "failure.name_taken": {
+    en: "Somebody already has this name, or one that looks like it. Choose another, for example with your last name.",
+    de:
+      "Diesen oder einen sehr ähnlichen Namen hat schon jemand. Wähle einen anderen, zum Beispiel mit deinem " +
+      "Nachnamen.",
+  },
+  "failure.name_invalid": {
+    en: "This name cannot be used. Begin with a letter, and leave out unusual symbols.",
+    de: "Dieser Name geht leider nicht. Beginne mit einem Buchstaben und lass ungewöhnliche Zeichen weg.",
+  },
+  "failure.join_waits": {
+    en:
+      "Nobody can join right now, because the community's main server does not answer. Try again later with the " +
+      "same link.",
+    de:
+      "Gerade kann niemand beitreten, weil der Hauptserver der Community nicht antwortet. Versuch es später mit " +
+      "demselben Link noch einmal.",
+  },
+  "view.devices": { en: "Devices", de: "Geräte" },
+  "devices.title": { en: "Use another device", de: "Ein weiteres Gerät nutzen" },
+  "devices.help": {
+    en:
+      "Scan your code with the other device, or open your link there. If the app on your home screen asks for a " +
+      "key, paste the link. You stay signed in here, and your conversations stay on this device.",
+    de:
+      "Scanne deinen Code mit dem anderen Gerät oder öffne dort deinen Link. Wenn die App auf deinem " +
+      "Startbildschirm nach einem Schlüssel fragt, füge den Link ein. Du bleibst hier angemeldet, und deine " +
+      "Unterhaltungen bleiben auf diesem Gerät.",
+  },
+  "devices.warning": {
+    en: "Keep both to yourself: whoever has the code or the link can act in your name.",
+    de: "Behalte beides für dich: Wer den Code oder den Link hat, kann in deinem Namen handeln.",
+  },
+  "devices.show": { en: "Show my code and link", de: "Meinen Code und Link anzeigen" },
+  "devices.link": { en: "Your personal link", de: "Dein persönlicher Link" },
+  "devices.qr_code": { en: "QR code of your personal link", de: "QR-Code deines persönlichen Links" },
 };

@@ -16,7 +16,7 @@ export function useBadges(me) {
   const [waiting, setWaiting] = useState(0);
   const [voting, setVoting] = useState(false);
   const reports = useRef(0);
-  const able = Boolean(me) && !me.waits_for;
+  const able = Boolean(me) && !me.waits_for && !me.unconfirmed;
   // After a failure, a badge stays as it is until the next poll.
   const get = (path, body, use) =>
     able &&

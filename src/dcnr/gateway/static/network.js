@@ -11,9 +11,11 @@ import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.j
 import { Chat } from "./views/chat.js";
 import { Condition } from "./views/condition.js";
 import { Datasets } from "./views/datasets.js";
+import { Devices } from "./views/devices.js";
 import { Documents } from "./views/documents.js";
 import { Events } from "./views/events.js";
 import { Examples } from "./views/examples.js";
+import { confirmedOnly, JoinPage, joinSecret } from "./views/join.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
 import { Moderation } from "./views/moderation.js";
@@ -51,11 +53,15 @@ const FOR_PEOPLE = {
   chat: [t("view.chat"), personal(Chat, { anybody: true, wide: true })],
   documents: [t("view.documents"), personal(Documents, { anybody: true })],
   examples: [t("view.examples"), personal(Examples)],
-  review: [t("view.review"), personal(Review)],
-  vote: [t("view.vote"), personal(Vote, { anybody: true })],
+  review: [t("view.review"), personal(confirmedOnly(Review))],
+  vote: [t("view.vote"), personal(confirmedOnly(Vote), { anybody: true })],
   releases: [t("view.releases"), Releases],
 };
-const OF_A_PERSON = { ...FOR_PEOPLE, totals: [t("view.totals"), LiveTotals] };
+const OF_A_PERSON = {
+  ...FOR_PEOPLE,
+  totals: [t("view.totals"), LiveTotals],
+  devices: [t("view.devices"), personal(Devices)],
+};
 const OF_THE_GATEWAY = {
   "": [t("view.overview"), Overview],
   ...FOR_PEOPLE,
@@ -133,13 +139,15 @@ function PersonalPage({ onKey }) {
 
 function Page() {
   const [attempt, setAttempt] = useState(0);
-  const [, setHash] = useState();
+  const [, redraw] = useState();
   const onKey = () => setAttempt((old) => old + 1);
   function onHashChange() {
     if (key.fromLink()) onKey();
-    setHash(location.hash);
+    redraw({});
   }
   useEffect(() => addEventListener("hashchange", onHashChange), []);
+  const secret = joinSecret();
+  if (secret !== undefined) return html`<${JoinPage} key=${secret} secret=${secret} onKey=${onKey} />`;
   return key.isPersonal()
     ? html`<${PersonalPage} key=${attempt} onKey=${onKey} />`
     : html`<${Dashboard} attempt=${attempt} onKey=${onKey} />`;

@@ -10,7 +10,7 @@ import { html, useEffect, useState } from "./vendor/htm-preact.js";
 const CALM_MS = 15000;
 const TROUBLED_MS = 4000;
 const PATIENCE_MS = 10000; // A gateway without an orchestrator says so after 8 s. A frozen one says nothing.
-const isLoopback = ({ hostname }) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(hostname);
+export const isLoopback = ({ hostname }) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(hostname);
 
 // Polls the profile for `onProfile`, and at once after a failed request. Returns the error with which this gateway
 // does not work, or null.

@@ -28,7 +28,7 @@ function questionOf({ document, example }) {
 
 function whyEmpty(queue, approvals) {
   if (!queue) return t("common.loading");
-  if (!approvals) return t("review.not_needed");
+  if (!approvals && !queue.waiting) return t("review.not_needed");
   return queue.waiting ? t("review.skipped", { count: queue.waiting }) : t("review.none");
 }
 
