@@ -109,7 +109,7 @@ class FakeNetwork:
         return name
 
     async def put_dataset_object(self, key: str, data: bytes, token: str = "") -> None:
-        self.objects[key] = data
+        self.objects[key] = data[:]
 
     async def get_dataset_object(self, key: str, token: str = "") -> bytes:
         if key.startswith("sessions/"):

@@ -14,6 +14,7 @@ from dcnr.ids import VNodeId
 from dcnr.inference.detokenizer import Tokenizer as Tokenizer
 from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
+from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Answered, Ask, Message, RowsRef
 from dcnr.session.release import Release
 from dcnr.training.columns import Wanted
@@ -72,7 +73,7 @@ class DataCalls(Protocol):
         """The signed description of the evidence of a wrong result, by its id or a unique prefix."""
         ...
 
-    async def put_dataset_object(self, key: str, data: bytes, token: str = "") -> None:
+    async def put_dataset_object(self, key: str, data: Content, token: str = "") -> None:
         """Upload an object under its key in the store. Succeeds if it already exists. Weights of releases need a token."""
         ...
 
@@ -221,6 +222,13 @@ class Pretrained(Protocol):
     def weights(self) -> Iterator[tuple[VNodeId, bytes]]:
         """The weights of each VNode as an object of a release (:mod:`dcnr.model.state_format`), made when it is asked for."""
         ...
+
+
+@runtime_checkable
+class LazyWeights(Protocol):
+    """A :class:`Pretrained` model whose objects need not be in memory whole."""
+
+    def lazy_weights(self) -> Iterator[tuple[VNodeId, Content]]: ...
 
 
 @runtime_checkable

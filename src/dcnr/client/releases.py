@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dcnr.client.ports import Pretrained, PretrainedAdapter, Progress
+from dcnr.client.ports import LazyWeights, Pretrained, PretrainedAdapter, Progress
 from dcnr.client.requests import Requests, info_of
 from dcnr.client.run import AsyncRun
 from dcnr.client.weights import AsyncWeights
@@ -21,6 +21,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.weight_formats import GGUF_FORMAT
+from dcnr.platform.durable import Content
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.record import Record
@@ -35,6 +36,13 @@ from dcnr.session.release import (
 )
 from dcnr.training.dataset import Manifest, TokenizerRef, tokenizer_key
 from dcnr.training.release_metadata import BASE_ID, TOKENIZER_CONFIG
+
+
+def _sha256(data: Content, chunk_bytes: int) -> Sha256:
+    digest = hashlib.sha256()
+    for start in range(0, len(data), chunk_bytes):
+        digest.update(data[start : start + chunk_bytes])
+    return Sha256(digest.hexdigest())
 
 
 class ReleaseRequests(Requests):
@@ -117,12 +125,13 @@ class ReleaseRequests(Requests):
             )
             await self.data.put_dataset_object(tokenizer_key(tokenizer.sha256), pretrained.tokenizer)
         weights = dict(stored)
-        objects, done = iter(pretrained.weights()), 0
+        objects = iter(pretrained.lazy_weights() if isinstance(pretrained, LazyWeights) else pretrained.weights())
+        done = 0
         if on_progress is not None:
             on_progress("uploading", 0, pretrained.size_bytes)
         while (item := await asyncio.to_thread(next, objects, None)) is not None:
             vnode, data = item
-            sha256 = Sha256((await asyncio.to_thread(hashlib.sha256, data)).hexdigest())
+            sha256 = await asyncio.to_thread(_sha256, data, self.limits.object_chunk_bytes)
             weights[vnode] = WeightsObject(sha256=sha256, size_bytes=len(data))
             if there is not None and there.weights.get(vnode) != weights[vnode]:
                 raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")

@@ -17,10 +17,11 @@ from dcnr.huggingface.family import Family
 from dcnr.huggingface.fields import CONFIG, ConfigFields
 from dcnr.huggingface.hub_cache import origin_of
 from dcnr.huggingface.layout import HEAD, tensors, unused_tensors
+from dcnr.huggingface.lazy_object import LazyObject
 from dcnr.huggingface.small_files import file_in, read_generation, read_json, read_licence, read_template, some
 from dcnr.huggingface.tensor_map import TensorMap, joined
 from dcnr.huggingface.tokenizer_files import read_tokenizer
-from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, finite, stored_tensors
+from dcnr.huggingface.weight_files import DTYPES, Array, FileTensor, finite, row_chunks, stored_tensors
 from dcnr.huggingface.wrappers import bare_name, model_type_of, text_config
 from dcnr.ids import VNodeId
 from dcnr.inference.sampling_defaults import not_followed
@@ -73,6 +74,16 @@ class Folder(ModelDescription):
         """Yields each VNode's weights as a state object (:mod:`dcnr.model.state_format`). Raises :class:`InvalidData`."""
         for vnode in dict.fromkeys(tensor.vnode for tensor in self._tensors):
             yield vnode, self.object_of(vnode)
+
+    def lazy_weights(self) -> Iterator[tuple[VNodeId, LazyObject]]:
+        """Like :meth:`weights`, but large tensors that need no conversion stay in their mapped files until they are sliced."""
+        for vnode in dict.fromkeys(tensor.vnode for tensor in self._tensors):
+            header, arrays = _serialized(self.parameters_of(vnode))
+            yield (
+                vnode,
+                LazyObject(header, ((rows.nbytes, rows.tobytes) for array in arrays for rows in row_chunks(array))),
+            )
+            del arrays  # Converted experts can take gigabytes, which the next VNode needs.
 
     def object_of(self, vnode: VNodeId) -> bytes:
         """Returns one VNode's weights as a state object. Raises :class:`InvalidData`."""
@@ -286,8 +297,14 @@ def _parameters(parts: Iterator[TensorMap], stored: Mapping[str, FileTensor]) ->
 
 def weight_object(parameters: Mapping[str, Array]) -> bytes:
     """Serializes a VNode's parameters as a state object of a release."""
+    header, arrays = _serialized(parameters)
+    # The joined pieces are the only copy.
+    return b"".join([header, *(np.ascontiguousarray(array).data for array in arrays)])
+
+
+def _serialized(parameters: Mapping[str, Array]) -> tuple[bytes, list[Array]]:
+    """Returns the header of a VNode's state object, and the arrays that follow it."""
     names = {np.dtype(dtype): name for name, dtype in DTYPES.items()}
     ordered = sorted((f"param.{name}", array) for name, array in parameters.items())
-    begin = encode_header([(key, names[array.dtype], array.shape) for key, array in ordered])
-    # The joined pieces are the only copy.
-    return b"".join([begin, *(np.ascontiguousarray(array).data for _, array in ordered)])
+    header = encode_header([(key, names[array.dtype], array.shape) for key, array in ordered])
+    return header, [array for _, array in ordered]

@@ -67,7 +67,7 @@ class FileTensor:
             raise InvalidData(f"{self.path}: cannot be read: {error}") from error
 
 
-def _chunks(array: Array) -> Iterator[Array]:
+def row_chunks(array: Array) -> Iterator[Array]:
     """Returns an array in views of consecutive rows."""
     rows = max(1, _CHUNK_VALUES // max(1, math.prod(array.shape[1:])))
     return (array[first : first + rows] for first in range(0, len(array), rows))
@@ -75,7 +75,7 @@ def _chunks(array: Array) -> Iterator[Array]:
 
 def finite(array: Array, where: str) -> Array:
     """Returns the array. Raises :class:`InvalidData`, which begins with ``where``, if it has NaN or an infinity."""
-    for chunk in _chunks(array):
+    for chunk in row_chunks(array):
         if not np.isfinite(widened(chunk)).all():
             raise InvalidData(
                 f"{where}: found NaN or infinity, expected finite numbers. Training has diverged, or a conversion has overflowed: "
@@ -186,7 +186,7 @@ class Writer:
             self._file.seek(8 + self._header_bytes)
         dtype = next(name for name, known in DTYPES.items() if np.dtype(known) == array.dtype)
         self._headers[-1].append((name, dtype, (len(array), array[0].size) if flat else array.shape))
-        for chunk in _chunks(array):
+        for chunk in row_chunks(array):
             self._file.write(np.ascontiguousarray(chunk).data)
         self._end += array.nbytes
         self.dtype_bytes[dtype] += array.nbytes

@@ -7,6 +7,7 @@ import math
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from dcnr.huggingface.gguf.sources import GgufSource, on_hub
 from dcnr.huggingface.gguf.tokenizer import TextParts, file_template, read_text
 from dcnr.huggingface.gguf.usual_templates import usual_format
 from dcnr.huggingface.importing import CONTEXT, ModelDescription, check_tensors, chosen_context, network_of
+from dcnr.huggingface.lazy_object import LazyObject, Piece
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
@@ -75,15 +77,46 @@ class GgufImport(ModelDescription):
         for vnode in dict.fromkeys(mapping.vnode for mapping, _ in self._tensors):
             yield vnode, self.object_of(vnode)
 
+    def lazy_weights(self) -> Iterator[tuple[VNodeId, bytes | LazyObject]]:
+        """Like :meth:`weights`, but embeddings, heads and other matrices that need no conversion stay in the file until they are sliced."""
+        for vnode in dict.fromkeys(mapping.vnode for mapping, _ in self._tensors):
+            yield vnode, _lazy_object(self.network.vnodes[vnode], self._tensors_of(vnode)) or self.object_of(vnode)
+
     def object_of(self, vnode: VNodeId) -> bytes:
         """Returns one VNode's weights as a state object. Raises :class:`InvalidData`."""
-        tensors = {mapping: tensor for mapping, tensor in self._tensors if mapping.vnode == vnode}
-        return _object(self.network.vnodes[vnode], tensors)
+        return _object(self.network.vnodes[vnode], self._tensors_of(vnode))
+
+    def _tensors_of(self, vnode: VNodeId) -> dict[TensorMap, GgufTensor]:
+        return {mapping: tensor for mapping, tensor in self._tensors if mapping.vnode == vnode}
 
     @property
     def paths(self) -> list[Path]:
         """The files with the weights, once they are on the disk."""
         return [Path(part.name) for part in self._source.parts]
+
+
+def _lazy_object(info: VNodeInfo, tensors: Mapping[TensorMap, GgufTensor]) -> LazyObject | None:
+    """Returns a VNode's object if each of its parameters is an unchanged tensor of the file, otherwise ``None``."""
+    specs = sorted(info.parameters, key=lambda spec: spec.name)
+    unchanged = {
+        mapping.parts: _share(mapping, tensor)
+        for mapping, tensor in tensors.items()
+        if mapping.rows is None and is_matrix(info, mapping)
+    }
+    pieces: list[Piece] = []
+    for spec in specs:
+        whole_parameter = ((spec.name, 0, spec.shape[0]),)
+        if (tensor := unchanged.get(whole_parameter)) is None:
+            return None
+        entry_bytes = tensor.size_bytes // tensor.shape[0]
+        pieces += [
+            (count * entry_bytes, partial(_read_bytes, tensor, first, count)) for first, count in _ranges(tensor)
+        ]
+    return LazyObject(encode_header([weight_entry(spec) for spec in specs]), pieces)
+
+
+def _read_bytes(tensor: GgufTensor, first: int, count: int) -> bytes:
+    return tensor.rows(first, count).tobytes()
 
 
 def _object(info: VNodeInfo, tensors: Mapping[TensorMap, GgufTensor]) -> bytes:
@@ -126,11 +159,17 @@ def _share(mapping: TensorMap, tensor: GgufTensor) -> GgufTensor:
     return tensor.piece(axis, index * size, size)
 
 
-def _chunks(mapping: TensorMap, tensor: GgufTensor) -> Iterator[Array]:
-    """Yields the bytes of a tensor, some entries of its first dimension at a time. Raises :class:`InvalidData` for impossible values."""
+def _ranges(tensor: GgufTensor) -> Iterator[tuple[int, int]]:
+    """Yields the ranges of a tensor's first dimension that are read at once, each as its first entry and their number."""
     step = max(1, _CHUNK_BYTES // (tensor.stride_bytes or tensor.size_bytes // tensor.shape[0]))
     for first in range(0, tensor.shape[0], step):
-        rows = tensor.rows(first, min(step, tensor.shape[0] - first))
+        yield first, min(step, tensor.shape[0] - first)
+
+
+def _chunks(mapping: TensorMap, tensor: GgufTensor) -> Iterator[Array]:
+    """Yields the bytes of a tensor, some entries of its first dimension at a time. Raises :class:`InvalidData` for impossible values."""
+    for first, count in _ranges(tensor):
+        rows = tensor.rows(first, count)
         if mapping.negative_exp and (_values(rows, tensor) >= 0).any():
             raise InvalidData(f"{tensor.part.name}: {tensor.name}: found 0 or more, expected negative numbers")
         yield rows

@@ -202,7 +202,7 @@ class DataClient:
         reply = await self._unary("GetEvidence", services_pb2.GetEvidence(name=name))
         return bytes(reply.description)
 
-    async def put_dataset_object(self, key: str, data: bytes, token: str = "") -> None:
+    async def put_dataset_object(self, key: str, data: Content, token: str = "") -> None:
         """Upload an object under its key, which contains its sha256. Weights of releases need a token."""
         await self._upload(None, OutgoingObject(key=key, token=token, data=data))
 
