@@ -42,7 +42,9 @@ class Hub:
         """The name of each file that was sent, and the part that was asked for."""
 
     def add(self, name: str, folder: Path) -> None:
-        self.models[name] = {path.name: path.read_bytes() for path in folder.iterdir()}
+        self.models[name] = {
+            path.relative_to(folder).as_posix(): path.read_bytes() for path in folder.rglob("*") if path.is_file()
+        }
 
 
 def _handler(hub: Hub) -> type[BaseHTTPRequestHandler]:

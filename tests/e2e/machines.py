@@ -72,6 +72,10 @@ class Machine:
         for file in self._terminals:
             os.close(file)
 
+    def hide_service_manager(self):
+        """Lets `dcnr` find no systemctl, so that its services are detached processes in the namespace."""
+        self.variables["PATH"] = str(Path(sys.executable).parent)
+
     def start(self, line, *, python=False):
         """Types a line into a shell, or runs a Python program. `dcnr` and Python are forked, because a new program takes seconds to load."""
         log = self._logs / str(next(self._numbers))
@@ -110,9 +114,10 @@ class Machine:
         call = f"from {function.__module__} import {function.__name__} as f; print(json.dumps(f(*{arguments!r})))"
         return json.loads(self.start(f"import json; {call}", python=True).finish().output)
 
-    def launcher(self, program):
+    def launcher(self, program, **variables):
         """A script that starts a program on this machine."""
         script = self.folder / Path(program).name
-        script.write_text(f'#!/bin/sh\nexec {shlex.join(self.host.command(program))} "$@"\n')
+        command = self.host.command("env", *(f"{name}={value}" for name, value in variables.items()), program)
+        script.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
         script.chmod(0o755)
         return str(script)

@@ -1,25 +1,23 @@
 """The README and the tutorials, with the commands of their pages, on machines with private addresses behind routers.
 
 A tiny chat model has the name of the pages' model on a local hub, and each test lists what it changes in the commands. With
-``TUTORIAL_TRIAL=1``, the README and the two tutorials about chat models run unchanged, with the real model from the Hugging Face cache.
+``TUTORIAL_TRIAL=1``, the README and the tutorials about chat models run unchanged, with the real model from the Hugging Face cache.
+``test_founder_tutorials.py`` has the two tutorials about communities.
 """
 
-import asyncio
 import csv
-import itertools
 import json
 import os
 import re
 from contextlib import ExitStack
-from difflib import SequenceMatcher
 from pathlib import Path
 
 import pytest
 from huggingface_hub import constants, hf_hub_download
 
+from dcnr.planning.recommended import FOR_COMMUNITIES
 from tests import hub_server, small_qwen3
-from tests.dashboard.browser import browser, shows
-from tests.e2e.asking import ask_every_replica, wait_for_a_step, wait_for_only_replica, wait_for_routes
+from tests.e2e.asking import ask_every_replica, wait_for_a_step, wait_for_routes
 from tests.e2e.machines import Machine
 from tests.e2e.namespaces import Internet, require_namespaces
 from tests.e2e.pages import Page
@@ -30,7 +28,14 @@ MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 DEFAULT_MODEL = "Qwen/Qwen3-0.6B"
 TUTORIALS = {
     name: f"docs/tutorials/{name}.md"
-    for name in ("a-week-in-a-community", "install", "teach-a-chat-model", "train-on-a-csv-file", "train-overnight")
+    for name in (
+        "a-community-on-the-internet",
+        "a-week-in-a-community",
+        "install",
+        "teach-a-chat-model",
+        "train-on-a-csv-file",
+        "train-overnight",
+    )
 }
 SMALL_GPT = {"--preset demo": "--layers 1 --dim 32 --heads 2 --vocab 300 --context 32", "--warmup 20": "--warmup 1"}
 with (ROOT / "examples" / "club.csv").open() as file:
@@ -49,8 +54,8 @@ class World:
         self.internet = stack.enter_context(Internet())
         self._folder, self._stack, self._patch = folder, stack, patch
 
-    def machine(self, host):
-        machine = Machine(host, self._folder / host.name.rpartition("-")[2], shared=not REAL)
+    def machine(self, host, kind=Machine):
+        machine = kind(host, self._folder / host.name.rpartition("-")[2], shared=not REAL)
         self._stack.callback(machine.close)
         return machine
 
@@ -59,7 +64,7 @@ class World:
         return router, *map(self.machine, hosts)
 
     def offer_model(self, machine):
-        """Lets a machine download the chat model, which also stands in for the default one of `dcnr chat`."""
+        """Lets a machine download the chat model, which also stands in for the default ones of `dcnr chat` and `dcnr init`."""
         if REAL:
             folder = Path(hf_hub_download(MODEL, "model.safetensors", local_files_only=True)).parent
         else:
@@ -69,8 +74,10 @@ class World:
         with machine.host.entered():
             hub = self._stack.enter_context(hub_server.running(self._folder / "unused", self._patch))
         hub.add(MODEL, folder)
-        hub.add(DEFAULT_MODEL, folder)
+        for name in (DEFAULT_MODEL, *FOR_COMMUNITIES):
+            hub.models[name] = hub.models[MODEL]
         machine.variables["HF_ENDPOINT"] = constants.ENDPOINT
+        return hub
 
 
 @pytest.fixture
@@ -109,7 +116,7 @@ def join(line, invite, **machines):
     """Starts PNodes, each with the name of its argument."""
     for name, machine in machines.items():
         machine.variables["DCNR_JOIN_NAME"] = name
-    typed = re.sub("'.*'", f"'{invite.output.strip()}'", line)
+    typed = re.sub("'.*'", repr(re.search(r"dcnr://[^\s']+", invite.output)[0]), line)
     return [machine.start(typed) for machine in machines.values()]
 
 
@@ -139,7 +146,7 @@ def test_the_readme_and_teach_a_chat_model(world):
     scratch = {"steps=200": "steps=2", "warmup=20": "warmup=1", "pnodes=3": "pnodes=1"}
     scratch["layers=4, dim=192, heads=6, vocab=1024"] = "layers=1, dim=32, heads=2, vocab=300"
     with (
-        Page("README.md", {} if REAL else both | scratch) as readme,
+        Page("README.md", {} if REAL else {"--lora": both["--lora"]} | scratch) as readme,
         Page(TUTORIALS["teach-a-chat-model"], {} if REAL else both | {"more.csv": "more.csv --steps 2"}) as tutorial,
     ):
         first_chat = readme.start(laptop, "dcnr chat")
@@ -160,10 +167,12 @@ def test_the_readme_and_teach_a_chat_model(world):
         assert (laptop.folder / "club-v1" / "adapter_config.json").exists()
         up.interrupt()
 
-        readme.start(laptop, "dcnr up").shows("try:")
-        invite = readme.run(laptop, "dcnr invite")
-        join(readme.take(desk, "dcnr join"), invite, desk=desk)
-        assert "desk" in laptop.call(wait_for_routes, 3 if REAL else 2)
+        laptop.hide_service_manager()
+        init = readme.start(laptop, "dcnr init")
+        init.type("Chess club\n" + "\n" * 6)
+        assert f"http://{laptop.host.ipv4}:8000/#join=" in init.finish().output
+        join(readme.take(desk, "dcnr join"), init, desk=desk)
+        assert "desk" in laptop.call(wait_for_routes, 2)
         assert readme.run(laptop, "import dcnr").output.startswith("1 ")
     assert f"# {reply}" in tutorial.text if REAL else reply
 
@@ -230,126 +239,20 @@ def test_a_founder_with_a_public_address_opens_one_port(world):
     all_reach_all("tiny", 3, founder, server, home)
 
 
-# --- a week in a community ---------------------------------------------------------------------------------
-
-
-async def press(tab, name):
-    await tab.get_by_role("button", name=name, exact=True).last.click()
-
-
-async def visit(tab, link, view):
-    await tab.goto("about:blank")
-    await tab.goto(link)
-    await tab.get_by_role("link", name=view).click()
-
-
-async def ask(tab, question):
-    """Returns when the answer is complete."""
-    await press(tab, "New chat")
-    await tab.get_by_label("Your message").fill(question)
-    await tab.keyboard.press("Enter")
-    answer = tab.locator(".message.assistant", has=tab.get_by_role("button", name="Retry"))
-    text = await answer.inner_text()
-    assert "Write a better one" in text
-    assert not await answer.get_by_role("alert").count(), text
-
-
-async def review(tab, waiting):
-    for left in range(waiting, 0, -1):
-        await tab.get_by_text(f"{left} waiting", exact=True).wait_for()
-        await tab.keyboard.press("a")
-    await shows(tab, "Nothing waits for your review.")
-
-
-def likeness(answer):
-    """How much an answer resembles the club's. Of those, a tiny model only learns the letters."""
-    letters = set("".join(CLUB.values()))
-    wording = max(SequenceMatcher(None, answer, good).ratio() for good in set(CLUB.values()))
-    return wording + sum(letter in letters for letter in answer) / len(answer)
-
-
-async def vote(tab, question):
-    """Picks the answer that is more like the club's. ``question``: '' = a held-out one. Returns whether the vote is still open."""
-    left = int((await tab.get_by_text("of 20 ballots left").inner_text()).split()[0])
-    if question:
-        await tab.get_by_label("Your question").fill(question)
-    await press(tab, "Ask both" if question else "Take a test question")
-    answers = [await tab.get_by_label(f"Answer {side}").inner_text() for side in "AB"]
-    a, b = map(likeness, answers)
-    await press(tab, "A is better" if a > b else "B is better")
-    await tab.get_by_text("Your ballot is in" if left == 20 else f"All {21 - left} of your ballots are in").wait_for()
-    return bool(await tab.get_by_text("Which answer is better?").count())
-
-
 @trial(long=True)
-async def test_a_week_in_a_community(world):
-    """Ben's machine is in Ana's network, and Cem's in another home. The browser is in a guest network.
-
-    ``test_people.py`` has the same story on one machine.
-    """
+def test_a_founder_at_home_forwards_one_port(world):
+    """Ben's machine is in Ana's network, and Cem's in another home."""
     router, ana, ben = world.home("router", "ana", "ben")
     _, cem = world.home("other", "cem")
-    _, guest = world.home("guests", "guest", behind=router)
     outside = world.machine(world.internet.host("outside"))
     router.forward(50050, ana.host)
-    world.offer_model(ana)
-    smaller = {"dcnr up": "dcnr up --pnodes 1", "--lora": "--lora --steps 8 --lr 0.02"}
-    pnodes = 4 if REAL else 3
-    with Page(TUTORIALS["a-week-in-a-community"], {} if REAL else smaller) as page:
-        page.start(ana, "dcnr up").shows("try:")
-        download(page.start(ana, "dcnr model import-hf"))
-        links = [re.findall(r"http\S+#\S+", page.run(ana, "dcnr people add").output)[0] for _ in range(3)]
-        invites = page.run(ana, "dcnr invite"), page.run(ana, "dcnr invite", HOST=router.ipv4)
-        line = page.take(ana, "dcnr join")
-        join(line, invites[0], ben=ben)
-        join(line, invites[1], cem=cem)
-        ana.call(wait_for_routes, pnodes)
-
-        async with browser(ana.host.ipv4, guest.launcher) as tab:
-            await visit(tab, links[0], "Chat")
-            await ask(tab, "What is the name of the club?")
-            await press(tab, "Write a better one")
-            await tab.get_by_label("Better answer").fill("We are the Alderbrook chess club.")
-            await press(tab, "Submit")
-            await shows(tab, "Submitted for review.")
-
-            # Ana's machine rests, and then Ben's too, so that the volunteers answer.
-            resting = [(ana, f" --home {home}") for home in ana.state.glob("dcnr/up/pnode-*")]
-            for name, others in (("ben", [*resting, (cem, "")]), ("cem", [(ben, "")])):
-                cem.run("dcnr pause --undo")
-                for machine, options in others:
-                    machine.run(f"dcnr pause{options}")
-                await asyncio.to_thread(ana.call, wait_for_only_replica, "current", name)
-                await ask(tab, QUESTION)
-            for machine, options in (*resting, (ben, "")):
-                machine.run(f"dcnr pause --undo{options}")
-
-            await visit(tab, links[0], "Examples")
-            await tab.get_by_label("Or upload a file").set_input_files(ROOT / "examples" / "club.csv")
-            await press(tab, "Submit")
-            await shows(tab, f"Your examples ({len(CLUB) + 1})")
-            await visit(tab, links[1], "Review")
-            await review(tab, len(CLUB) + 1)
-
-            assert f"community-v1: {len(CLUB) + 1} approved examples" in page.run(ana, "dcnr train").screen
-            page.run(ana, "dcnr vote show")
-            promote = page.take(ana, "dcnr model promote")
-            assert "has not won" in ana.start(promote).finish(1).screen
-            questions = itertools.chain([""], list(CLUB)[::3])
-            for link, ballots in zip(links, (2, 2, 20), strict=True):
-                await visit(tab, link, "Vote")
-                for question in itertools.islice(questions, ballots):
-                    if not await vote(tab, question):
-                        break
-            await shows(tab, "The candidate has won")
-
-            ana.run(promote)
-            await visit(tab, links[2], "Releases")
-            await tab.get_by_role("link", name="club-v1").click()
-            await shows(tab, "community-v1", "number 1, won")
-        assert "base is the current release" in page.run(ana, "dcnr model rollback").screen
-
+    ana.start("dcnr up --listen 0.0.0.0:50050 --pnodes 1").shows("try:")
+    invite = ana.run("dcnr invite")
+    join("dcnr join 'INVITE'", invite, ben=ben)
+    join("dcnr join 'INVITE'", ana.run(f"dcnr invite --address {router.ipv4}:50050"), cem=cem)
+    ana.run(f"dcnr model import-hf {small_qwen3.write(ana.folder / 'tiny')}")
+    ana.call(wait_for_routes, 3)
     outside.variables["XDG_STATE_HOME"] = str(ana.state)  # Ana has taken her key on a journey.
-    network = f"{invites[0].output.partition('#')[0]},{router.ipv4}:50050"  # As in an invite with --upnp.
-    all_reach_all("current", pnodes, ana, ben, cem, (outside, network))
-    assert "community-v1" in outside.run(f"dcnr data list --network {network}").output
+    network = f"{invite.output.partition('#')[0]},{router.ipv4}:50050"  # As in an invite with --upnp.
+    all_reach_all("tiny", 3, ana, ben, cem, (outside, network))
+    outside.run(f"dcnr data list --network {network}")

@@ -18,12 +18,10 @@ from dcnr.errors import DCNRError, UsageError
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
 
-_DEFAULT_SIZE = "about 210 MiB"
+ENCODER_SIZE = "about 210 MiB"
 """Size of the default encoder's download. It is a constant, so that the Hub is not contacted before the user agrees."""
 _BY_MEANING = "Search is by meaning and keywords, once a gateway has fetched the encoder and encoded the passages."
-_BY_KEYWORDS = (
-    f"Search is by keywords. `dcnr documents encoder` adds search by meaning (a download of {_DEFAULT_SIZE})."
-)
+_BY_KEYWORDS = f"Search is by keywords. `dcnr documents encoder` adds search by meaning (a download of {ENCODER_SIZE})."
 
 
 def encoder(
@@ -51,7 +49,7 @@ def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
     outcome = _BY_KEYWORDS
     if yes or may_ask:
         try:
-            ask(f"Download an encoder ({DEFAULT_ENCODER}, {_DEFAULT_SIZE}) to search by meaning, too?", yes)
+            ask(f"Download an encoder ({DEFAULT_ENCODER}, {ENCODER_SIZE}) to search by meaning, too?", yes)
             _install(net, "", yes=True)
             outcome = _BY_MEANING
         except typer.Exit:  # The user has declined.
@@ -71,7 +69,7 @@ def _install(net: Client, model: str, *, yes: bool) -> str:
     source = hub.located(model or DEFAULT_ENCODER)
     if not isinstance(source, Path):
         found = hub.find(*source)
-        download = f"{size(found.size_bytes)} plus its tokenizer" if model else _DEFAULT_SIZE
+        download = f"{size(found.size_bytes)} plus its tokenizer" if model else ENCODER_SIZE
         facts = f"a download of {download}, license: {found.licence or 'not known'}"
         warn(f"Search by meaning needs the encoder {found.name} ({facts}). The store and gateways keep a smaller copy.")
         if hub.left_bytes(found):

@@ -51,6 +51,7 @@ from dcnr.cli import (
     vote,
 )
 from dcnr.cli.doctor import doctor
+from dcnr.cli.founding import command as founding
 from dcnr.cli.help import list_all_commands, use_headings
 from dcnr.cli.layers import Command
 from dcnr.cli.service import commands as service
@@ -74,7 +75,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
         "gateway": gateway.gateway,
     },
     "Train": {"train": train.train, "session": session.app, "model": model.app, "data": data.app, "plan": plan.plan},
-    "Pool machines": {"demo": demo.demo, "up": up.up, "invite": invite.app, "join": join.join},
+    "Pool machines": {"init": founding.init, "demo": demo.demo, "up": up.up, "invite": invite.app, "join": join.join},
     "Monitor and diagnose": {
         "status": status.status,
         "nodes": nodes.app,
@@ -114,6 +115,7 @@ DAILY = frozenset(
         "session",
         "model",
         "data",
+        "init",
         "demo",
         "up",
         "invite",

@@ -64,6 +64,12 @@ FOR_DOCUMENTS: Final = "HuggingFaceTB/SmolLM3-3B"
 FOR_DOCUMENTS_CONFIG: Final = dict(
     zip(_FIELDS, ("smollm3", 36, 2048, 11_008, 16, 4, 128, 128_256, 65_536, True), strict=True)
 )
+FOR_COMMUNITIES: Final[Mapping[str, Mapping[str, Any]]] = {
+    FOR_DOCUMENTS: FOR_DOCUMENTS_CONFIG,
+    "HuggingFaceTB/SmolLM2-1.7B-Instruct": RECOMMENDED[f"bartowski/SmolLM2-1.7B-Instruct-GGUF:{VARIANT}"],
+    "HuggingFaceTB/SmolLM2-360M-Instruct": RECOMMENDED[f"bartowski/SmolLM2-360M-Instruct-GGUF:{VARIANT}"],
+}
+"""The models that ``dcnr init`` proposes: those whose answers from documents were measured, the best first, and a last resort."""
 _WIDER: Final = {"attention": "v.weight", "delta_qkv": "weight", "down": "weight", "experts": "down.weight"}
 """The matrices that have six bits in some blocks, by the end of their VNode's id."""
 _FALLBACKS: Final = {"Q4_K": "Q5_0", "Q6_K": "Q8_0"}

@@ -1,0 +1,237 @@
+"""``dcnr init``: founds a community with a model, documents and services, and prints the links for its people."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dcnr.cli import domain as https
+from dcnr.cli.documents_encoder import ENCODER_SIZE
+from dcnr.cli.domain import AcceptTermsOption, AcmeDirectoryOption, DomainOption
+from dcnr.cli.flags import headings
+from dcnr.cli.founding import questions
+from dcnr.cli.founding.questions import NONE, Interview
+from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file, folder
+from dcnr.cli.gateway import open_keys
+from dcnr.cli.show.output import say, warn
+from dcnr.cli.up import is_free
+from dcnr.errors import AddressInUse, Refused, Unavailable, UsageError
+from dcnr.platform import files
+from dcnr.roles.state import joined_home, state_folder
+from dcnr.system.home_lock import lock_home, user_of
+
+if TYPE_CHECKING:
+    from dcnr.cli.founding.steps import Plan
+
+_HTTP_PORTS = range(8000, 8100)
+_NEXT = """\
+  dcnr status                  shows its state
+  dcnr people link             prints a link for members
+  dcnr people renew NAME       replaces a lost personal link
+  dcnr invite                  prints an invite for machines; with --trusted, for your own
+  dcnr documents add FOLDER    adds documents"""
+
+
+@headings(
+    {
+        "Community": "name founder documents",
+        "Where people are": "people domain accept_terms acme_directory",
+        "Model": "model compute pnode_memory pnode_cores",
+    }
+)
+def init(
+    context: typer.Context,
+    name: Annotated[str, typer.Option(help="Name of the community.")] = "",
+    founder: Annotated[
+        str, typer.Option(metavar="NAME", help="Your name, as members see it. Default: that of your account.")
+    ] = "",
+    documents: Annotated[
+        str, typer.Option(metavar="FOLDER", help="The documents that the model answers from, or `none`.")
+    ] = "",
+    people: Annotated[
+        str,
+        typer.Option(metavar="lan|internet", help="Where people are. Default: `internet` with --domain, else `lan`."),
+    ] = "",
+    domain: DomainOption = "",
+    accept_terms: AcceptTermsOption = False,
+    acme_directory: AcmeDirectoryOption = "",
+    model: Annotated[
+        str,
+        typer.Option(
+            help="A model of the Hugging Face Hub or Ollama, a folder, or a GGUF file. Default: the proposed one."
+        ),
+    ] = "",
+    compute: Annotated[
+        bool | None, typer.Option(help="Whether this machine runs the model. Default: only with --people lan.")
+    ] = None,
+    pnode_memory: Annotated[
+        str,
+        typer.Option(
+            metavar="SIZE", help="Memory of the machine that runs the model. Default: this one's, or 8GiB for another."
+        ),
+    ] = "",
+    pnode_cores: Annotated[
+        str, typer.Option(metavar="COUNT", help="Its processor cores. Default: this one's, or 4 for another.")
+    ] = "",
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Ask nothing: take the defaults, and download the model and the encoder.")
+    ] = False,
+) -> None:
+    """Found a community with a model, documents and links.
+
+    Asks for what the options do not say, and shows each command that it runs. After an interruption, it continues where it has stopped.
+    It never changes a community that exists.
+    """
+    from dcnr.cli.founding.steps import Founding
+
+    given = {
+        "name": name,
+        "founder": founder,
+        "documents": documents,
+        "people": people or (domain and "internet"),
+        "domain": domain,
+        "acme_directory": acme_directory,
+        "model": model,
+        "compute": {None: "", True: "yes", False: "no"}[compute],
+        "pnode_memory": pnode_memory,
+        "pnode_cores": pnode_cores,
+    }
+    if domain and people.lower() == "lan":
+        raise UsageError("--domain is for people on the internet: leave out --people lan")
+    with _locked():
+        record = Record.load()
+        if "charter" in record.done:
+            founded = questions.parse_community_name(record.answers["name"])
+            if name and questions.parse_community_name(name) != founded:
+                raise Refused(
+                    f"this machine has the community {founded!r}, which is never overwritten. `dcnr charter propose --name` renames it"
+                )
+            if record.finished:
+                say(f"{founded} is founded already, so nothing was changed.\n{_NEXT}")
+                return
+            warn(f"Continuing to found {founded} with the earlier answers. Options replace them.")
+        else:
+            _check_unused()
+        record.answers |= {option: value for option, value in given.items() if value}
+        plan = _plan(Interview(answers=record.answers, yes=yes), record, accept_terms)
+        if not record.done and not yes:
+            _confirm(plan)
+        record.save()
+        try:
+            Founding(plan, record, context.find_root()).run()
+        finally:
+            if not record.finished:
+                warn("\nThe founding is not complete. To continue:  dcnr init")
+
+
+@contextmanager
+def _locked() -> Iterator[None]:
+    """Keeps a second ``dcnr init`` from running during the block."""
+    files.make_private_folder(folder().parent)
+    folder().mkdir(exist_ok=True)
+    if process := user_of(folder()):
+        raise Unavailable(f"`dcnr init` runs already, as process {process}")
+    lock = lock_home(folder() / "lock")
+    try:
+        yield
+    finally:
+        os.close(lock)
+
+
+def _check_unused() -> None:
+    """Raises :class:`Refused` if a founding would replace or hide anything of this user, and :class:`AddressInUse`."""
+    from dcnr.cli.service.definition import installed
+    from dcnr.orchestrator.community.charter_log import charter_key
+
+    own, local = state_folder() / "orchestrator", state_folder() / "up"
+    for home, sign in ((own, own / "store"), (own, own / "boot"), (local, local / "store" / charter_key(1))):
+        if sign.exists():
+            raise Refused(
+                f"{home} has a network already, which is never overwritten. Go on with `dcnr {home.name}`. To start anew, stop it "
+                "and move that folder elsewhere"
+            )
+    for service in installed():
+        if service.name in ("orchestrator", "gateway"):
+            raise Refused(
+                f"the service {service.name} would be replaced. First run:  dcnr service uninstall {service.name}"
+            )
+    if not is_free(ORCHESTRATOR_PORT):
+        raise AddressInUse(
+            f"port {ORCHESTRATOR_PORT} is in use: stop `dcnr up`, `dcnr serve` or whatever listens there"
+        )
+
+
+def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
+    """Asks the open questions, and checks all that can be checked before anything is founded."""
+    from dcnr.cli.founding.model_choice import choose_model, choose_pnode
+    from dcnr.cli.founding.steps import Plan
+
+    ask, answers = interview.answer, interview.answers
+    open_keys("", None)  # Names the gateway's missing packages.
+    name = ask("name", "What is the community called?", questions.parse_community_name)
+    founder = ask("founder", "What is your name?", questions.parse_person_name, getpass.getuser())
+    documents = ask(
+        "documents", "Which folder has its documents? All members can read them.", questions.parse_documents, NONE
+    )
+    answers["documents"] = documents
+    place = ask(
+        "people", "Are its people in this local network (lan), or anywhere (internet)?", questions.parse_place, "lan"
+    )
+    domain, system, directory = "", False, answers.get("acme_directory", "")
+    if place == "internet":
+        system = https.needs_system_service()
+        domain = ask("domain", "Which domain name points to this machine?", https.parse_domain)
+        https.check_domain(domain)
+        https.agree_to_terms(directory, accept_terms or answers.get("terms_of") == directory)
+        answers["terms_of"] = directory
+    compute = ask("compute", "Does this machine run the model?", questions.parse_yes, "no" if domain else "yes")
+    if compute:
+        _check_not_joined(record)
+    pnode = choose_pnode(interview, compute)
+    if "gateway" not in record.done:
+        answers["http_port"] = str(next(filter(is_free, _HTTP_PORTS), _HTTP_PORTS[0]))
+    return Plan(
+        name=name,
+        founder=founder,
+        documents=documents,
+        model=answers["model"] if "model" in record.done else choose_model(interview, pnode, compute),
+        domain=domain,
+        acme_directory=directory,
+        http_port=int(answers["http_port"]),
+        system=system,
+        compute=compute,
+        pnode_options=(
+            "--memory",
+            f"{pnode.memory_bytes >> 20}MiB",
+            "--threads",
+            str(pnode.threads),
+            "--no-low-priority",
+        ),
+    )
+
+
+def _check_not_joined(record: Record) -> None:
+    """Raises :class:`Refused` if this machine's PNode belongs to another community than the one that is being founded."""
+    from dcnr.system.charter_drafts import read_files
+    from dcnr.system.home import community_of
+
+    own = read_files([charter_file()]).charters.community if "charter" in record.done else ""
+    joined = community_of(joined_home())
+    if joined is not None and joined.community != own:
+        raise Refused("this machine's PNode belongs to another community: run `dcnr leave` first, or add --no-compute")
+
+
+def _confirm(plan: Plan) -> None:
+    if plan.documents != NONE:
+        warn(f"Search by meaning also needs an encoder, a download of {ENCODER_SIZE}.")
+    if not sys.stdin.isatty():
+        raise UsageError("a founding needs --yes where nobody can be asked")
+    _, agreed = questions.prompt(f"\nFound {plan.name}, and install its services?", questions.parse_yes, "yes")
+    if not agreed:
+        raise Refused("nothing was founded")

@@ -1,0 +1,113 @@
+"""The questions of ``dcnr init`` about the machine that runs the model, and about the model."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+import psutil
+
+from dcnr.cli.founding.questions import Interview, parse_cores, parse_memory
+from dcnr.cli.show.output import duration, print_understood, size, warn
+from dcnr.compute.speed import numpy_gflops
+from dcnr.config import LIMITS
+from dcnr.huggingface import hub, read_definition
+from dcnr.huggingface.gguf.sources import GgufSource
+from dcnr.huggingface.small_files import read_licence
+from dcnr.huggingface.sources import locate, resolved
+from dcnr.huggingface.weight_files import stored_tensors
+from dcnr.model.analysis import analyse
+from dcnr.model.network import Network
+from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.planning import proposal
+from dcnr.platform.available_memory import available_bytes
+from dcnr.platform.cores import physical_cores
+from dcnr.roles.state import state_folder
+
+_HOME_MBIT_PER_S = 50
+"""Download speed that is assumed for a home."""
+_MEMORY_LEAST = 512 << 20
+"""Memory that this machine offers even if less is free at the moment."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Model:
+    """What is known of a model without its weights."""
+
+    network: Network
+    size_bytes: int
+    licence: str
+    on_hub: hub.OnHub | None
+
+
+def choose_pnode(interview: Interview, compute: bool) -> Candidate:
+    """Measures this machine if it will ``compute``, or else asks about the one that will. Options override the measurement."""
+    if compute:
+        memory, cores = size(psutil.virtual_memory().total), str(physical_cores())
+        interview = Interview(answers=dict(interview.answers), yes=True)
+    else:
+        memory, cores = "8GiB", "4"
+    total = interview.answer(
+        "pnode_memory", "How much memory does your machine for the model have?", parse_memory, memory
+    )
+    count = interview.answer("pnode_cores", "How many processor cores does it have?", parse_cores, cores)
+    if not compute:
+        return proposal.pnode_of(proposal.offered_bytes(total), count, count * proposal.CORE_GFLOPS)
+    free = max(available_bytes() - LIMITS.pnode_overhead_bytes, _MEMORY_LEAST)
+    gflops = numpy_gflops() * min(1, count / physical_cores())
+    return proposal.pnode_of(min(proposal.offered_bytes(total), free), count, gflops)
+
+
+def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
+    """Proposes a model, and prints what the chosen one needs and how fast it will be. Returns its name or absolute path."""
+    copies = 3 if compute else 2  # In the Hugging Face cache, in the store, and in the PNode's cache.
+    free_bytes = shutil.disk_usage(state_folder()).free
+    proposed = proposal.propose(pnode, free_bytes // copies)
+    model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
+    name = interview.answers["model"]
+    if os.path.exists(os.path.expanduser(name)):
+        name = interview.answers["model"] = os.path.abspath(os.path.expanduser(name))
+
+    expected = proposal.forecast(model.network, pnode)
+    download_bytes = hub.left_bytes(model.on_hub) if model.on_hub else 0
+    disk_bytes = download_bytes + (copies - 1) * model.size_bytes
+    transfer = duration(max(1, model.size_bytes * 8 / (_HOME_MBIT_PER_S * 1e6)))
+    facts = {
+        "model": name,
+        "license": model.licence or "not known",
+        "download": f"{size(download_bytes)} now. Each PNode fetches {size(model.size_bytes)}: {transfer} at {_HOME_MBIT_PER_S} Mbit/s",
+        "disk": f"{size(disk_bytes)} on this machine, of {size(free_bytes)} free",
+        "memory": f"{size(expected.memory_bytes)} on the PNode, which offers {size(pnode.memory_bytes)}",
+    }
+    if expected.tokens_per_s is not None:
+        facts["expected wait"] = (
+            f"about {max(1, expected.first_token_s):.0f} s until an answer from documents begins, then "
+            f"{expected.tokens_per_s:.0f} tokens/s (a prediction)"
+        )
+    warn("")
+    print_understood(facts)
+    if expected.tokens_per_s is None:
+        warn("warning: the model does not fit, so nothing answers until further PNodes have joined")
+    if disk_bytes > free_bytes:
+        warn("warning: the disk is too full for this model")
+    if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
+        warn("warning: this model is too small for documents, and will often answer wrongly")
+    return name
+
+
+def _look_up(name: str) -> _Model:
+    """Reads the description of a model. Raises :class:`~dcnr.errors.DCNRError` if it is missing or not supported."""
+    found = resolved(locate(name))
+    if isinstance(found, GgufSource):
+        from dcnr.huggingface.gguf.importing import read_gguf
+
+        gguf = read_gguf(found)
+        return _Model(network=gguf.network, size_bytes=gguf.size_bytes, licence=gguf.licence, on_hub=found.on_hub)
+    if isinstance(found, Path):
+        network = analyse(read_definition(found))
+        return _Model(network=network, size_bytes=stored_tensors(found)[1], licence=read_licence(found), on_hub=None)
+    folder = hub.describe(found)
+    licence = found.licence or read_licence(folder)
+    return _Model(network=analyse(read_definition(folder)), size_bytes=found.size_bytes, licence=licence, on_hub=found)
