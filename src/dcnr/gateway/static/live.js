@@ -52,7 +52,8 @@ function reported(error) {
 
 // Sends a request with the API key. Throws an error with the server's `message`, `reason` and `status`.
 export async function ask(path, { body, signal, keyless } = {}) {
-  const headers = { "DCNR-Page": PAGE_ID, ...(key.get() && { Authorization: `Bearer ${key.get()}` }) };
+  const headers = { "DCNR-Page": PAGE_ID };
+  if (key.get() && !keyless) headers.Authorization = `Bearer ${key.get()}`;
   const [content, type] =
     body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
