@@ -33,7 +33,7 @@ export const CATALOG = {
       "die Verantwortlichen deiner Community.",
   },
   "failure.unknown_key": {
-    en: "This key is not valid, or not any more. Ask whoever runs your community for a new link.",
+    en: "This key is not valid, or not any more. Contact whoever runs your community, and ask for a new link.",
     de:
       "Dieser Schlüssel gilt nicht oder nicht mehr. Bitte die Verantwortlichen deiner Community um einen neuen " +
       "Link.",
@@ -109,12 +109,10 @@ export const CATALOG = {
       "oder bitte die Verantwortlichen deiner Community, einen einzuschalten.",
   },
   "failure.unaudited": {
-    en:
-      "Answers cannot be checked at the moment, so read them with care. If it lasts, tell whoever runs your " +
-      "community.",
+    en: "Answers cannot be checked. Read them with care, and tell whoever runs your community if it lasts.",
     de:
-      "Antworten können zurzeit nicht geprüft werden, lies sie also kritisch. Wenn es so bleibt, sag den " +
-      "Verantwortlichen deiner Community Bescheid.",
+      "Antworten werden zurzeit nicht geprüft. Lies sie kritisch und sag den Verantwortlichen Bescheid, wenn es so " +
+      "bleibt.",
   },
   "failure.stale": {
     en: "The connection is broken. What you see may be old. Trying again…",
@@ -643,7 +641,7 @@ export const CATALOG = {
       other: "{count} Textstellen angehängt und in deiner Antwort zitiert.",
     },
   },
-  "attach.find": { en: "Find the right passage", de: "Die richtige Textstelle finden" },
+  "attach.find": { en: "Find the right passage", de: "Textstelle finden" },
   "attach.attach": { en: "Attach", de: "Anhängen" },
   "attach.none_found": {
     en: "No passage fits. Try the words that the documents use.",
@@ -1095,7 +1093,7 @@ export const CATALOG = {
   "vote.answer": { en: "Answer {side}", de: "Antwort {side}" },
   "vote.left": { en: "{left} of {count} ballots left", de: "{left} von {count} Stimmen übrig" },
   "vote.a": { en: "A is better", de: "A ist besser" },
-  "vote.tie": { en: "Tie", de: "Gleich gut" },
+  "vote.tie": { en: "Tie", de: "Gleich" },
   "vote.b": { en: "B is better", de: "B ist besser" },
   "vote.question": { en: "Your question", de: "Deine Frage" },
   "vote.ask": { en: "Ask both", de: "Beide fragen" },

@@ -2,7 +2,7 @@
 // the API's `type`, and `values` for the placeholders of its explanation.
 
 import { hasText, t } from "./texts.js";
-import { html } from "./vendor/htm-preact.js";
+import { createContext, html, useContext } from "./vendor/htm-preact.js";
 
 // The reason of an error that names none which the catalog has: by its status, or within a stream by its type.
 const FALLBACKS = {
@@ -31,11 +31,18 @@ export const reasonOf = ({ reason, status, type }) =>
 
 export const explanation = (error) => t(`failure.${reasonOf(error)}`, error.values);
 
-// A message for operators, which is hidden until it is asked for.
-export const Details = ({ message }) =>
-  message
-    ? html`<details class="technical"><summary>${t("common.details")}</summary><p lang="en">${message}</p></details>`
-    : null;
+// Whether the page has a key of the gateway.
+export const IsOperator = createContext(false);
+
+// A message for operators, which others only see if they ask for it.
+export function Details({ message }) {
+  const open = useContext(IsOperator);
+  if (!message) return null;
+  return html`
+    <details class="technical" open=${open}>
+      <summary>${t("common.details")}</summary><p lang="en">${message}</p>
+    </details>`;
+}
 
 // With a `tone` (warning or bad), it is a banner for a lasting state, and belongs into a live region.
 export const Failure = ({ error, tone }) =>

@@ -1,12 +1,12 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
 
 import { CommunityHeader, keepOnDevice } from "./app.js";
-import { Failure, failure } from "./failures.js";
+import { Failure, failure, IsOperator } from "./failures.js";
 import { gateways, key, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
 import { Card, Empty } from "./parts.js";
 import { Outage, useOutage } from "./standbys.js";
-import { t } from "./texts.js";
+import { language, t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { Chat } from "./views/chat.js";
 import { Condition } from "./views/condition.js";
@@ -112,12 +112,12 @@ function Dashboard({ attempt, onKey }) {
   const live = state && !broken && !state.away;
   function content() {
     if (!state?.totals) return html`<${Empty}>${t("page.connecting")}<//>`;
-    if (state.keyed) return view({ state, live });
+    if (state.keyed) return html`<${IsOperator.Provider} value=${true}>${view({ state, live })}<//>`;
     return html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`;
   }
   return html`
     <${CommunityHeader} title=${title} live=${live}>${state?.keyed && navigation}<//>
-    <main ref=${main} tabindex="-1">
+    <main ref=${main} tabindex="-1" lang=${state?.keyed && !(route in FOR_PEOPLE) ? "en" : language}>
       <div class="banners" role="status"><${Condition} state=${state} broken=${broken} all=${route === ""} /></div>
       ${content()}
     </main>`;

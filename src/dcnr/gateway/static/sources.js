@@ -97,7 +97,7 @@ export function Quotation({ source: { text, spans, marks = [], omitted = [] }, w
 // An entry of a list of sources. Its heading opens the whole passage, in place of the excerpt.
 export function Source({ source, number, open = false, quoted = true, children }) {
   const [whole, setWhole] = useState(open);
-  const text = html`<p class="verbatim" dir="auto"><${Quotation} source=${source} whole=${whole} /></p>`;
+  const text = html`<p class="verbatim" dir="auto" tabindex="0"><${Quotation} source=${source} whole=${whole} /></p>`;
   return html`
     <li>
       <details open=${whole} onToggle=${({ target }) => setWhole(target.open)}>

@@ -134,7 +134,7 @@ function Queue({ me }) {
             <${Content} one=${shown} />
             <${Verdicts} verdicts=${verdicts} busy=${busy} />`
           : html`
-            <${Empty}>${whyEmpty(queue, needed)}<//>
+            <${Empty}>${!error && whyEmpty(queue, needed)}<//>
             ${
               queue &&
               needed > 0 &&

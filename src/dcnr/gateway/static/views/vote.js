@@ -70,7 +70,7 @@ const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
         </section>`,
     )}
   </div>
-  <div class="row verdicts">
+  <div class="row verdicts picks">
     ${Object.entries(PICKS).map(
       ([pick, text]) => html`
         <button class=${pick === "tie" ? "quiet" : ""} disabled=${busy} onClick=${() => onPick(pick)}>${text}</button>`,
@@ -216,7 +216,7 @@ export function Vote({ me }) {
   if (!tally?.vote)
     return html`
       <${Card} title=${t("view.vote")}>
-        <${Empty}>${tally ? t("vote.none") : t("common.loading")}<//><${Failure} error=${error} />
+        ${!error && html`<${Empty}>${tally ? t("vote.none") : t("common.loading")}<//>`}<${Failure} error=${error} />
       <//>`;
   const obstacle = me.nobody
     ? failure("not_a_person", me.nobody)
