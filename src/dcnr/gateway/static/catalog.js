@@ -1205,6 +1205,7 @@ export const CATALOG = {
     en: "Already a member on another device or in another browser? Choose “Devices” in the menu there.",
     de: "Schon auf einem anderen Gerät oder in einem anderen Browser dabei? Wähle dort im Menü „Geräte“.",
   },
+  "join.sign_in": { en: "I have a personal link", de: "Ich habe einen persönlichen Link" },
   "join.waiting": { en: "Waiting for confirmation", de: "Bestätigung steht noch aus" },
   "failure.unconfirmed": {
     en:
@@ -1263,7 +1264,7 @@ export const CATALOG = {
     de:
       "Scanne deinen Code mit dem anderen Gerät oder öffne dort deinen Link. Wenn die App auf deinem " +
       "Startbildschirm nach einem Schlüssel fragt, füge den Link ein. Du bleibst hier angemeldet, und deine " +
-      "Unterhaltungen bleiben auf diesem Gerät.",
+      "Chats bleiben auf diesem Gerät.",
   },
   "devices.warning": {
     en: "Keep both to yourself: whoever has the code or the link can act in your name.",

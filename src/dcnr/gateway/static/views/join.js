@@ -77,6 +77,7 @@ export function JoinPage({ secret, onKey }) {
         <h1>${t("join.title")}</h1>
         ${content()}
         <p class="muted note">${t("join.already")}</p>
+        <a class="start note" href="#/">${t("join.sign_in")}</a>
       <//>
     </main>`;
 }
