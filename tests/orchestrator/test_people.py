@@ -154,7 +154,19 @@ def test_a_person_has_the_validated_work_of_the_machines_of_their_invites():
 
 
 @pytest.mark.parametrize(
-    "call", ["ChangePerson", "ListPeople", "AnnounceGateway", "ListApproved", "OpenVote", "PrepareBallot", "CastBallot"]
+    "call",
+    [
+        "ChangePerson",
+        "ListPeople",
+        "CreateJoinLink",
+        "ListJoinLinks",
+        "RevokeJoinLink",
+        "AnnounceGateway",
+        "ListApproved",
+        "OpenVote",
+        "PrepareBallot",
+        "CastBallot",
+    ],
 )
 def test_a_mere_member_neither_manages_people_nor_takes_ballots(call):
     member = Caller(peer="a" * 32, key=bytes(32), roles=frozenset({MEMBER}))

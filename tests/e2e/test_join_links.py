@@ -1,0 +1,82 @@
+"""Join links in a real community: the commands, and standbys of this version and of 4a2353c1."""
+
+import asyncio
+from contextlib import ExitStack, suppress
+
+import aiohttp
+import pytest
+
+import dcnr
+from dcnr.errors import Unreachable
+from dcnr.protocol import messages as m
+from tests.e2e.test_moderation import RULES, example, local, send, waits_for  # noqa: F401
+from tests.e2e.test_people import call, run  # noqa: F401
+from tests.e2e.test_standby_pages import Standby
+from tests.gateway.serving import post
+from tests.released import python_path
+from tests.waiting import until
+
+
+async def join(link, name, at=""):
+    url, secret = link["link"].split("/#join=")
+    async with aiohttp.ClientSession(at or url) as session:
+        return (await post(session, "/api/v1/join", secret=secret, name=name))[1] | {"base_url": f"{url}/v1"}
+
+
+async def test_a_producer_makes_a_link_confirms_people_and_revokes_it(local, run):  # noqa: F811
+    assert "opens all documents" in await run("people", "link")
+    link = await run("people", "link", "--uses", 3, "--days", 1, "--json")
+    ana, _, eve, late = [await join(link, name) for name in ("Ana", "Ben B.", "Eve", "Late")]
+    assert late["error"]["reason"] == "link_used_up"
+    assert "3 of 3" in await run("people", "link", "list")
+    assert "3 people have joined by a link" in await run("status")
+    await run("people", "confirm", "ana", "Ben B.")
+    assert "1 person has joined by a link" in await run("people", "list")
+    assert [(await call(one, "api/v1/review", after=0))[0] for one in (ana, eve)] == [200, 403]
+    assert "3 people joined by it and can stay" in await run("people", "link", "revoke", link["link"])
+    revoked = await run("people", "link", "revoke", link["id"], "--people", "--json")
+    assert revoked["removed"] == ["Ana", "Ben B.", "Eve"]
+    assert [(await call(one, "api/v1/me"))[0] for one in (ana, eve)] == [401, 401]
+
+
+@pytest.mark.trial
+async def test_no_standby_takes_an_unconfirmed_person_for_confirmed(local, run, tmp_path, monkeypatch):  # noqa: F811
+    await run("charter", "propose", "--approvals", 0)
+    for home in (tmp_path / "new", tmp_path / "old"):
+        await run("charter", "propose", "--add-standby", (await run("identity", "show", "--home", home)).split()[0])
+    link, invite = await run("people", "link", "--json"), (await run("invite", "--json"))["invite"]
+
+    def are_mirrored():
+        with dcnr.connect(local.address) as net:
+            return sum(one.confirmed for one in net.status("people").standbys) == 2
+
+    with ExitStack() as stack:
+        new = Standby(stack, tmp_path / "new", invite)
+        with monkeypatch.context() as released:
+            released.setenv("PYTHONPATH", python_path("4a2353c1"))
+            old = Standby(stack, tmp_path / "old", invite)
+        await asyncio.to_thread(until, are_mirrored)
+        ana, eve = await join(link, "Ana"), await join(link, "Eve", f"http://{new.http}")
+        await run("people", "confirm", "Ana")
+        await send(old.commands, m.UploadDocument(key=eve["key"], text=RULES.to_bytes()))
+        at_old, at_new = ({"base_url": f"http://{standby.http}/v1"} for standby in (old, new))
+        assert (await call(eve | at_old, "api/v1/review", after=0))[0] == 403
+        await asyncio.to_thread(until, are_mirrored)
+
+        local.orchestrators[0].kill()
+        await asyncio.to_thread(until, lambda: waits_for(new) and waits_for(old))
+        assert (await call(eve | at_old, "api/v1/corrections"))[0] == 401
+        assert (await call(eve | at_new, "api/v1/corrections"))[0] == 403
+        for standby in (at_old, at_new):
+            assert (await call(ana | standby, "api/v1/documents"))[1]["documents"] == []
+        assert (await join(link, "Late", f"http://{new.http}"))["error"]["reason"] == "join_waits"
+        assert (await call(eve | at_new, "api/v1/submissions", examples=[example("Who?", chosen="Me.")]))[1]["waiting"]
+
+        await asyncio.to_thread(local.start_again, local.orchestrators[0])
+
+        def delivered():
+            with suppress(Unreachable):
+                return asyncio.run(send(local.address, m.ListSubmissions(key=eve["key"])))["submissions"]
+
+        await asyncio.to_thread(until, delivered)
+        assert [one["status"] for one in await asyncio.to_thread(delivered)] == ["pending"]

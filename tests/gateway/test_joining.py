@@ -1,0 +1,96 @@
+"""The route that needs no key: retries, and its bounds."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from dcnr import errors
+from dcnr.gateway import joining, middleware
+from dcnr.protocol import messages as m
+from tests.gateway.serving import Model, post, served
+from tests.gateway.test_people import CHAT, KEYED, Watched, gateway
+from tests.orchestrator.test_join_links import EVE, MAX, SECRET, club, confirm, join, link, names
+
+JOIN = "/api/v1/join"
+
+
+class Calls:
+    """A gateway's calls to an orchestrator's state machine."""
+
+    def __init__(self):
+        self.orchestrator, self.joins, self.away = club({}), 0, False
+
+    async def expect(self, message, kind=None):
+        if self.away:
+            raise errors.Unreachable("no orchestrator answers")
+        self.joins += isinstance(message, m.JoinByLink)
+        reply = self.orchestrator.ask(message)
+        if isinstance(reply, m.Refusal):
+            raise getattr(errors, reply.kind)(reply.reason, reason_code=reply.reason_code)
+        return reply
+
+    document = expect
+
+
+@asynccontextmanager
+async def visitor(calls):
+    async with served(Model(), KEYED, Watched(), calls) as url, aiohttp.ClientSession(url) as session:
+        yield url, session
+
+
+async def test_a_retry_gets_the_same_key_at_any_gateway_and_the_key_chats_at_once():
+    calls, asked = Calls(), {"secret": SECRET, "nonce": "n" * 32}
+    async with visitor(calls) as (_, one), visitor(calls) as (_, other):
+        assert await post(one, JOIN, **asked) == (200, {"name": "", "key": ""})
+        joined = await post(one, JOIN, **asked, name="Zoe")
+        assert await post(other, JOIN, **asked, name="Zoe") == await post(other, JOIN, **asked) == joined
+        assert (await post(one, JOIN, secret=SECRET, name="Zoe"))[1]["error"]["reason"] == "name_taken"
+        one.headers["Authorization"] = f"Bearer {joined[1]['key']}"
+        assert (await post(one, "/v1/chat/completions", **CHAT))[0] == 200
+    assert names(calls.orchestrator) == ["Ana", "Eve", "Max", "Zoe"]
+
+
+async def test_wrong_requests_reach_no_orchestrator_and_a_link_only_exhausts_its_own_rate(monkeypatch):
+    monkeypatch.setattr(joining, "_REQUESTS_AT_ONCE", 2)
+    monkeypatch.setattr(joining, "_REQUESTS_PER_S", 0)
+    calls = Calls()
+    async with visitor(calls) as (_, session):
+        guesses = await asyncio.gather(*(post(session, JOIN, secret=str(n), name="X") for n in range(30)))
+        assert {reply["error"]["reason"] for _, reply in guesses} == {"link_unknown"}
+        for fields, status in (({"name": "x" * 3000}, 413), ({"name": 5}, 400), ({"nonce": "1"}, 400)):
+            assert (await post(session, JOIN, secret=SECRET, **fields))[0] == status
+        async with session.post(JOIN, json={"secret": SECRET}, headers={"Origin": "https://example.org"}) as response:
+            assert (response.status, calls.joins) == (403, 0)
+        assert (await post(session, "/api/v1/me/link", url="https://example.org"))[0] == 401
+        assert [(await post(session, JOIN, secret=SECRET))[0] for _ in range(3)] == [200, 200, 429]
+        calls.orchestrator.ask(link("new"))
+        assert (await post(session, JOIN, secret="new"))[0] == 200
+
+
+async def test_a_body_that_never_arrives_only_takes_a_slot_for_joining(monkeypatch):
+    monkeypatch.setattr(middleware, "_JOINS_OPEN", 1)
+    async with (
+        served(Model(), KEYED, Watched(), Calls(), http_visitor_requests=1) as url,
+        aiohttp.ClientSession(url) as session,
+    ):
+        reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
+        writer.write(f"POST {JOIN} HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n".encode())
+        assert b"100" in await reader.readline()
+        assert (await post(session, JOIN, secret=SECRET))[0] == 429
+        async with session.get("/") as response:
+            assert response.status == 200
+        writer.close()
+
+
+async def test_unconfirmed_people_leave_half_of_the_open_requests_to_the_others():
+    calls, model = Calls(), Model(go_on=asyncio.Event())
+    for message in (zoe := join("Zoe"), confirm("Zoe")):
+        calls.orchestrator.ask(message)
+    async with gateway(model, calls, http_requests=3) as call:
+        chat = asyncio.create_task(call("/v1/chat/completions", CHAT, EVE))
+        await model.computes(1)
+        assert [(await call("/v1/models", key=key))[0] for key in (MAX, zoe.key)] == [429, 200]
+        model.go_on.set()
+        assert [(await chat)[0], (await call("/v1/models", key=MAX))[0]] == [200, 200]
