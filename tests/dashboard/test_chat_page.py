@@ -164,6 +164,7 @@ async def test_an_untrusted_answer_is_unchecked_and_later_checked_or_wrong_with_
         browser(viewport={"width": 360, "height": 740}) as page,
     ):
         await page.goto(f"{url}/#key={ANA}")
+        await page.get_by_text("Technical details").click()
         await shows(page, "Answers cannot be checked.", "certify one with 700 MiB")
         await page.get_by_label("Your message").fill("Hi")
         await page.keyboard.press("Enter")

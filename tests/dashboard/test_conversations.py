@@ -168,7 +168,7 @@ async def test_conversations_are_renamed_searched_exported_and_imported():
             (having(messages=[question, answer | {"correction": {"date": 1}}]), 'expected "correction" to have'),
         ]:
             await tab.upload(content)
-            await shows(page, reason)
+            await page.locator(".failure", has_text=reason).get_by_text("Nothing was imported").wait_for()
         assert await tab.titles() == ["Second", "<b>Dates</b>"]
 
         await tab.press("Delete Second", reply=True)

@@ -62,7 +62,7 @@ async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_t
         await page.clock.install()
         await page.route("**/vote/pair", lambda route: route.fulfill(body=f"data: {json.dumps(PAIR)}\n\n"))
         await page.goto(f"{url}/#key={ANA}")
-        await page.get_by_role("button", name="Views: Chat, 1200 to review, a vote is open").click()
+        await page.get_by_role("button", name="Views: Chat, 1,200 to review, a vote is open").click()
         assert await page.locator(".badge").evaluate_all(ARE_INSIDE) == [True] * 4
         await page.get_by_role("link", name="Vote").click()
         await page.get_by_label("Your question").fill("How much?")
@@ -77,7 +77,7 @@ async def test_a_pair_has_its_sources_once_and_the_menu_shows_what_waits_while_t
         await shows(page, "Likely range")
         assert await overflowing_fonts(page) == []
 
-        await page.get_by_role("button", name="1200 to review").wait_for()
+        await page.get_by_role("button", name="1,200 to review").wait_for()
         await page.evaluate(
             "() => { const real = fetch; window.sent = 0; window.fetch = (...all) => (sent++, real(...all)) }"
         )

@@ -209,7 +209,7 @@ async def test_a_person_searches_and_uploads_and_a_producer_removes(run, local, 
         await shows(page, "Pupils pay <i>thirty</i>.")
         await page.locator(".listed summary").click()
         await page.locator(".listed .said", has_text="Pupils pay <i>thirty</i>.").wait_for()
-        for name, said in (("scan.pdf", "like a scan"), ("oars.txt", "oars.txt waits for review")):
+        for name, said in (("scan.pdf", "If it is a scan"), ("oars.txt", "oars.txt waits for review")):
             await page.locator("input[type=file]").set_input_files(tmp_path / name)
             await page.get_by_role("button", name="Upload for review").click()
             await shows(page, said)
@@ -238,7 +238,7 @@ async def test_the_pages_show_dates_the_state_of_search_and_hints(run, local, tm
     options = {"viewport": {"width": 390, "height": 800}, "locale": "en-US", "timezone_id": "America/Denver"}
     async with browser(**options) as page:
         await visit(page, dan, "documents")
-        await shows(page, "dated May 1, 2025", "dated 2024", "dcnr documents encoder")
+        await shows(page, "dated May 1, 2025", "dated 2024", "Search is by keywords for now")
         encoding = {"notice": "3 of 12 passages are encoded", "vectors": {"done": 3, "total": 12}}
         await page.route("**/api/v1/search", lambda route: route.fulfill(json=encoding))
         await page.reload()

@@ -290,7 +290,7 @@ async def test_a_week_in_a_community(world, tmp_path):
         ana.run(promote)
         await visit(tab, links[2], "Releases")
         await tab.get_by_role("link", name="club-v1").click()
-        await shows(tab, "community-v1", "number 1, won")
+        await shows(tab, "community-v1", "Number 1: The candidate has won")
     with page:
         assert "is the current release" in page.run(ana, "dcnr model rollback").screen
     all_reach_all("current", 2, ana, ben)

@@ -177,8 +177,9 @@ async def vote(page, person, number):
 @pytest.mark.trial
 @pytest.mark.timeout(600)
 async def test_from_an_upload_and_a_cited_answer_to_the_vote_on_a_new_base(local, tmp_path):
-    await run(local, "model", "promote", "old")
     ana, ben = [await run(local, "people", "add", name, "--json") for name in ("Ana", "Ben")]
+    assert (await call(ana, "api/v1/serving"))[1]["error"]["reason"] == "no_model"
+    await run(local, "model", "promote", "old")
     await call(ana, "api/v1/serving")  # The model loads meanwhile.
     async with browser(viewport=PHONE) as page:
         await upload_and_review(page, ana, ben)
@@ -195,6 +196,9 @@ async def test_from_an_upload_and_a_cited_answer_to_the_vote_on_a_new_base(local
         assert await page.locator(".pair .citation").count() >= 1
         await press(page, "Tie")
         await shows(page, "Your ballot is in")
+        await page.get_by_label("Your question").fill(QUESTION)
+        await press(page, "Ask both")
+        await look(page, "refused", "You have voted on this question: ask another one.")  # The orchestrator's reason.
         await visit(page, ana, "vote")
         for number in itertools.count(1):
             if not await vote(page, ana, number):
@@ -204,7 +208,7 @@ async def test_from_an_upload_and_a_cited_answer_to_the_vote_on_a_new_base(local
         await run(local, "model", "promote", "move-v1")
         await visit(page, ana, "releases")
         await page.get_by_role("link", name="move-v1").click()
-        await look(page, "provenance", "community-v1, handle", "number 1, won")
+        await look(page, "provenance", "community-v1, handle", "Number 1: The candidate has won")
         await visit(page, ana, "totals")
         await page.locator(".figures").wait_for()
         await look(page, "totals")

@@ -135,7 +135,7 @@ async def edit(page, ana, store):
     await press(page, "Preview")
     await page.route("**/api/v1/submissions", lambda route: route.fulfill(status=429), times=1)
     await press(page, "Submit")
-    await shows(page, "Too Many Requests")
+    await shows(page, "Too much is going on")
     assert b"On Monday" in texts_in(store)
     assert await is_on_screen(page, "Submit")
     await press(page, "Submit")

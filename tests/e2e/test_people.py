@@ -206,7 +206,9 @@ async def test_three_people_correct_review_train_vote_promote_and_roll_back(loca
         await run("model", "promote", "v1")
         await visit(page, cem, "releases")
         await page.get_by_role("link", name="v1").click()
-        await shows(page, "community-v1, handle", "1 unnamed person", BEN, "at step 24", "number 1, won")
+        await shows(
+            page, "community-v1, handle", "1 unnamed person", BEN, "at step 24", "Number 1: The candidate has won"
+        )
         await shows(page, "checked by other machines", "Machines lent by", "Recipe")
         await fits(page, "provenance")
         await run("model", "export-hf", "v1", tmp_path / "v1")

@@ -23,7 +23,8 @@ async def test_only_the_asker_reads_the_check_of_a_recent_response(path, body, m
         assert json.loads((await call(route))[1])["result"] == "wrong"
         assert [(await call(route, key=key))[0] for key in (ANA, BEN, "operator", "none")] == [200, 404, 404, 401]
         await call(path, body)
-        assert (await call(route))[0] == 404
+        status, text = await call(route)
+        assert (status, json.loads(text)["error"]["code"]) == (404, "check_not_found")
 
 
 async def test_requests_may_ask_for_validation_and_ballots_always_do():

@@ -1,0 +1,48 @@
+"""The pages' catalog of texts, and the reasons of failures that the sources name."""
+
+import ast
+import re
+from functools import cache
+
+from dcnr.gateway.static_files import STATIC
+
+LANGUAGES = "en", "de"
+JARGON = re.compile(
+    r"`|dcnr [a-z]|(?<!\w)--[a-z]|(?i:repli[ck]|pnode|orchestrator|failed to|network error)|[A-Z]\w+Error"
+    r"|Unexpected token|undefined|NaN|\[object|\{\w+\}"
+)
+"""Matches commands, operators' terms, browsers' exceptions and missing values."""
+
+
+def _value(node):
+    match node:
+        case ast.Dict():
+            return dict(zip(map(_value, node.keys), map(_value, node.values), strict=True))
+        case ast.BinOp():
+            return _value(node.left) + _value(node.right)
+        case ast.Name():
+            return node.id
+    return node.value
+
+
+def _catalog():
+    """Without its comments, the script's object is also an expression of Python."""
+    source = (STATIC / "catalog.js").read_text("utf-8").partition("CATALOG = ")[2]
+    return _value(ast.parse(re.sub(r"(?m)^ *//.*", "", source)).body[0].value)
+
+
+CATALOG = _catalog()
+
+
+@cache
+def server_reasons():
+    """Every text that the package assigns to a ``reason_code``, as a keyword or as a variable."""
+    reasons = set()
+    for path in STATIC.parents[1].rglob("*.py"):
+        if "reason_code" not in (source := path.read_text("utf-8")):
+            continue
+        for node in ast.walk(ast.parse(source)):
+            match node:
+                case ast.keyword(arg="reason_code") | ast.Assign(targets=[ast.Name(id="reason_code")]):
+                    reasons |= {part.value for part in ast.walk(node.value) if isinstance(part, ast.Constant)}
+    return sorted(filter(None, reasons))
