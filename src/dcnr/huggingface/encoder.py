@@ -123,6 +123,7 @@ def _tokenizer(folder: Path, config: EncoderConfig) -> bytes:
     if merges and not any(" " in part for merge in merges for part in merge):
         document["model"]["merges"] = [" ".join(merge) for merge in merges]
     data = json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
+    del document, merges  # The library needs as much memory again.
     with suppress(ValueError):
         if Tokenizer.from_buffer(data).encode("").ids:
             return data

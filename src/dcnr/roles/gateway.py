@@ -69,11 +69,12 @@ class GatewayOptions:
 def run_gateway(options: GatewayOptions) -> None:
     """Serves the models of ``network`` over HTTP at ``listen`` until a signal. Raises :class:`AddressInUse` and :class:`Unavailable`."""
     with process_in(options.home, quiet=True), listening(options.listen) as listener:
-        asyncio.run(_serve(options, listener))
+        flat_memory.run(_serve(options, listener))
 
 
 async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
-    from dcnr.roles.client import connect_async
+    from dcnr.roles import flat_memory
+from dcnr.roles.client import connect_async
 
     stopping, announcing = asyncio.Event(), asyncio.Event()
     announcing.set()

@@ -201,6 +201,8 @@ class TextModels:
         self._answers: dict[str, Answers] = {}
         """The inference client of each requested model name."""
         self._tokenizers: dict[str, Tokenizer] = {}
+        self._loading_tokenizer = asyncio.Lock()
+        """Loading takes some 200 MB, which simultaneous first requests must not multiply."""
         self._networks: dict[NetworkId, Network | Definition] = {}
         self._checked: set[str] = set()
         """Names of the releases that were checked for an outdated import, so that each is warned about only once."""
@@ -342,8 +344,10 @@ class TextModels:
         if not sha256:
             raise InvalidData(f"{name!r} reads no text")
         if sha256 not in self._tokenizers:
-            data = await self._client.data.get_dataset_object(tokenizer_key(sha256))
-            self._tokenizers[sha256] = await asyncio.to_thread(_warm_tokenizer, data)
+            async with self._loading_tokenizer:
+                if sha256 not in self._tokenizers:
+                    data = await self._client.data.get_dataset_object(tokenizer_key(sha256))
+                    self._tokenizers[sha256] = await asyncio.to_thread(_warm_tokenizer, data)
         return self._tokenizers[sha256]
 
 

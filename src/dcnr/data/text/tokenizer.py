@@ -25,6 +25,7 @@ from tokenizers import decoders, models, normalizers, pre_tokenizers, trainers
 from dcnr.errors import InvalidData
 from dcnr.inference.special_tokens import default_separator, steps
 from dcnr.model.io.file_kinds import POINTED, POINTER
+from dcnr.platform.allocator import return_freed_memory
 
 TRAINING_PIECE_CHARACTERS = 1 << 16
 WORD_CHARACTERS_MOST = 4096
@@ -277,12 +278,16 @@ def load_tokenizer(data: bytes) -> Tokenizer:
     if data.startswith(POINTER):
         raise InvalidData(f"not a tokenizer.json but {POINTED}")
     try:
-        inner = tokenizers.Tokenizer.from_str(data.decode())
+        inner = tokenizers.Tokenizer.from_buffer(data)
         if not inner.get_vocab_size():
             raise ValueError("its vocabulary is empty")
     except Exception as error:  # The library raises no more specific exception for an invalid file.
         raise InvalidData(f"not a tokenizer.json: {error}") from error
-    return Tokenizer(inner)
+    # Both stages take several times the memory that they keep.
+    return_freed_memory()
+    tokenizer = Tokenizer(inner)
+    return_freed_memory()
+    return tokenizer
 
 
 def _from_document(document: dict[str, Any]) -> tokenizers.Tokenizer:
