@@ -17,6 +17,7 @@ from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
 from dcnr.keywords import function_of
 from dcnr.platform import processes
 from dcnr.protocol import messages as m
+from dcnr.roles import flat_memory
 from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import process_in, report_ready, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of, tls_context
@@ -73,8 +74,7 @@ def run_gateway(options: GatewayOptions) -> None:
 
 
 async def _serve(options: GatewayOptions, listener: socket.socket) -> None:
-    from dcnr.roles import flat_memory
-from dcnr.roles.client import connect_async
+    from dcnr.roles.client import connect_async
 
     stopping, announcing = asyncio.Event(), asyncio.Event()
     announcing.set()
