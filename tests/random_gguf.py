@@ -61,6 +61,7 @@ SMALL_MOE = MOE_8B | _SMALL | {"num_hidden_layers": 6, "num_experts": 16, "moe_i
 SHAPES = {
     "llama-8b": LLAMA_8B,
     "qwen3.5-2b": QWEN35_2B,
+    "qwen3.5-9b": QWEN35_2B | RECOMMENDED["unsloth/Qwen3.5-9B-GGUF:Q4_K_M"],
     "moe-8b-a1b": MOE_8B,
     "llama-small": SMALL,
     "qwen3.5-small": SMALL_QWEN35,
@@ -187,7 +188,9 @@ def _add_tokenizer(writer, vocab):
     writer.add_tokenizer_pre({"llama": "gpt-2", "qwen3moe": "qwen2", "qwen35": "qwen35"}[writer.arch])
     writer.add_token_list(words)
     writer.add_token_types([types.get(word, gguf.TokenType.NORMAL) for word in words])
-    writer.add_token_merges(["z q"])
+    padding = set(words[words.index(control[0]) + len(types) :])
+    # A real vocabulary has about as many merges as tokens, which take most of its memory.
+    writer.add_token_merges(["z q", *(f"{word[:-1]} {word[-1]}" for word in words if word[:-1] in padding)])
     writer.add_eos_token_id(words.index(control[0]))
     writer.add_chat_template(QWEN_TEMPLATE if qwen else TEMPLATE)
 

@@ -85,5 +85,7 @@ class SmallServer(Machine):
                     words, memory = process.cmdline(), process.memory_info()
                     # Until it has started its program, a child shares the memory of its parent.
                     if words != psutil.Process(process.ppid()).cmdline():
-                        sizes[f"{pid} {' '.join(Path(word).name for word in words[1:6])}"] = memory.rss - memory.shared
+                        sizes[f"{pid} {' '.join(Path(word).name[-12:] for word in words[1:6] if word[:1] != '-')}"] = (
+                            memory.rss - memory.shared
+                        )
             self.peak = max(self.peak, sizes, key=lambda one: sum(one.values()))

@@ -49,6 +49,7 @@ def test_import_and_export_keep_the_logits(transformers, tmp_path, name):
     read = read_pretrained(tmp_path / "theirs", context=CONTEXT)
     objects = dict(read.weights())
 
+    assert {vnode: lazy[:] for vnode, lazy in read.lazy_weights()} == objects
     assert read.ignored == ()
     assert theirs.std() > 0.05
     np.testing.assert_allclose(logits(read.definition, objects, TOKENS), theirs, rtol=0, atol=1e-4)

@@ -94,6 +94,7 @@ def test_an_export_is_imported_with_its_graph_and_weights(name, exported, monkey
     monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 3000)
     weights, file = exported(name)
     model = dcnr.pretrained(file, context=len(PROMPT))
+    assert {vnode: lazy[:] for vnode, lazy in model.lazy_weights()} == dict(model.weights())
     definition = without_tensor_types(model.definition)
     assert definition.edges == weights.definition.edges
     for node, original in zip(definition.nodes, weights.definition.nodes, strict=True):

@@ -214,3 +214,20 @@ def test_the_weights_take_little_more_memory_than_the_largest_tensor(llama, tmp_
         assert tracemalloc.get_traced_memory()[1] < 1.25 * large[0].nbytes
     finally:
         tracemalloc.stop()
+
+
+def test_an_upload_reads_the_largest_tensors_in_ranges(llama, tmp_path, monkeypatch):
+    monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 1 << 16)
+    large = (np.random.default_rng(0).integers(64, size=(100_000, 68), dtype=np.uint8), "Q8_0")
+    file = rewritten(llama, tmp_path / "a.gguf", {}, {"token_embd.weight": large, "output.weight": large})
+    model, step = dcnr.pretrained(file), 100_003
+    objects = dict(model.weights())
+    tracemalloc.start()
+    try:
+        for vnode, lazy in model.lazy_weights():
+            assert len(lazy) == len(objects[vnode])
+            for start in reversed(range(0, len(lazy), step)):
+                assert lazy[start : start + step] == objects[vnode][start : start + step]
+        assert tracemalloc.get_traced_memory()[1] < large[0].nbytes / 5
+    finally:
+        tracemalloc.stop()

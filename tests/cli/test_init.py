@@ -1,0 +1,93 @@
+"""``dcnr init``: its proposals, its answers, and what it refuses before it founds anything."""
+
+import socket
+
+import pytest
+
+from dcnr.cli.founding import command, questions
+from dcnr.cli.founding.record import charter_file
+from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.planning.proposal import offered_bytes, pnode_of, propose
+from dcnr.roles.state import state_folder
+from tests import small_qwen3
+from tests.cli.test_usage import dcnr
+
+GIB = 1 << 30
+
+
+@pytest.fixture(autouse=True)
+def unused_account(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setattr(command, "ORCHESTRATOR_PORT", 0)
+
+
+@pytest.mark.parametrize(
+    ("memory", "gflops", "download", "model"),
+    [
+        (8, 240, 50, "SmolLM3-3B"),
+        (6, 240, 50, "SmolLM2-1.7B"),
+        (8, 240, 4, "SmolLM2-1.7B"),
+        (8, 70, 50, "SmolLM2-1.7B"),
+        (8, 10, 50, "SmolLM2-1.7B"),
+        (2, 240, 50, "SmolLM2-360M"),
+    ],
+)
+def test_the_proposal_follows_memory_speed_and_disk(memory, gflops, download, model):
+    assert model in propose(pnode_of(offered_bytes(memory * GIB), 4, gflops), download * GIB)
+
+
+@pytest.mark.parametrize("typed", ["our club", "'our club'", '"our club"', r"our\ club", "~/our club/"])
+def test_a_folder_may_be_typed_or_dragged(typed, tmp_path, monkeypatch):
+    (tmp_path / "our club").mkdir()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert questions.parse_documents(typed) == str(tmp_path / "our club")
+
+
+@pytest.mark.parametrize("typed", ["8", "8 GB", "8gib", "8192M"])
+def test_memory_is_read_as_people_write_it(typed):
+    assert questions.parse_memory(typed) == 8 * GIB
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--yes", "add --name"),
+        ("--name Club", "add --founder, or --yes"),
+        (f"--yes --name {'x' * 300}", "--name: expected 1 to"),
+        ("--yes --name Club --founder owner", "--founder: expected a name"),
+        ("--yes --name Club --documents nowhere", "nowhere does not exist"),
+        ("--yes --name Club --people moon", "expected lan or internet"),
+        ("--yes --name Club --people lan --domain club.test", "leave out --people lan"),
+        ("--yes --name Club --pnode-cores 0", "--pnode-cores: expected a number"),
+        ("--yes --name Club --no-compute --model ./missing.gguf", "file not found"),
+    ],
+)
+def test_a_wrong_answer_is_named_before_anything_is_founded(options, message):
+    done = dcnr("init", *options.split())
+    assert (done.exit_code, charter_file().exists()) == (2, False)
+    assert message in done.output
+
+
+def test_download_and_wait_are_shown_before_the_consent(tmp_path):
+    options = "--name Club --founder Ana --documents none --people lan --no-compute --pnode-memory 8 --pnode-cores 4"
+    done = dcnr("init", *options.split(), "--model", str(small_qwen3.write(tmp_path / "tiny")))
+    for text in ("apache-2.0", "0 B now", "offers 5.0 GiB", "expected wait", "too small for documents", "needs --yes"):
+        assert text in done.output
+    assert not charter_file().exists()
+
+
+@pytest.mark.parametrize("home", ["orchestrator", "up"])
+def test_a_community_that_was_founded_by_hand_is_left_alone(home):
+    charter = state_folder() / home / "store" / charter_key(1)
+    charter.parent.mkdir(parents=True)
+    charter.touch()
+    done = dcnr("init", "--yes", "--name", "Club")
+    assert (done.exit_code, charter_file().exists()) == (1, False)
+    assert "never overwritten" in done.output
+
+
+def test_an_occupied_port_is_named(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        monkeypatch.setattr(command, "ORCHESTRATOR_PORT", port := other.getsockname()[1])
+        assert f"port {port} is in use" in dcnr("init").output
