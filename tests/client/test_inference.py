@@ -656,6 +656,23 @@ async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reaso
         retrying.cancel()
 
 
+@pytest.mark.parametrize("loads", [True, False])
+async def test_only_a_patient_request_outlasts_a_slow_download_and_only_while_that_goes_on(loads: bool) -> None:
+    network = Network(replica("a", state="loading", progress=0.1))
+    async with network.client(replace(QUICK, client_patience_s=0.2)) as net, net.answers("it") as answers:
+        patient = asyncio.create_task(ask(answers, patient=True))
+        for _ in range(2):
+            with pytest.raises(Unavailable, match="do not finish loading"):
+                await ask(answers)
+        if loads:
+            network.tell(replica("a"))
+            assert len(tokens(await patient)) == 8
+        else:
+            network.tell(reason="the PNode has left")
+            with pytest.raises(Unavailable, match="the PNode has left"):
+                await patient
+
+
 async def test_the_slower_stage_of_a_split_model_makes_progress_after_the_faster_one_is_ready() -> None:
     network = Network(replica("a", state="loading", progress=0.9))
     async with network.client() as net, net.answers("it") as answers:

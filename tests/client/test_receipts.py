@@ -8,6 +8,7 @@ import pytest
 
 from dcnr.client import receipts
 from dcnr.client.connect import AsyncClient
+from dcnr.completions.outputs import DECODING
 from dcnr.completions.ports import Prompt
 from dcnr.completions.text_stream import CompletionParams, complete
 from dcnr.errors import NotOwner, Unavailable, Unreachable, UsageError
@@ -173,6 +174,18 @@ async def test_without_validation_the_verdict_follows_the_tokens(lie, most, resu
         assert {(check := chunk.check).result async for chunk in answers.stream(PROMPT, max_tokens=8)} == {PENDING}
         await news()
         assert (check.result, len(network.signed)) == (result, 1)
+
+
+async def test_a_response_that_is_held_back_tells_its_place_and_then_that_it_has_left_the_queue():
+    class Queued(Audited):
+        async def answer(self, addresses, question):
+            yield m.Answered(queue_place=3)
+            async for chunk in super().answer(addresses, question):
+                yield chunk
+
+    async with Queued(FIRST).opened() as answers:
+        chunks = await ask(answers, validate=True)
+    assert [(chunk.queue_place, chunk.tokens) for chunk in chunks[:2]] == [(3, ()), (DECODING, ())]
 
 
 async def test_no_check_stays_pending_after_its_client_is_closed():

@@ -22,7 +22,7 @@ from tests.e2e.test_people import call, fits, press, run, visit  # noqa: F401
 from tests.metrics.scraping import EXAMPLES, free_address, get, promtool, scrape
 from tests.waiting import until
 
-WAITS = "for the machine with the community's store"
+WAITS = "for the community's store"
 
 
 @pytest.fixture

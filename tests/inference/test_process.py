@@ -1,7 +1,7 @@
 """The process that answers: how much it computes at a time, and what it does if another part of its model is lost."""
 
 from dataclasses import replace
-from itertools import pairwise
+from itertools import groupby, pairwise
 from queue import Empty
 from types import SimpleNamespace
 
@@ -131,6 +131,30 @@ def test_fast_tokens_are_sent_together_but_the_first_at_once(monkeypatch, rows_p
         Listening(monkeypatch, rows_per_s).run(replace(ask(3, 20), logprobs=1))
     assert [len(chunk.tokens) for chunk in chunks] == [len(chunk.logprobs) for chunk in chunks] == sizes
     assert [chunk.finish for chunk in chunks] == [""] * (len(sizes) - 1) + ["length"]
+
+
+def test_keepalives_count_down_the_places_in_the_order_of_the_first_tokens(monkeypatch):
+    places, answered, check = {}, [], loop.EngineLoop._check
+
+    class Listening(Process):
+        def write(self, data):
+            kind, number, _ = frames.unpack(data[: frames.HEAD_BYTES])
+            if kind == frames.DATA:
+                chunk = Answered.FromString(data[frames.HEAD_BYTES :])
+                if chunk.tokens:
+                    answered.append(number)
+                else:
+                    places.setdefault(number, []).append(chunk.queue_place)
+
+    monkeypatch.setattr(loop, "LIMITS", replace(LIMITS, max_num_seqs=3))
+    monkeypatch.setattr(loop.EngineLoop, "_check", lambda self: (check(self), self._send_keepalives()))
+    with pytest.raises(Over):
+        Listening(monkeypatch, 10.0).run(
+            *(replace(ask(size, 1), cache_salt=str(size)) for size in (400, 100, 200, 500))
+        )
+    assert answered == [1, 2, 0, 3]
+    seen = [[place for place, _ in groupby(places[number])] for number in answered]
+    assert seen == [[1], [2, 1], [3, 2, 1], [4, 3, 2, 1]]
 
 
 def test_a_slow_step_is_no_silence_and_one_that_never_ends_is(monkeypatch):

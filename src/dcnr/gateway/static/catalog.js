@@ -379,8 +379,10 @@ export const CATALOG = {
       "brauchst du einen API-Schlüssel. Dieser Browser merkt sich den Schlüssel.",
   },
   "sign_in.paste_link": {
-    en: "Copy your personal link and paste it here. This app remembers it.",
-    de: "Kopiere deinen persönlichen Link und füge ihn hier ein. Diese App merkt ihn sich.",
+    en: "Copy your personal link and paste it here. You find it under Devices, in the browser where you are signed in.",
+    de:
+      "Kopiere deinen persönlichen Link und füge ihn hier ein. Du findest ihn unter „Geräte“ in dem Browser, in dem " +
+      "du angemeldet bist.",
   },
   "sign_in.key": { en: "API key", de: "Schlüssel" },
   "sign_in.submit": { en: "Show", de: "Weiter" },
