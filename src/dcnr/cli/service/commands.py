@@ -75,6 +75,10 @@ def install(
     warn(f"starting `dcnr {name}`")
     lifecycle.install(service)
     say(f"service {service.name} runs ({service.manager}), with home {service.home}")
+    if service.domain is not None:
+        from dcnr.roles.https.self_check import OPEN_PORTS
+
+        say(f"https://{service.domain.name} has its certificate. If a browser cannot connect, {OPEN_PORTS}.")
     say(lifecycle.MANAGERS[service.manager].persist())
     say("`dcnr service logs` shows what it does, and `dcnr service uninstall` ends it.")
     if name == "standby":

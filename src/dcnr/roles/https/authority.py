@@ -77,15 +77,15 @@ def _connected(directory: str, key: bytes | None) -> Iterator[client.ClientV2]:
     subject = f"the certificate authority at {directory}"
     roots: Any = next(filter(None, map(os.environ.get, _ROOT_VARIABLES)), True)
     try:
-        signer = josepy.JWKEC.load(key) if key else None
+        signer = josepy.jwk.JWKEC.load(key) if key else None
         network = client.ClientNetwork(
-            signer, alg=josepy.ES256, verify_ssl=roots, user_agent="dcnr", timeout=_REQUEST_TIMEOUT_S
+            signer, alg=josepy.jwa.ES256, verify_ssl=roots, user_agent="dcnr", timeout=_REQUEST_TIMEOUT_S
         )
         with network.session:
             yield client.ClientV2(client.ClientV2.get_directory(directory, network), network)
     except errors.ValidationError as error:
         cause = next(one.error for one in error.failed_authzrs[0].body.challenges if one.error)
-        advice = _VALIDATION_ADVICE.get(cause.code, "")
+        advice = _VALIDATION_ADVICE.get(cause.code or "", "")
         raise Unavailable(
             f"the certificate authority could not validate the name ({cause.detail}). {advice}".strip()
         ) from error
@@ -99,5 +99,5 @@ def _connected(directory: str, key: bytes | None) -> Iterator[client.ClientV2]:
     except (requests.ConnectionError, requests.Timeout, errors.TimeoutError) as error:
         raise Unavailable(f"{subject} does not answer") from error
     # The library does not validate the structure of responses.
-    except (errors.Error, josepy.Error, ValueError, LookupError, TypeError, AttributeError) as error:
+    except (errors.Error, josepy.errors.Error, ValueError, LookupError, TypeError, AttributeError) as error:
         raise Unavailable(f"the exchange with {subject} has failed: {error!r}") from error
