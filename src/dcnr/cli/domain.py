@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import importlib.util
-import re
 import socket
 import sys
 from contextlib import suppress
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from dcnr.cli.show.output import printable, warn
 from dcnr.errors import Refused, Unavailable, UsageError
-from dcnr.installation import extra_command
 from dcnr.platform import files, processes
-from dcnr.roles.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain
+from dcnr.roles.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain, parse_directory
+from dcnr.roles.https.domain import parse_domain as parse_domain
 
 DomainOption = Annotated[
     str,
@@ -35,36 +32,9 @@ _LETS_ENCRYPT_TERMS = "https://letsencrypt.org/repository/"
 _ALLOW_PORTS = "echo net.ipv4.ip_unprivileged_port_start=80 >/etc/sysctl.d/50-dcnr.conf && sysctl --system"
 
 
-def parse_domain(text: str) -> str:
-    """Returns a domain name in lower-case ASCII, also for its URL. Raises :class:`UsageError`, and :class:`Unavailable` without ``acme``."""
-    if importlib.util.find_spec("acme") is None:
-        raise Unavailable(f"--domain needs more packages: {extra_command('http')}")
-    import idna  # Python's own codec turns ß into ss, which is another domain for browsers.
-
-    with suppress(UnicodeError):
-        bare = re.sub(r"(?i)^https?://", "", text.strip()).removesuffix("/")
-        name = idna.encode(bare, uts46=True).decode().removesuffix(".")
-        if "." in name and not name.rpartition(".")[2].isdecimal():
-            return name
-    raise UsageError(
-        f"--domain {printable(text)}: expected a domain name without port or path, such as chat.example.org"
-    )
-
-
-def _parse_directory(text: str) -> str:
-    if text and not re.fullmatch(r"https://[!-~]+", text):
-        raise UsageError(f"--acme-directory {printable(text)}: expected an https:// URL, such as {LETS_ENCRYPT}")
-    return text or LETS_ENCRYPT
-
-
-def domain_of(name: str, directory: str, home: Path) -> Domain | None:
-    """Parses ``--domain`` and ``--acme-directory`` of the gateway in ``home``; ``None`` without a name."""
-    return Domain(name=parse_domain(name), directory=_parse_directory(directory), home=home) if name else None
-
-
 def agree_to_terms(directory: str, accepted: bool) -> None:
     """Asks for consent to an authority's terms unless ``accepted``. Raises :class:`Refused`, and :class:`UsageError` without a terminal."""
-    directory = _parse_directory(directory)
+    directory = parse_directory(directory)
     if accepted:
         return
     if not sys.stdin.isatty():

@@ -17,7 +17,6 @@ from dcnr.cli.domain import (
     AcceptTermsOption,
     AcmeDirectoryOption,
     DomainOption,
-    domain_of,
     record_consent,
     require_ports,
 )
@@ -28,7 +27,7 @@ from dcnr.errors import Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.model.weight_formats import precisions
 from dcnr.platform.shell import quote
-from dcnr.roles.https.domain import HTTPS_PORT, Domain, everywhere
+from dcnr.roles.https.domain import HTTPS_PORT, Domain, domain_of, everywhere
 from dcnr.roles.state import state_folder
 from dcnr.system.addresses import is_local, is_loopback, parse_listen, parse_names
 

@@ -17,7 +17,6 @@ from dcnr.cli.domain import (
     AcceptTermsOption,
     AcmeDirectoryOption,
     DomainOption,
-    domain_of,
 )
 from dcnr.cli.flags import headings
 from dcnr.cli.gateway import (
@@ -39,6 +38,7 @@ from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
 from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
+from dcnr.roles.https.domain import domain_of
 from dcnr.roles.state import joined_home, standby_home
 from dcnr.system.addresses import parse_listen
 

@@ -16,7 +16,6 @@ from dcnr.cli.domain import (
     AcceptTermsOption,
     AcmeDirectoryOption,
     DomainOption,
-    domain_of,
 )
 from dcnr.cli.flags import headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import (
@@ -40,6 +39,7 @@ from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.platform import machine, processes
 from dcnr.platform.durable import sync_folder
+from dcnr.roles.https.domain import domain_of
 from dcnr.roles.state import state_folder
 from dcnr.system.addresses import PORT_MOST, parse_hosts, parse_listen, parse_ports
 

@@ -10,11 +10,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from dcnr.cli.domain import domain_of
 from dcnr.errors import UsageError
 from dcnr.platform import files
 from dcnr.platform.durable import read_file, replacing
-from dcnr.roles.https.domain import Domain
+from dcnr.roles.https.domain import Domain, domain_of
 from dcnr.roles.state import state_folder
 
 HOMES = {"join": "joined"} | {name: name for name in ("pnode", "orchestrator", "gateway", "standby", "up")}

@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 import hashlib
+import importlib.util
+import re
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+from dcnr.errors import Unavailable, UsageError
+from dcnr.installation import extra_command
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 HTTP_PORT, HTTPS_PORT = 80, 443
@@ -43,6 +49,31 @@ class Domain:
     def orders_file(self) -> Path:
         """The times of the recent orders that have not led to a certificate."""
         return self.folder / f"{self.name}.orders"
+
+
+def parse_domain(text: str) -> str:
+    """Returns a domain name in lower-case ASCII, also for its URL. Raises :class:`UsageError`, and :class:`Unavailable` without ``acme``."""
+    if importlib.util.find_spec("acme") is None:
+        raise Unavailable(f"--domain needs more packages: {extra_command('http')}")
+    import idna  # Python's own codec turns ß into ss, which is another domain for browsers.
+
+    with suppress(UnicodeError):
+        bare = re.sub(r"(?i)^https?://", "", text.strip()).removesuffix("/")
+        name = idna.encode(bare, uts46=True).decode().removesuffix(".")
+        if "." in name and not name.rpartition(".")[2].isdecimal():
+            return name
+    raise UsageError(f"--domain {text!r}: expected a domain name without port or path, such as chat.example.org")
+
+
+def parse_directory(text: str) -> str:
+    if text and not re.fullmatch(r"https://[!-~]+", text):
+        raise UsageError(f"--acme-directory {text!r}: expected an https:// URL, such as {LETS_ENCRYPT}")
+    return text or LETS_ENCRYPT
+
+
+def domain_of(name: str, directory: str, home: Path) -> Domain | None:
+    """Parses ``--domain`` and ``--acme-directory`` of the gateway in ``home``; ``None`` without a name."""
+    return Domain(name=parse_domain(name), directory=parse_directory(directory), home=home) if name else None
 
 
 def everywhere(port: int) -> str:
