@@ -26,6 +26,8 @@ from dcnr.protocol.messages import NodeInfo, Status
 from dcnr.system.sizes import size
 from dcnr.training.recipe import Recipe
 
+_NO_PNODE = "no PNode is connected yet"
+
 
 def inference_bytes(written: Network) -> int | None:
     """The least memory of a replica of the model in its default precision; ``None`` = it has no replicas, because it cannot use a KV cache."""
@@ -57,7 +59,9 @@ def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | 
         free = [candidate.memory_bytes for candidate in problem.candidates]
         everything = tuple(run.vnodes)
         need = updating_bytes(problem, everything) if recipe.gradient_bits else need_of(problem, everything, 1)
-        if free and need_of(problem, everything, 1) > sum(free):
+        if not nodes:
+            trains = _NO_PNODE
+        elif free and need_of(problem, everything, 1) > sum(free):
             trains = f"no: the connected PNodes have {size(sum(free))}{memory_saving_hint(problem)}"
         elif isinstance(answer := solve(problem), str):
             trains = f"no: {answer}"
@@ -70,8 +74,10 @@ def fitting(definition: Definition, nodes: Sequence[NodeInfo], status: Status | 
     tokens = min(declared_length(definition), ASSUMED_TOKENS)
     lora = Recipe(steps=1, batch_size=8, microbatches=8, context=tokens, lora=LoRA(), gradient_bits=GRADIENT_BITS)
     lora = replace(lora, lora=with_base_precision(lora, written, status, nodes)[0])
-    return {
-        **({"to generate text": inference_fit(serving, candidates)} if (serving := inference_bytes(written)) else {}),
+    facts = {}
+    if serving := inference_bytes(written):
+        facts["to generate text"] = inference_fit(serving, candidates) if nodes else f"{size(serving)}; {_NO_PNODE}"
+    return facts | {
         "to train with --lora": training(lora, f"for examples of up to {tokens} tokens"),
         "to train all weights": "not possible with GGUF weights"
         if written.gguf
