@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import json
 import os
@@ -59,6 +60,7 @@ class Founding:
     def run(self) -> None:
         plan = self._plan
         os.environ["DCNR_NETWORK"] = ORCHESTRATOR  # The user's default may be another community.
+        allocator.use_one_arena()  # A small server needs the memory of one step's threads for the next step.
         self._start_community()
         self._add_model()
         has_all_documents = self._add_documents()
@@ -201,6 +203,7 @@ class Founding:
             raise
 
     def _invoke(self, name: str, *arguments: str) -> None:
+        gc.collect()
         allocator.return_freed_memory()  # The previous step may have parsed a large tokenizer.
         command = self._root.command.commands[name]
         with command.make_context(name, list(arguments), parent=self._root) as context:
