@@ -69,12 +69,12 @@ class NumpyDataClient(DataClient):
         from dcnr.transport.grpc.client_tunnels import ClientTunnels
 
         channels = self._member or self._routed
-        if self._security is self._member is None and (community := (await self._status()).community):
-            from dcnr.roles.joining import client_security
-            from dcnr.roles.state import client_key, joined_home
+        if self._security is self._member is None and (status := await self._status()).community:
+            from dcnr.roles.joining import client_security, local_key
+            from dcnr.roles.state import joined_home
 
-            invite = Invite(community=community, addresses=(self._orchestrator,))
-            channels = client_security(invite, client_key(), joined_home())
+            invite = Invite(community=status.community, addresses=(self._orchestrator,))
+            channels = client_security(invite, local_key(status.descriptor.peer), joined_home())
         tunnels = ClientTunnels(channels, LIMITS, self._orchestrator, self._routed, self._status)
         return DataClient(self._orchestrator, channels=channels), channels, tunnels
 

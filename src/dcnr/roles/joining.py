@@ -10,6 +10,7 @@ from pathlib import Path
 
 from dcnr.config import LIMITS
 from dcnr.errors import AlreadyExists, DCNRError, NotAdmitted, NotFound, ProtocolError, Unavailable, UsageError
+from dcnr.ids import PeerId
 from dcnr.membership.community import COMMUNITY, Admission, Community, recall, remembered
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
@@ -20,6 +21,7 @@ from dcnr.orchestrator.community.admissions import decision_key
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.platform.durable import read_file, remove, replace_whole
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
+from dcnr.roles.state import client_key, state_folder
 from dcnr.runtime.keys import open_key, verify
 from dcnr.runtime.ports import Store
 from dcnr.system.charter_files import open_envelope, seal
@@ -69,6 +71,15 @@ def client_security(invite: Invite, key: Path, joined: Path) -> Security:
     security = Security(signer=signer, peer=peer_of(signer.key), community=community, learned=keep)
     security.machine = _machine(joined, security)
     return security
+
+
+def local_key(orchestrator: PeerId) -> Path:
+    """Returns the key file with which a client on an orchestrator's machine proves its membership to PNodes.
+
+    That is the orchestrator's own if it has this user's default home, so a server need not keep a governor's key. Otherwise it is the user's.
+    """
+    own = state_folder() / "orchestrator" / "key"
+    return own if own.exists() and peer_of(open_key(own).key) == orchestrator else client_key()
 
 
 def _machine(home: Path, person: Security) -> Security | None:
