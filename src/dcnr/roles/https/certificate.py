@@ -75,11 +75,10 @@ class ManagedCertificate:
             while (left_s := self._validity.renewal - time.time()) > 0:  # noqa: ASYNC110
                 await asyncio.sleep(min(left_s, _CLOCK_CHECK_S))
             try:
-                await in_background(lambda _: self_check(self.domain.name, renewal=True), None)
-                self._validity = await in_background(lambda _: self._order(), None)
+                self._validity = await in_background(lambda _: self._obtain_next(), None)
                 self._problem, pause_s = "", 0.0
-            except (Unavailable, OSError) as error:
-                self._problem, pause_s = str(error), self._validity.backoff_s(pause_s)
+            except Exception as error:  # Whatever a library raises, renewals must go on and be reported.
+                self._problem, pause_s = str(error) or repr(error), self._validity.backoff_s(pause_s)
                 logger.warning("the certificate was not renewed, next attempt in %.0f s: %r", pause_s, self._problem)
             self.changed.set()
             await asyncio.sleep(pause_s)
@@ -90,6 +89,16 @@ class ManagedCertificate:
         self._tell(
             f"requesting a certificate for {self.domain.name}. Not every firewall can be seen from here: {OPEN_PORTS}"
         )
+        return self._order()
+
+    def _obtain_next(self) -> Validity:
+        """Renews the certificate. The self-check can be wrong, so it only holds orders back for half of the time that is left."""
+        try:
+            self_check(self.domain.name, renewal=True)
+        except Unavailable as error:
+            if time.time() < (self._validity.renewal + self._validity.expires) / 2:
+                raise
+            self._tell(f"warning: {error}")
         return self._order()
 
     def _order(self) -> Validity:

@@ -65,7 +65,10 @@ def _explain_foreign(name: str, address: Address, own: list[Address], *, answere
     is_ipv4 = isinstance(address, IPv4Address)
     record = f"the {'A' if is_ipv4 else 'AAAA'} record of {name} is {address}"
     if public := [one for one in own if one.version == address.version and _is_public(one)]:
-        raise Unavailable(f"{record}, but this machine has {public[0]}: change the record at your DNS provider")
+        raise Unavailable(
+            f"{record}, but this machine has {public[0]}: change the record at your DNS provider. "
+            f"If it is a floating address of this machine, add the line `{_LOCALHOST} {name}` to /etc/hosts"
+        )
     if not is_ipv4:
         raise Unavailable(
             f"{record}, but this machine has no public IPv6 address: delete the record at your DNS provider"
@@ -88,7 +91,9 @@ def _resolve(name: str) -> list[Address]:
             f"no DNS record was found for {name} ({error.strerror}): add an A record with this machine's public address at your "
             "DNS provider. A new record can take some minutes"
         ) from error
-    return list(dict.fromkeys(ip_address(place[0]) for *_, place in entries))
+    addresses = dict.fromkeys(ip_address(place[0]) for *_, place in entries)
+    # For the machine's own host name, systemd's resolver also returns the link-local addresses of its interfaces.
+    return [address for address in addresses if not address.is_link_local]
 
 
 def _own_addresses() -> list[Address]:
