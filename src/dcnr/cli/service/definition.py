@@ -56,6 +56,8 @@ class Service:
     """Command line that starts ``dcnr``."""
     proven: bool = False
     """Whether the service has started successfully once."""
+    low_priority: bool = True
+    """Whether the unit of a PNode yields to all other programs. ``--no-low-priority`` turns it off."""
 
     @property
     def name(self) -> str:
@@ -171,4 +173,5 @@ def define(context: Any, manager: str, without: str = "") -> Service:
         writable=tuple(writable),
         manager=manager,
         program=program(),
+        low_priority="--no-low-priority" not in arguments,
     )
