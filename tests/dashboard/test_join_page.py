@@ -16,7 +16,7 @@ from tests.gateway.test_people import KEYED
 from tests.orchestrator.test_join_links import LINK, SECRET, confirm, join, link, names
 
 PHONE = {"width": 390, "height": 780}
-NAME = "<b>Zoe</b>"
+NAME = "Zoë O'Neil"
 MODULES = """svg => {
     const range = [...Array(svg.viewBox.baseVal.width).keys()];
     return range.map((y) => range.map((x) => +svg.lastChild.isPointInFill(new DOMPoint(x + 0.5, y + 0.5))));

@@ -1,12 +1,14 @@
 """Join links, and what unconfirmed people can and cannot do, at orchestrators that share a store."""
 
 import itertools
+import json
 import math
 from dataclasses import replace
 
 import pytest
 
 from dcnr.config import LIMITS
+from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people import joining
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.people.examples import RatedExample
@@ -87,10 +89,33 @@ def test_a_link_says_why_it_admits_nobody(monkeypatch):
 
 def test_a_name_that_imitates_another_is_refused():
     orchestrator = club({}).add("Zoë Li")
-    invisible = [f"Ana{blank}" for blank in "\u3164\ufe0f\u2800\u034f"]
-    for name in ("ANA", " a na", "\uff21na", "\u0410n\u0430", "Zoe\u0308\u00a0 Li", "eve", "Own er", *invisible):
+    invisible = [f"Ana{blank}" for blank in "\u3164\ufe0f\u034f"]
+    for name in (
+        "ANA",
+        " a na",
+        "\uff21na",
+        "\u0410n\u0430",
+        "Zoe\u0308\u00a0 Li",
+        "eve",
+        "Own er",
+        "0wner",
+        "Zoë-L1",
+        *invisible,
+    ):
         assert orchestrator.ask(join(name)).reason_code == "name_taken", name
-    for name in ("", " ", "\u3164", "Ana\u200b", "\u202eanA", "a\x1b[2J", "--help", "x" * 61):
+    for name in (
+        "",
+        " ",
+        "\u3164",
+        "Ana\u200b",
+        "\u202eanA",
+        "a\x1b[2J",
+        "--help",
+        "Ana\u2800",
+        "Bo $(id)",
+        "<b>Bo</b>",
+        "x" * 61,
+    ):
         assert orchestrator.ask(join(name)).reason_code == "name_invalid", name
     assert [orchestrator.ask(join(name))["name"] for name in (" Ana  B.", "Анна", "李")] == ["Ana B.", "Анна", "李"]
 
@@ -186,3 +211,9 @@ def test_a_link_is_revoked_with_its_people_and_their_unapproved_submissions_wher
         assert text_key(spam, unconfirmed=True) in layout.withdrawn_texts(objects)
         if completed:
             break
+
+
+def test_no_link_is_made_beside_a_running_orchestrator_of_the_last_release():
+    lease = {"incarnation": [1, "n"], "counter": 1, "addresses": ["attic:1"], "sessions": [], "moderates": True}
+    orchestrator = Orchestrator({lease_key("f" * 32): json.dumps(lease).encode()})
+    assert "older orchestrator at attic:1" in orchestrator.ask(link("a", uses=1)).reason

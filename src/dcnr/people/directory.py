@@ -143,6 +143,11 @@ class Directory(LogState):
         if (known := self.by_name(name)) is not None:
             if known.key_sha256 == digest:
                 return None
+            if known.unconfirmed:
+                raise UsageError(
+                    f"somebody has joined by a link as {known.name!r}: ask whether it is this person, and then run "
+                    "`dcnr people confirm` or `dcnr people remove`"
+                )
             raise UsageError(
                 f"there is a person {known.name!r} already: choose another name, or replace a lost key with `dcnr people renew`"
             )

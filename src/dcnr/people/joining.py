@@ -25,6 +25,10 @@ _INVISIBLE = dict.fromkeys((*_BLANKS, *_VARIATION_SELECTORS))
 """The characters that count as printable and remain after normalization, but show nothing."""
 _LOOKALIKES = str.maketrans("авекмнорстухіјѕαβεζηικμνορτυχ", "abekmhopctyxijsabezhikmnoptyx")
 """The Cyrillic and Greek letters whose capitals look like Latin ones."""
+_PUNCTUATION = " .-'’·"
+"""What a name may have besides letters, marks and digits. None of it means anything to a shell between double quotes."""
+_CONFUSED = str.maketrans("iı10", "lllo", _PUNCTUATION)
+"""Latin letters and digits that look alike in one of their cases."""
 
 
 def link_id(secret_sha256: str) -> str:
@@ -37,7 +41,7 @@ def unknown_link() -> Refused:
 
 def _skeleton(name: str) -> str:
     """Returns what names that look alike have in common."""
-    return unicodedata.normalize("NFD", folded(name).translate(_INVISIBLE)).translate(_LOOKALIKES)
+    return unicodedata.normalize("NFD", folded(name).translate(_INVISIBLE)).translate(_LOOKALIKES).translate(_CONFUSED)
 
 
 def create(directory: Directory, secret_sha256: str, uses: int, valid_s: float, unix_s: float) -> Entry | None:
@@ -83,12 +87,13 @@ def join(directory: Directory, secret: str, name: str, key: str, unix_s: float) 
     if directory.by_key(key) is not None:
         return None
     link, name = admitting(directory, secret, unix_s), " ".join(name.split())
-    # A producer passes the name to commands, where a dash would make it an option.
-    is_plain = len(name) <= NAME_CHARACTERS and name.isprintable() and not name.startswith("-")
+    # A producer passes the name to commands, where a dash would make it an option, and `$(...)` another command.
+    has_symbols = any(one not in _PUNCTUATION and unicodedata.category(one)[0] not in "LMN" for one in name)
+    is_plain = len(name) <= NAME_CHARACTERS and not has_symbols and not name.startswith("-")
     skeleton = _skeleton(name) if is_plain else ""
     if not any(map(str.isalnum, skeleton)):
         raise UsageError(
-            f"expected a name of up to {NAME_CHARACTERS} printable characters, with a letter or digit, and no dash in front",
+            f"expected a name of up to {NAME_CHARACTERS} letters, digits, spaces, dots, apostrophes and dashes, with no dash in front",
             reason_code="name_invalid",
         )
     if skeleton == OWNER or any(_skeleton(one.name) == skeleton for one in directory.people.values()):

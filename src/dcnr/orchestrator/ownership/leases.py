@@ -24,6 +24,8 @@ ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
 _ENFORCES_VOTES = "enforces_votes"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
+_JOIN_LINKS = "join_links"
+"""Field of a lease by which an orchestrator says that it knows unconfirmed people and their submissions."""
 _MODERATES = "moderates"
 """Field of a lease by which an orchestrator says that it applies the log entries of documents and moderation."""
 
@@ -108,6 +110,10 @@ class Leases:
         """Addresses of the living orchestrators that would skip the log entries of documents and moderation."""
         return await self._without(_MODERATES)
 
+    async def without_join_links(self) -> list[str]:
+        """Addresses of the living orchestrators that would freeze datasets and withdraw submissions without those of unconfirmed people."""
+        return await self._without(_JOIN_LINKS)
+
     async def _without(self, field: str) -> list[str]:
         older = []
         for key in await self._effects.listed(PREFIX):
@@ -154,6 +160,7 @@ class Leases:
             "blind": not any(node.usable for node in self._effects.nodes.values()),
             _ENFORCES_VOTES: True,
             _MODERATES: True,
+            _JOIN_LINKS: True,
         }
         self.store_health.tried(WRITES)
         self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))

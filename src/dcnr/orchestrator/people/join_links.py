@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from dcnr.errors import UsageError
+from dcnr.errors import Refused, UsageError
+from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -24,8 +25,14 @@ class JoinLinks:
     effects: Effects
     directory: StoredLog[Directory]
     submissions: StoredSubmissions
+    older: Callable[[], Flow[list[str]]]
+    """Returns the addresses of the store's orchestrators that know no join links."""
 
     async def create(self, message: m.CreateJoinLink) -> m.JoinLinkList:
+        if older := await self.older():
+            raise Refused(
+                f"no link can be made while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
+            )
         digest, unix_s = message.secret_sha256, self.effects.unix_s()
         directory = await self.directory.commit(
             lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)

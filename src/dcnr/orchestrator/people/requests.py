@@ -49,6 +49,7 @@ class People:
         submissions: StoredSubmissions,
         rule: PromotionRule,
         older: Callable[[], Flow[list[str]]],
+        without_join_links: Callable[[], Flow[list[str]]],
     ) -> None:
         self._effects = effects
         self._admissions = admissions
@@ -60,7 +61,7 @@ class People:
         self._moderation = Moderation(effects, self._submissions, self._directory, older)
         self._documents = StoredDocuments(effects, self._submissions, self._moderation)
         self._encoder = StoredEncoder(effects, self._submissions)
-        self._links = JoinLinks(effects, self._directory, self._submissions)
+        self._links = JoinLinks(effects, self._directory, self._submissions, without_join_links)
         self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""

@@ -81,7 +81,16 @@ class Clients:
         self._release_requests = ReleaseRequests(
             effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
         )
-        self.people = People(effects, admissions, ledger, self.releases, submissions, rule, leases.without_moderation)
+        self.people = People(
+            effects,
+            admissions,
+            ledger,
+            self.releases,
+            submissions,
+            rule,
+            leases.without_moderation,
+            leases.without_join_links,
+        )
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self.targets = InferenceTargets(effects, sessions, self.releases)
