@@ -173,9 +173,9 @@ async def correct(tab, answer):
     await press(tab, "Submit")
     await shows(tab, "It waits at this standby")
     await tab.get_by_role("link", name="Examples").click()
-    await shows(tab, "Your examples (1)", answer, "Waits for the store")
+    await shows(tab, "Your examples (1)", answer, "Waits for the main server")
     await tab.get_by_role("link", name="Review").click()
-    await shows(tab, "Review waits for the machine with the community's store")
+    await shows(tab, "Review waits for the main server")
 
 
 async def lose_the_founder_while_browsing(club):

@@ -22,7 +22,7 @@ from tests.e2e.test_people import call, fits, press, run, visit  # noqa: F401
 from tests.metrics.scraping import EXAMPLES, free_address, get, promtool, scrape
 from tests.waiting import until
 
-WAITS = "for the community's store"
+WAITS = "for the main server"
 
 
 @pytest.fixture
@@ -131,7 +131,7 @@ async def test_people_and_operators_are_told_what_waits(local, run, metrics, tmp
             await submit(page, "Regretted")
             second.process.send_signal(signal.SIGSTOP)
             await withdraw(page, "Regretted")
-            await shows(page, f"keep the text until they next reach the store: http://{second.http}.")
+            await shows(page, f"keep the text until they next reach the main server: http://{second.http}.")
             await run("people", "add", "Cem")
             told = await run("people", "remove", "Cem")
             assert [f"standby {name} does not have it yet" in told for name in names] == [False, True]
@@ -166,7 +166,7 @@ async def test_people_and_operators_are_told_what_waits(local, run, metrics, tmp
             await visit(page, there, "examples")
             for question in ("Kept", "Dropped"):
                 await submit(page, question)
-                await page.locator(".submission", has_text=question).get_by_text("Waits for the store").wait_for()
+                await page.locator(".submission", has_text=question).get_by_text("Waits for the main server").wait_for()
             await withdraw(page, "Dropped")
             await shows(page, "Withdrawn at this standby.", "Your examples (1)", f"Changing this waits {WAITS}")
             await pictured(page, "examples")

@@ -50,7 +50,9 @@ class CachedGenerator:
     async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
-            raise Unavailable(f"{self.model.name!r} has just become another model: ask again")
+            raise Unavailable(
+                f"{self.model.name!r} has just become another model: ask again", reason_code="model_changed"
+            )
         stream = self.answers.stream(
             prompt,
             **settings,

@@ -249,8 +249,8 @@ export const CATALOG = {
       "„Answer“ in der ersten Zeile.",
   },
   "failure.daily_quota": {
-    en: "This is more than you can submit in one day. Submit less, or try again tomorrow.",
-    de: "Das ist mehr, als du an einem Tag einreichen kannst. Reiche weniger ein oder versuch es morgen wieder.",
+    en: "This exceeds the daily limit for submissions. Submit less, or try again tomorrow.",
+    de: "Das überschreitet das Tageslimit für Beiträge. Reiche weniger ein oder versuch es morgen wieder.",
   },
   "failure.duplicate_document": {
     en: "The community has this file already, perhaps under another name. You need not upload it again.",
@@ -336,7 +336,7 @@ export const CATALOG = {
   "outage.unavailable": { en: "This address does not work right now.", de: "Diese Adresse funktioniert gerade nicht." },
   "outage.continue": {
     en: "Continue at {links}. The link takes your key along. Your conversations stay with this address.",
-    de: "Mach weiter bei {links}. Der Link nimmt deinen Schlüssel mit. Deine Gespräche bleiben bei dieser Adresse.",
+    de: "Mach weiter bei {links}. Der Link nimmt deinen Schlüssel mit. Deine Chats bleiben bei dieser Adresse.",
   },
   "outage.or": { en: "or", de: "oder" },
   "outage.not_encrypted": { en: "(not encrypted)", de: "(unverschlüsselt)" },
@@ -369,7 +369,7 @@ export const CATALOG = {
   "totals.memory": { en: "Memory", de: "Arbeitsspeicher" },
   "totals.computed": { en: "Computed", de: "Berechnet" },
 
-  "sign_in.title": { en: "See more", de: "Anmelden" },
+  "sign_in.title": { en: "Sign in", de: "Anmelden" },
   "sign_in.help": {
     en:
       "To chat and vote, open your personal link or enter your key. Names and curves need an API key of this " +
@@ -515,7 +515,7 @@ export const CATALOG = {
   "releases.reviewers": { en: "Reviewed by", de: "Geprüft von" },
   "releases.volunteers": { en: "Machines lent by", de: "Rechner von" },
   "releases.audits": { en: "Audits", de: "Kontrollen" },
-  "releases.loss": { en: "Validation loss", de: "Fehler auf Testdaten" },
+  "releases.loss": { en: "Validation loss", de: "Validierungsfehler" },
   "releases.not_measured": { en: "not measured", de: "nicht gemessen" },
   "releases.added": { en: "Added", de: "Hinzugefügt" },
   "releases.base": { en: "Base model", de: "Basismodell" },
@@ -721,7 +721,7 @@ export const CATALOG = {
     de: { one: "Zur Prüfung eingereicht.", other: "{count} Beispiele zur Prüfung eingereicht." },
   },
   "share.waits": {
-    en: "It waits at this standby until the community's store is back.",
+    en: "It waits at this standby until the main server is back.",
     de: "Dein Beitrag wartet auf diesem Ersatzserver, bis der Hauptserver wieder da ist.",
   },
   "share.thanks": { en: "Thank you!", de: "Danke!" },
@@ -782,10 +782,10 @@ export const CATALOG = {
   },
   "documents.passages_found": { en: "{found} of {count} passages", de: "{found} von {count} Textstellen" },
   "documents.addressing": {
-    en: "This seems to address the assistant, so it is left out unless a producer keeps it:",
+    en: "This seems to address the assistant, so it is left out unless whoever runs your community keeps it:",
     de:
-      "Das scheint sich an den Assistenten zu richten. Es wird weggelassen, sofern die Verantwortlichen es nicht " +
-      "zulassen:",
+      "Das scheint sich an den Assistenten zu richten. Es wird weggelassen, außer die Verantwortlichen geben " +
+      "es frei:",
   },
   "documents.addressing_hint": {
     en: "This hint can be wrong and can miss others, so read the whole document.",
@@ -848,7 +848,7 @@ export const CATALOG = {
     en: "These datasets still hold its text: {datasets}.",
     de: "Diese Datensätze enthalten den Text weiterhin: {datasets}.",
   },
-  "submission.waiting": { en: "Waits for the store", de: "Wartet auf den Hauptserver" },
+  "submission.waiting": { en: "Waits for the main server", de: "Wartet auf den Hauptserver" },
   "submission.pending": { en: "Waits for review", de: "Wartet auf Prüfung" },
   "submission.approved": { en: "Approved", de: "Angenommen" },
   "submission.rejected": { en: "Rejected", de: "Abgelehnt" },
@@ -991,7 +991,7 @@ export const CATALOG = {
 
   "withdraw.standbys": {
     en:
-      "These standbys may keep the text until they next reach the store: {standbys}. If examples still wait at " +
+      "These standbys may keep the text until they next reach the main server: {standbys}. If examples still wait at " +
       "one, withdraw them there.",
     de:
       "Diese Ersatzserver behalten den Text vielleicht, bis sie den Hauptserver wieder erreichen: {standbys}. " +
@@ -1012,7 +1012,7 @@ export const CATALOG = {
       "ihn, und ein trainiertes Modell behält, was es gelernt hat.",
   },
   "withdraw.done_at_standby": {
-    en: "Withdrawn at this standby. The community's store deletes its copy when it is back.",
+    en: "Withdrawn at this standby. The main server deletes its copy when it is back.",
     de: "Auf diesem Ersatzserver zurückgezogen. Der Hauptserver löscht seine Kopie, sobald er wieder da ist.",
   },
   "withdraw.done": { en: "Withdrawn.", de: "Zurückgezogen." },
@@ -1021,10 +1021,12 @@ export const CATALOG = {
 
   "profile.confirm_sign_out": {
     en:
-      "You need your personal link to come back. Conversations stay in this browser unless you delete them first. " +
+      "To come back, you need your personal link: copy it under Devices first. " +
+      "Conversations stay in this browser unless you delete them first. " +
       "Sign out?",
     de:
-      "Um wiederzukommen, brauchst du deinen persönlichen Link. Chats bleiben in diesem Browser, wenn du sie nicht " +
+      "Um wiederzukommen, brauchst du deinen persönlichen Link: Kopiere ihn vorher unter „Geräte“. " +
+      "Chats bleiben in diesem Browser, wenn du sie nicht " +
       "vorher löschst. Abmelden?",
   },
   "profile.title": { en: "You: {name}", de: "Du: {name}" },
@@ -1039,15 +1041,15 @@ export const CATALOG = {
   },
 
   "waits.consent": {
-    en: "Changing this waits for the community's store.",
+    en: "Changing this waits for the main server.",
     de: "Das lässt sich erst ändern, wenn der Hauptserver wieder da ist.",
   },
   "waits.review": {
-    en: "Review waits for the community's store.",
+    en: "Review waits for the main server.",
     de: "Prüfen geht erst, wenn der Hauptserver wieder da ist.",
   },
   "waits.vote": {
-    en: "Voting waits for the community's store.",
+    en: "Voting waits for the main server.",
     de: "Abstimmen geht erst, wenn der Hauptserver wieder da ist.",
   },
 
@@ -1095,7 +1097,7 @@ export const CATALOG = {
   "vote.answer": { en: "Answer {side}", de: "Antwort {side}" },
   "vote.left": { en: "{left} of {count} ballots left", de: "{left} von {count} Stimmen übrig" },
   "vote.a": { en: "A is better", de: "A ist besser" },
-  "vote.tie": { en: "Tie", de: "Gleich" },
+  "vote.tie": { en: "Tie", de: "Gleich gut" },
   "vote.b": { en: "B is better", de: "B ist besser" },
   "vote.question": { en: "Your question", de: "Deine Frage" },
   "vote.ask": { en: "Ask both", de: "Beide fragen" },
@@ -1185,7 +1187,7 @@ export const CATALOG = {
   },
   "ballots.you": { en: "(you)", de: "(du)" },
   "ballots.title": { en: "Published ballots", de: "Veröffentlichte Stimmen" },
-  "ballots.report": { en: "Tell the community's governors.", de: "Sag der Leitung deiner Community Bescheid." },
+  "ballots.report": { en: "Tell whoever runs your community.", de: "Sag der Leitung deiner Community Bescheid." },
   "ballots.table": { en: "Ballots", de: "Stimmen" },
   "ballots.receipt": { en: "Receipt", de: "Beleg" },
   "ballots.voter": { en: "Voter", de: "Person" },
@@ -1240,9 +1242,12 @@ export const CATALOG = {
     de: "Die Community ist voll. Bitte die Verantwortlichen, einen Platz für dich frei zu machen.",
   },
   "failure.name_taken": {
-    en: "Somebody already has this name, or one that looks like it. Choose another, for example with your last name.",
+    en:
+      "Somebody already has this name, or one that looks like it. If that is you, ask whoever runs your " +
+      "community for a new personal link. Otherwise choose another name, for example with your last name.",
     de:
-      "Diesen oder einen sehr ähnlichen Namen hat schon jemand. Wähle einen anderen, zum Beispiel mit deinem " +
+      "Diesen oder einen sehr ähnlichen Namen hat schon jemand. Wenn du das bist, bitte die Verantwortlichen " +
+      "um einen neuen persönlichen Link. Sonst wähle einen anderen, zum Beispiel mit deinem " +
       "Nachnamen.",
   },
   "failure.name_invalid": {

@@ -101,7 +101,11 @@ function useProfile() {
     setMe(profile);
   };
   const [load, { error }] = useAction(async () => keep(await send("api/v1/me")));
-  return { me, error: !me && error, load, keep };
+  const reset = () => {
+    setMe(null);
+    load();
+  };
+  return { me, error: !me && error, load, keep, reset };
 }
 
 function Dashboard({ attempt, onKey }) {
@@ -127,7 +131,7 @@ function Dashboard({ attempt, onKey }) {
 function PersonalPage({ onKey }) {
   const [main, profile] = [useRef(), useProfile()];
   const [, view, navigation, title] = useView(OF_A_PERSON, main, profile);
-  const outage = useOutage(profile.keep);
+  const outage = useOutage(profile.keep, profile.reset);
   useEffect(() => void profile.load(), []);
   return html`
     <${CommunityHeader} title=${title} who=${profile.me?.name ?? ""}>${navigation}<//>

@@ -13,12 +13,12 @@ const PATIENCE_MS = 10000; // A gateway without an orchestrator says so after 8 
 export const isLoopback = ({ hostname }) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(hostname);
 
 // Polls the profile for `onProfile`, and at once after a failed request. Returns the error with which this gateway
-// does not work, or null.
-export function useOutage(onProfile) {
+// does not work, or null. `onRefused` is called if the key is no longer valid.
+export function useOutage(onProfile, onRefused) {
   const [outage, setOutage] = useState(openedOffline ? failure("offline") : null);
   useEffect(() => {
     const stop = new AbortController();
-    let timer, polling, troubled;
+    let timer, polling, troubled, refused;
     async function poll() {
       if (polling) return;
       clearTimeout(timer);
@@ -29,6 +29,8 @@ export function useOutage(onProfile) {
         onProfile(me);
         setOutage(null);
       } catch (error) {
+        if (error.status === 401 && !refused) onRefused();
+        refused = error.status === 401;
         troubled = isOutage(error);
         setOutage(troubled ? error : null);
       }

@@ -137,7 +137,7 @@ function Queue({ me }) {
             <${Empty}>${!error && whyEmpty(queue, needed)}<//>
             ${
               queue &&
-              needed > 0 &&
+              (needed > 0 || queue.waiting > 0) &&
               html`<button class="quiet start" onClick=${() => act(judge)}>${t("review.again")}</button>`
             }`
       }

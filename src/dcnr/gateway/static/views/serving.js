@@ -21,7 +21,8 @@ export function useServing(model, waiting) {
         .then((reply) => reply.json())
         .catch((error) => ({ error }));
       if (stop.signal.aborted) return;
-      setServing(state);
+      // A refused poll says nothing about the question, which keeps its place.
+      if (!(waiting && state.error?.status === 429)) setServing(state);
       if (waiting || !state.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
       else if (state.unaudited) timer = setTimeout(poll, UNAUDITED_POLL_MS);
     }
