@@ -53,7 +53,7 @@ def test_memory_is_read_as_people_write_it(typed):
     ("options", "message"),
     [
         ("--yes", "add --name"),
-        ("--name Club", "add --founder, or --yes"),
+        ("--name Club --people lan", "add --founder, or --yes"),
         (f"--yes --name {'x' * 300}", "--name: expected 1 to"),
         ("--yes --name Club --founder owner", "--founder: expected a name"),
         ("--yes --name Club --documents nowhere", "nowhere does not exist"),

@@ -72,7 +72,7 @@ class Club:
         """Runs the one command of each machine. Returns the founder's link, and that for members."""
         self._remotely("scp -r")
         init = self.page.start(self.server, "dcnr init")
-        dialog = re.search(r"```text\n(What is.*?)```", self.page.text, re.DOTALL)[1]
+        dialog = re.search(r"```text\n(Do you.*?)```", self.page.text, re.DOTALL)[1]
         for line in dialog.splitlines():
             question, answer = re.fullmatch(r"([^[]*[.?])(?: \[.*\])? ?(.*)", line).groups()
             if not (question.startswith("Which model") and "DCNR_INIT_MODEL" in self.server.variables):
@@ -150,7 +150,10 @@ async def test_a_community_on_the_internet(world, tmp_path, behind_nat):
             assert not await overflowing_fonts(tab)
             if folder := os.environ.get("SCREENSHOTS"):
                 await tab.screenshot(path=Path(folder) / "cited-answer.png")
-        club.govern()
+            club.govern()
+            club.server.run("dcnr service restart gateway")  # Now without the founder's key.
+            await tab.reload()
+            assert "Tuesday" in await ask(tab, QUESTION)
     club.server.check_memory()
 
 

@@ -169,7 +169,7 @@ def test_the_readme_and_teach_a_chat_model(world):
 
         laptop.hide_service_manager()
         init = readme.start(laptop, "dcnr init")
-        init.type("Chess club\n" + "\n" * 6)
+        init.type("lan\nChess club\n" + "\n" * 5)
         assert f"http://{laptop.host.ipv4}:8000/#join=" in init.finish().output
         join(readme.take(desk, "dcnr join"), init, desk=desk)
         assert "desk" in laptop.call(wait_for_routes, 2)

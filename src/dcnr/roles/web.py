@@ -9,6 +9,7 @@ import os
 import socket
 import ssl
 from collections.abc import Generator, Iterator
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
 
 logger = logging.getLogger(__name__)
+
+_VIRTUAL = ip_network("172.16.0.0/12")
+"""The range from which Docker and WSL take the addresses of their adapters."""
 
 
 @contextlib.contextmanager
@@ -57,7 +61,10 @@ def reachable_url(scheme: str, address: str) -> str:
         entries = (entry for interface in psutil.net_if_addrs().values() for entry in interface)
         own = (entry.address for entry in entries if entry.family == socket.AF_INET)
         # Windows gives each unconnected adapter a link-local address.
-        beyond = sorted((one for one in own if not is_loopback(one)), key=lambda one: one.startswith("169.254."))
+        beyond = sorted(
+            (one for one in own if not is_loopback(one)),
+            key=lambda one: (one.startswith("169.254."), ip_address(one) in _VIRTUAL),
+        )
         host = beyond[0] if beyond else "127.0.0.1"
     return f"{scheme}://{join_address(host, port)}"
 

@@ -35,7 +35,8 @@ _NEXT = """\
   dcnr people link             prints a link for members
   dcnr people renew NAME       replaces a lost personal link
   dcnr invite                  prints an invite for machines; with --trusted, for your own
-  dcnr documents add FOLDER    adds documents"""
+  dcnr documents add FOLDER    adds documents
+To move it to the internet:  dcnr service install --system gateway --domain NAME"""
 
 
 @headings(
@@ -174,14 +175,9 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
 
     ask, answers = interview.answer, interview.answers
     open_keys("", None)  # Names the gateway's missing packages.
-    name = ask("name", "What is the community called?", questions.parse_community_name)
-    founder = ask("founder", "What is your name?", questions.parse_person_name, getpass.getuser())
-    documents = ask(
-        "documents", "Which folder has its documents? All members can read them.", questions.parse_documents, NONE
-    )
-    answers["documents"] = documents
+    # This comes first, because an account or a DNS record may need work, after which all is asked again.
     place = ask(
-        "people", "Are its people in this local network (lan), or anywhere (internet)?", questions.parse_place, "lan"
+        "people", "Are the members in this local network (lan), or anywhere (internet)?", questions.parse_place, "lan"
     )
     domain, system, directory = "", False, answers.get("acme_directory", "")
     if place == "internet":
@@ -190,6 +186,12 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
         https.check_domain(domain)
         https.agree_to_terms(directory, accept_terms or answers.get("terms_of") == directory)
         answers["terms_of"] = directory
+    name = ask("name", "What is the community called?", questions.parse_community_name)
+    founder = ask("founder", "What is your name?", questions.parse_person_name, getpass.getuser())
+    documents = ask(
+        "documents", "Which folder has its documents? All members can read them.", questions.parse_documents, NONE
+    )
+    answers["documents"] = documents
     compute = ask("compute", "Does this machine run the model?", questions.parse_yes, "no" if domain else "yes")
     if compute:
         _check_not_joined(record)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,7 +13,6 @@ import psutil
 from dcnr.cli.founding.questions import Interview, parse_cores, parse_memory
 from dcnr.cli.show.output import duration, print_understood, size, warn
 from dcnr.compute.speed import numpy_gflops
-from dcnr.config import LIMITS
 from dcnr.huggingface import hub, read_definition
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.small_files import read_licence
@@ -28,8 +28,8 @@ from dcnr.roles.state import state_folder
 
 _HOME_MBIT_PER_S = 50
 """Download speed that is assumed for a home."""
-_MEMORY_LEAST = 512 << 20
-"""Memory that this machine offers even if less is free at the moment."""
+_DISK_RESERVE_BYTES = 1 << 30
+"""Disk space that a proposal leaves for the encoder, the index and the logs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,18 +53,17 @@ def choose_pnode(interview: Interview, compute: bool) -> Candidate:
         "pnode_memory", "How much memory does your machine for the model have?", parse_memory, memory
     )
     count = interview.answer("pnode_cores", "How many processor cores does it have?", parse_cores, cores)
-    if not compute:
-        return proposal.pnode_of(proposal.offered_bytes(total), count, count * proposal.CORE_GFLOPS)
-    free = max(available_bytes() - LIMITS.pnode_overhead_bytes, _MEMORY_LEAST)
-    gflops = numpy_gflops() * min(1, count / physical_cores())
-    return proposal.pnode_of(min(proposal.offered_bytes(total), free), count, gflops)
+    gflops = numpy_gflops() * min(1, count / physical_cores()) if compute else count * proposal.CORE_GFLOPS
+    return proposal.pnode_of(proposal.offered_bytes(total), count, gflops)
 
 
 def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     """Proposes a model, and prints what the chosen one needs and how fast it will be. Returns its name or absolute path."""
     copies = 3 if compute else 2  # In the Hugging Face cache, in the store, and in the PNode's cache.
     free_bytes = shutil.disk_usage(state_folder()).free
-    proposed = proposal.propose(pnode, free_bytes // copies)
+    proposed = proposal.propose(pnode, (free_bytes - _DISK_RESERVE_BYTES) // copies)
+    if "model" not in interview.answers and (best := proposal.propose(pnode, sys.maxsize)) != proposed:
+        warn(f"warning: {best} would answer better, but only {size(free_bytes)} of this disk are free")
     model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
     name = interview.answers["model"]
     if os.path.exists(os.path.expanduser(name)):
@@ -90,6 +89,8 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     print_understood(facts)
     if expected.tokens_per_s is None:
         warn("warning: the model does not fit, so nothing answers until further PNodes have joined")
+    elif compute and expected.memory_bytes > available_bytes():
+        warn(f"warning: only {size(available_bytes())} of memory are free now, so close other programs")
     if disk_bytes > free_bytes:
         warn("warning: the disk is too full for this model")
     if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:

@@ -74,6 +74,12 @@ class Founding:
         say(f"\n{plan.name} is founded, at {self._url}. `dcnr status` shows what needs attention.")
         if plan.compute:
             say("It answers while this machine is on, and not on battery.")
+        say(
+            f"If machines cannot join, let the firewalls of this one and of its provider allow TCP port {ORCHESTRATOR_PORT}."
+        )
+        say(
+            f"Your machine is trusted for {_TRUSTED_DAYS} days. To renew that:  dcnr trust issue PNODE --days {_TRUSTED_DAYS}"
+        )
         if not has_all_documents:
             say(f"Not all documents were added. To see why, or to retry:  dcnr documents add {quote(plan.documents)}")
         say(
