@@ -184,6 +184,6 @@ def _error_of(refusal: Refusal) -> DCNRError:
     kind = getattr(dcnr.errors, refusal.kind, None)
     if isinstance(kind, type) and issubclass(kind, dcnr.errors.InvalidNetwork):
         return kind(refusal.reason.split("\n"))
-    if isinstance(kind, type) and issubclass(kind, DCNRError):
-        return kind(refusal.reason)
-    return Refused(refusal.reason)
+    error = kind(refusal.reason) if isinstance(kind, type) and issubclass(kind, DCNRError) else Refused(refusal.reason)
+    error.reason_code = refusal.reason_code
+    return error
