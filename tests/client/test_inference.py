@@ -24,7 +24,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
-from dcnr.roles.text_models import TextModels
+from dcnr.roles.text_models import CachedGenerator, TextModel, TextModels
 from dcnr.trust.responses import ResponseReceipt
 from tests.client.fake import FakeNetwork
 
@@ -660,7 +660,9 @@ async def test_a_load_that_fails_again_and_again_ends_the_request_with_its_reaso
 async def test_only_a_patient_request_outlasts_a_slow_download_and_only_while_that_goes_on(loads: bool) -> None:
     network = Network(replica("a", state="loading", progress=0.1))
     async with network.client(replace(QUICK, client_patience_s=0.2)) as net, net.answers("it") as answers:
-        patient = asyncio.create_task(ask(answers, patient=True))
+        generator = CachedGenerator(answers=answers, model=await answers.model())
+        model = TextModel(templates=None, tokenizer=None, release=None, generator=generator, context=40)
+        patient = asyncio.create_task(ask(model.patient()))
         for _ in range(2):
             with pytest.raises(Unavailable, match="do not finish loading"):
                 await ask(answers)

@@ -32,7 +32,7 @@ _LONG_TOKENS = 512
 _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
 _LOADING_PATIENCE_S = 3600.0
-"""Time for which a patient request waits for news of a loading replica. Clients hear of every 5 %: of 5 GB at 0.6 Mbit/s, once an hour."""
+"""Time for which a patient request waits for news of a loading replica. News comes with each tenth of a download: 500 MB at 1.1 Mbit/s."""
 _KEEPALIVE = TokenChunk(fingerprint="")
 
 
