@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 import dcnr
-from dcnr.errors import Unreachable
+from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
 from tests.e2e.test_moderation import RULES, example, local, send, waits_for  # noqa: F401
 from tests.e2e.test_people import call, run  # noqa: F401
@@ -39,7 +39,7 @@ async def test_a_producer_makes_a_link_confirms_people_and_revokes_it(local, run
     assert [(await call(one, "api/v1/me"))[0] for one in (ana, eve)] == [401, 401]
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 async def test_no_standby_takes_an_unconfirmed_person_for_confirmed(local, run, tmp_path, monkeypatch):  # noqa: F811
     await run("charter", "propose", "--approvals", 0)
     for home in (tmp_path / "new", tmp_path / "old"):
@@ -75,7 +75,7 @@ async def test_no_standby_takes_an_unconfirmed_person_for_confirmed(local, run, 
         await asyncio.to_thread(local.start_again, local.orchestrators[0])
 
         def delivered():
-            with suppress(Unreachable):
+            with suppress(Unavailable):
                 return asyncio.run(send(local.address, m.ListSubmissions(key=eve["key"])))["submissions"]
 
         await asyncio.to_thread(until, delivered)

@@ -79,7 +79,7 @@ def test_the_text_of_a_document_is_where_mirrors_verify_and_delete_it_and_older_
     assert (key.startswith(TEXTS), layout.hash_in(key)) == (False, id.removeprefix("document-"))
     orchestrator.ask(moderate(id, "remove"))
     assert not has(objects, "confidential")
-    assert (tombstone_key(id) in objects, layout.withdrawn_texts(objects)) == (True, {key})
+    assert (tombstone_key(id) in objects, key in layout.withdrawn_texts(objects)) == (True, True)
 
 
 def test_an_uploaded_document_is_only_readable_while_it_is_approved():

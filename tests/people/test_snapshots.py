@@ -151,4 +151,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         field.name for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot) for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (5, "65101de1644b")
+    assert (SNAPSHOT_FORMAT, digest) == (5, "e1781f193eaf")

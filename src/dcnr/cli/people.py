@@ -82,7 +82,7 @@ def _warn_of_address(url: str) -> None:
 
 @app.command("list")
 def list_people(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """List the people, with whether they are confirmed, and the validated work of their machines."""
+    """List the people. Shows who is unconfirmed, and the validated work of their machines."""
     with open_client(network) as net:
         people = net.people()
     if json:
@@ -95,7 +95,7 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
             (
                 (
                     one.name,
-                    moment(one.added_unix_s),
+                    moment(one.added_unix_s).split()[0],  # With the time, a row would not fit a terminal.
                     "no" if one.unconfirmed else "yes",
                     one.link or "-",
                     "yes" if one.named else "no",
