@@ -15,7 +15,7 @@ class LazyObject:
     """The concatenation of a header and pieces, which can be sliced like ``bytes``. Only the piece that was read last stays in memory."""
 
     def __init__(self, header: bytes, pieces: Iterable[Piece]) -> None:
-        parts = [(len(header), lambda: header), *pieces]
+        parts: list[Piece] = [(len(header), lambda: header), *pieces]
         self._offsets = list(accumulate((size for size, _ in parts), initial=0))
         self._read = lru_cache(maxsize=1)(lambda index: parts[index][1]())
 
