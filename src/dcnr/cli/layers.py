@@ -22,7 +22,7 @@ from typer.core import TyperGroup
 
 from dcnr.cli.other_names import harmless, known_as
 from dcnr.cli.show.output import warn
-from dcnr.errors import ConfigError
+from dcnr.errors import ConfigError, UsageError
 
 PREFIX = "DCNR"
 OTHERS = (
@@ -333,6 +333,18 @@ def of_root(context: Any, name: str) -> Any:
     if given is None or context.get_parameter_source(name).name != "DEFAULT":
         return context.params[name]
     return parameter.process_value(context, given)
+
+
+def has_subcommand(context: Any) -> bool:
+    """Whether a group that is also a command was given a subcommand. Raises :class:`UsageError` for flags before it, which it would ignore."""
+    if context.invoked_subcommand is None:
+        return False
+    for parameter in context.command.params:
+        if context.get_parameter_source(parameter.name).name == "COMMANDLINE":
+            raise UsageError(
+                f"{parameter.opts[0]} has no effect before `{context.invoked_subcommand}`: put options after it"
+            )
+    return True
 
 
 def precedence(context: Any, name: str) -> int:

@@ -9,6 +9,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.gateway import parse_url, warn_of_plain_http
+from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.invitations import print_invitations, print_qr_code, unconfirmed_warnings
 from dcnr.cli.show.mirror import tell_mirrored
@@ -153,7 +154,7 @@ def create_link(
 
     Whoever has the link can chat, submit, and read all documents. Review and votes need `dcnr people confirm`.
     """
-    if context.invoked_subcommand is not None:
+    if has_subcommand(context):
         return
     url = url and parse_url(url, "--url")
     with open_client(network) as net:
