@@ -144,6 +144,7 @@ async def test_a_page_without_its_gateway_offers_only_links_to_other_web_address
     async with served(Model(), KEYED, Watched(), founder) as url, browser() as page:
         await page.goto(f"{url}/#key={ANA}&standby=https://a.example.org&standby=javascript:alert(1)//")
         assert await offered() == [f"https://a.example.org/#key={ANA}"]
+        await page.locator(".banners").get_by_text("Technical details").click()
         await shows(page, "Personal keys cannot be checked now")
         founder.away = False
         await page.reload()
