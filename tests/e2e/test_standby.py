@@ -15,7 +15,8 @@ from tests.e2e.asking import wait_for_a_step
 from tests.e2e.club import JOIN, UP, Club, Gateway, newest_checkpoint, nodes, note, wait_for_nodes, wait_for_standbys
 from tests.e2e.following import ENDLESS
 from tests.e2e.namespaces import require_namespaces
-from tests.e2e.test_tutorials import QUESTION, World, ask, press, visit
+from tests.e2e.test_founder_tutorials import ask, press, visit
+from tests.e2e.test_tutorials import QUESTION, World
 from tests.released import python_path
 from tests.waiting import until
 
