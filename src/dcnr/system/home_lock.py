@@ -44,6 +44,15 @@ def named_user(home: Path) -> int:
     return process if runs else 0
 
 
+def last_user(home: Path) -> int:
+    """Returns the id of the last process that has locked a home folder, which may have ended; 0 = none has."""
+    try:
+        with open_file(home / "lock") as file:
+            return _process_in(file.fileno())
+    except FileNotFoundError:
+        return 0
+
+
 def _process_in(file: int) -> int:
     return int(files.read_at(file, _PID_BYTES, 0).decode(errors="replace").strip() or 0)
 

@@ -80,7 +80,7 @@ def install(
 
         say(f"https://{service.domain.name} has its certificate. If a browser cannot connect, {OPEN_PORTS}.")
     say(lifecycle.MANAGERS[service.manager].persist())
-    say("`dcnr service logs` shows what it does, and `dcnr service uninstall` ends it.")
+    say(f"`dcnr service logs {service.name}` shows what it does, and `dcnr service uninstall {service.name}` ends it.")
     if name == "standby":
         key = open_identity(Path(service.home) / "key").key.hex()
         say(

@@ -21,7 +21,7 @@ from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable
 from dcnr.membership.invite import is_invite
 from dcnr.platform import files
-from dcnr.system.home_lock import named_user
+from dcnr.system.home_lock import last_user
 
 MANAGERS: dict[str, Manager] = {
     "systemd-user": Systemd(system=False),
@@ -126,7 +126,8 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
         processes = {process.pid: process for process in (first, *first.children(recursive=True))}
         if service.command == "up":
             return any(note.pid in processes for note in running_networks())
-        if (process := processes.get(named_user(home))) is None:
+        # Start times cannot be compared: in a container, a sandboxed unit may see another boot id.
+        if (process := processes.get(last_user(home))) is None:
             return False
         joined = (home / COMMUNITY).exists() if service.command == "standby" else is_member(home)
         if any(word == "--lan" or is_invite(word) for word in service.arguments) and not joined:
