@@ -151,6 +151,7 @@ async def test_a_community_on_the_internet(world, tmp_path, behind_nat):
             if folder := os.environ.get("SCREENSHOTS"):
                 await tab.screenshot(path=Path(folder) / "cited-answer.png")
             club.govern()
+            assert (DOMAIN if behind_nat else club.server.host.ipv4) in club.ana.run("dcnr invite").output
             club.server.run("dcnr service restart gateway")  # Now without the founder's key.
             await tab.reload()
             assert "Tuesday" in await ask(tab, QUESTION)

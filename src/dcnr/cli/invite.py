@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import shlex
 import sys
+from collections.abc import Sequence
 from json import loads
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
 
 import typer
@@ -23,6 +24,9 @@ from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 from dcnr.platform.shell import quote, quote_powershell
 from dcnr.system.addresses import is_local, parse_listen
+
+if TYPE_CHECKING:
+    from dcnr.protocol.messages import DomainState
 
 app = typer.Typer(invoke_without_command=True)
 
@@ -74,7 +78,7 @@ def invite(
         status = net.status()
         warn_of(reachability_warnings(status))
     standbys = [address for standby in status.standbys for address in standby.direct]
-    addresses = tuple(dict.fromkeys((*(given or created.addresses), *standbys)))
+    addresses = tuple(dict.fromkeys((*(given or _with_domains(created.addresses, status.domains)), *standbys)))
     issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
     text = str(issued)
     if json:
@@ -112,6 +116,16 @@ def invite(
             f"Only machines in your local network can use it. For others, start the orchestrator with --upnp (its log says why if "
             f"that does not help), or let your router forward port {port} to this machine and give the router's outer address:  dcnr invite --address HOST:{port}"
         )
+
+
+def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState]) -> list[str]:
+    """Adds the gateways' domain names to the addresses of an orchestrator that has only private ones, as behind a cloud's NAT."""
+    from dcnr.membership.reachability import is_private
+
+    if not all(is_private(address) and not is_local(address) for address in addresses):
+        return list(addresses)
+    port = addresses[0].rpartition(":")[2]
+    return [*(f"{domain.name}:{port}" for domain in domains), *addresses]
 
 
 def volunteer_lines(invite: str, environment: Path) -> list[str]:
