@@ -55,6 +55,8 @@ def test_an_interrupted_founding_continues_and_a_finished_one_stays(world, lapto
         )
         return [laptop.run(f"dcnr {command} --json").output for command in commands]
 
+    if compute == "--no-compute":
+        assert "no PNode is connected" in laptop.run("dcnr status").screen
     before = state()
     assert [json.loads(before[at])["name"] for at in (0, 1, 4)] == ["Chess club", "Ana", "club/rules.md"]
     assert before[5].count('"running": true') == (3 if compute == "--compute" else 2)

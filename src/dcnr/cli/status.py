@@ -36,6 +36,10 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     names = Names(nodes, ids=Verbose.on)
     domains = [*now.domains, *(domain for one in now.standbys for domain in one.domains)]
     warnings = [*standbys.warnings(now), *_pnode_warnings(nodes), *unconfirmed_warnings(now.unconfirmed_people)]
+    if now.community and not now.nodes:
+        warnings.append(
+            "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
+        )
     warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
     warnings += [printable(names.in_text(warning)) for warning in now.serving_warnings]
     auditors = [
