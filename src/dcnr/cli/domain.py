@@ -81,6 +81,7 @@ def needs_system_service() -> bool:
     refuse_root()
     may_bind, has_systemd = _may_bind(), Systemd(system=True).is_available()
     if has_systemd:
+        warn("A service for ports 80 and 443 is installed with sudo, which may ask for your password.")
         with suppress(Unavailable):
             call("sudo", *(["-n"] if may_bind or not sys.stdin.isatty() else []), "true")
             return True
@@ -98,8 +99,8 @@ def refuse_root() -> None:
     """Raises :class:`Unavailable` for root, whose services would face the internet with all privileges."""
     if processes.is_root() and sys.platform != "win32":
         raise Unavailable(
-            "a service on the internet must not run as root. Create an account, then install and run DCNR there, without sudo in "
-            "front:  adduser dcnr && usermod -aG sudo dcnr && su - dcnr"
+            "a service on the internet must not run as root. Leave out sudo, or create an account, and install and run DCNR "
+            "there:  adduser dcnr && usermod -aG sudo dcnr && su - dcnr"
         )
 
 

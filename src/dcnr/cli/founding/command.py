@@ -36,7 +36,7 @@ _NEXT = """\
   dcnr people renew NAME       replaces a lost personal link
   dcnr invite                  prints an invite for machines; with --trusted, for your own
   dcnr documents add FOLDER    adds documents
-To move it to the internet:  dcnr service install --system gateway --domain NAME"""
+To give it a new domain name:  dcnr service install --system gateway --domain NAME"""
 
 
 @headings(

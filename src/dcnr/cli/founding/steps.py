@@ -27,6 +27,12 @@ from dcnr.platform.shell import quote
 from dcnr.roles.web import reachable_url
 
 _TRUSTED_DAYS = 365
+_ADVICE = f"""
+The model answers while a machine that runs it is on, and not on battery.
+Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
+Your own is trusted for {_TRUSTED_DAYS} days. `dcnr trust issue` renews that.
+Members can review and vote after `dcnr people confirm NAME`.
+`dcnr status` shows what needs attention."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,20 +77,9 @@ class Founding:
         self._print_links()
         self._record.finished = True
         self._record.save()
-        say(f"\n{plan.name} is founded, at {self._url}. `dcnr status` shows what needs attention.")
-        if plan.compute:
-            say("It answers while this machine is on, and not on battery.")
-        say(
-            f"If machines cannot join, let the firewalls of this one and of its provider allow TCP port {ORCHESTRATOR_PORT}."
-        )
-        say(
-            f"Your machine is trusted for {_TRUSTED_DAYS} days. To renew that:  dcnr trust issue PNODE --days {_TRUSTED_DAYS}"
-        )
         if not has_all_documents:
             say(f"Not all documents were added. To see why, or to retry:  dcnr documents add {quote(plan.documents)}")
-        say(
-            "Back up your key now, and keep it off this machine. Nobody can govern without it:  dcnr identity backup FILE"
-        )
+        say("\nBack up your key now, off this machine. Nobody can govern without it:\n  dcnr identity backup FILE")
 
     # --- steps ----------------------------------------------------------------------------------------------
 
@@ -132,25 +127,31 @@ class Founding:
         invite = self._invite()
         members = self._result("people", "link", "--url", self._url)
         # The founder's key is shown only once, so nothing that can fail comes after it.
-        if has_link:
-            say(f"\nYou have a personal link already. If it is lost:  dcnr people renew {quote(plan.founder)}")
+        own_link = "" if has_link else self._result("people", "add", plan.founder, "--url", self._url)["link"]
+        # The codes and the advice come first, so that all that has to be copied fits the last screen.
+        codes = {
+            "volunteers' invite": invite["invite"],
+            "link for members": members["link"],
+            "founder's own link": own_link,
+        }
+        for subject, text in codes.items():
+            if text and sys.stdout.isatty():
+                say(f"\nQR code of the {subject}:")
+                print_qr_code(text)
+        say(_ADVICE)
+        say(f"\n{plan.name} is founded. Copy the following now: it is shown only once.")
+        if sys.stdout.isatty():
+            say("Scroll up for the QR codes.")
+        if own_link:
+            say(f"\nYour own link, for nobody else:\n  {own_link}")
         else:
-            founder = self._result("people", "add", plan.founder, "--url", self._url)
-            _show(f"Your own link, {plan.founder}. Keep it to yourself; it is shown only now:", founder["link"])
-        _show(
-            f"The link for members ({members['uses']} people, {members['days']:g} days). It opens all documents:",
-            members["link"],
-        )
-        say("They can review and vote after:  dcnr people confirm NAME")
-        say(
-            f"\nThe invite for volunteers ({invite['uses']} machines, {invite['days']:g} days). They install DCNR and type:"
-        )
+            say(f"\nYou have a personal link already. If it is lost:\n  dcnr people renew {quote(plan.founder)}")
+        say(f"\nThe link for members ({members['uses']} people, {members['days']:g} days). It opens all documents:")
+        say(f"  {members['link']}")
+        say(f"\nVolunteers ({invite['uses']} machines, {invite['days']:g} days) install DCNR and type:")
         say(f"  dcnr service install join '{invite['invite']}'")
-        print_qr_code(invite["invite"])
         if own_invite:
-            say(
-                "\nNothing answers until a machine runs the model. Type this on your own, which it makes a trusted one:"
-            )
+            say("\nTo run the model, type this on your own machine only, which becomes trusted:")
             say(f"  dcnr service install join '{own_invite}' {' '.join(plan.pnode_options)}")
 
     def _own_invite(self) -> str:
@@ -218,8 +219,3 @@ class Founding:
 
 def _announce(*words: str) -> None:
     warn(f"\n$ dcnr {' '.join(map(quote, words))}")
-
-
-def _show(heading: str, link: str) -> None:
-    say(f"\n{heading}\n  {link}")
-    print_qr_code(link)

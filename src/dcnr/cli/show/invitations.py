@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dcnr.cli.show.output import moment, print_json, print_table
+from dcnr.cli.show.output import moment, out, print_json, print_table
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import InviteInfo, JoinLinkInfo
@@ -17,7 +18,10 @@ def print_qr_code(text: str) -> None:
     if sys.stdout.isatty():
         import segno
 
-        segno.make_qr(text, error="l").terminal(out=sys.stdout, compact=True)
+        rows = io.StringIO()
+        segno.make_qr(text, error="l").terminal(out=rows, compact=True)
+        # Its characters are the light modules, so a terminal with dark text would invert the code.
+        out().print(rows.getvalue(), style="bright_white on black", end="", soft_wrap=True)
 
 
 def print_invitations(

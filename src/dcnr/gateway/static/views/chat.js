@@ -137,7 +137,7 @@ export function Chat({ me, state }) {
   }
   return html`
     <div class="chat-page ${panel === "list" ? "listing" : ""}">
-      <${Toolbar} model=${serving.name} panel=${panel} setPanel=${setPanel} onNew=${() => open()} />
+      <${Toolbar} model=${serving.name?.split("/").at(-1)} panel=${panel} setPanel=${setPanel} onNew=${() => open()} />
       <${Chats} chats=${chats} current=${chat} save=${save} onOpen=${open} onDelete=${erase} />
       <${Thread} ...${{ me, conversations, answering, serving, library, following }} onRate=${setRated}>
         ${panel === "settings" && html`<${Settings} chat=${chat} change=${change} models=${models} />`}
