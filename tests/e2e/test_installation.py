@@ -325,7 +325,7 @@ def test_the_cpu_build_of_torch_is_installed_first() -> None:
 def test_the_documented_extra_has_the_packages_that_the_commands_of_the_readme_need() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     readme = (ROOT / "README.md").read_text()
-    assert ("[pnode]" in WHEEL, "--http" in readme, "HuggingFaceTB/" in readme) == (True, True, True)
+    assert ("[pnode]" in WHEEL, "dcnr init" in readme, "HuggingFaceTB/" in readme) == (True, True, True)
     assert {*extras["http"], *extras["hf"]} <= {*extras["light"]}
     assert [name.partition(">")[0] for name in {*extras["pnode"]} ^ {*extras["light"]}] == ["torch"]
 

@@ -643,8 +643,8 @@ PLANTED = (
     _bug(
         "a queue that is delivered again is appended again",
         "dcnr.orchestrator.people.submissions",
-        "state.deliver(person, logged, unix_s, corrects, kinds))",
-        "{'do': 'submit', 'person': person, 'unix_s': unix_s, 'texts': [[id, True] for id in queued]})",
+        "state.deliver(author.id, logged, unix_s, corrects, kinds)",
+        "{'do': 'submit', 'person': author.id, 'unix_s': unix_s, 'texts': [[id, True] for id in queued]}",
         "AppendOnce",
         occasion=STANDBYS,
     ),
