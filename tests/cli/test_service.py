@@ -336,3 +336,8 @@ def test_a_founder_is_advised_once_and_a_standby_is_a_service() -> None:
     until(lambda: "has a copy to serve from" in run("service", "logs", "standby"))
     run("service", "restart", "standby")
     until(lambda: "behind, serving copy" in run("status"))
+
+
+def test_the_unit_of_a_pnode_without_low_priority_does_not_yield(tools):
+    assert "CPUWeight" in unit_text(defined("join"), None)
+    assert "CPUWeight" not in unit_text(defined("join", "--no-low-priority"), None)
