@@ -35,6 +35,7 @@ from tests.sources import ROOT
 DOMAIN = "chat.example.org"
 REMOTE = f"ana@{DOMAIN}"
 RULES = "# Club rules\n\n## Meetings\n\nThe club meets on Tuesdays at 7 in the old mill.\n\n## Fees\n\nThe fee is 60 euros a year.\n"
+PHONE = {"width": 390, "height": 844}
 FROM_CACHE = {"HF_HUB_CACHE": constants.HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
 
 world = test_tutorials.world
@@ -113,7 +114,7 @@ class Club:
         def launcher(chromium):
             return self._phone.launcher(chromium, HOME=self._phone.folder)
 
-        async with browser(DOMAIN, launcher, viewport={"width": 390, "height": 844}) as tab:
+        async with browser(DOMAIN, launcher, viewport=PHONE) as tab:
             yield tab
 
 
@@ -200,6 +201,8 @@ async def press(tab, name):
 async def visit(tab, link, view):
     await tab.goto("about:blank")
     await tab.goto(link)
+    if tab.viewport_size == PHONE:
+        await tab.locator("header button[aria-expanded]").click()
     await tab.get_by_role("link", name=view).click()
 
 
