@@ -31,7 +31,7 @@ def net(monkeypatch):
 
     def status(mirrored=""):
         net.parts.append(mirrored)
-        counts = dict.fromkeys(("uptime_s", "nodes", "sessions_running", "sessions", "resident_bytes"), 0)
+        counts = dict.fromkeys(("uptime_s", "sessions_running", "sessions", "resident_bytes"), 0) | {"nodes": 1}
         descriptor = node("f" * 40, "founder").descriptor
         return m.Status(descriptor=descriptor, store="", community=net.community, standbys=net.standbys, **counts)
 
