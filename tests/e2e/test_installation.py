@@ -14,7 +14,6 @@ import subprocess
 import sys
 import sysconfig
 import tomllib
-from itertools import takewhile
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -233,8 +232,12 @@ def test_a_volunteer_installs_computes_upgrades_and_uninstalls(tmp_path: Path, w
         try:
             until((tmp_path / "operator/dcnr/up.json").exists)
             invite, *lines = home.run(f"{operator} invite --trusted 2>&1").splitlines()
-            lines = list(takewhile(lambda line: not line.startswith("For Windows"), lines))
-            assert [line.strip() for line in lines if line.startswith("  ")] == [INSTALL.strip(), JOIN.strip()]
+            assert [line.strip() for line in lines if line.startswith("  ")] == [
+                INSTALL.strip(),
+                JOIN.strip(),
+                f"powershell -ExecutionPolicy Bypass -File install.ps1 {wheel.name}",
+                r"""& "$env:LOCALAPPDATA\dcnr\program\bin\dcnr.exe" service install join 'INVITE'""",
+            ]
             files = offered("\n".join(lines))
             assert {path.name: data for path, data in files.items()} == {
                 name: (home.folder / name).read_bytes() for name in ("install", wheel.name)

@@ -24,11 +24,10 @@ from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.people.log import SNAPSHOTS
 from dcnr.pnode.continuation import CONTINUATION
-from dcnr.session.lineage import IDENTITY_KEY, SUPERSEDED
+from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.standby import PREFIX
 from dcnr.store.standby.follower import Follower
 from dcnr.trust.charter import read_charter
-from dcnr.trust.takeover import has_taken_over
 from tests.sim.standbys.loop import ProcessLoop
 from tests.sim.standbys.site import Site
 
@@ -137,9 +136,6 @@ class StandbyWorld(World):
         is_standby = isinstance(process, Site) and process.standby is not None
         if isinstance(effect, e.StoreCreate | e.StoreHint | e.StoreDelete) and is_standby:
             for key in effect.keys if isinstance(effect, e.StoreDelete) else (effect.key,):
-                # Between its takeover and its restart as the store, it may learn that another takeover has won.
-                if key == SUPERSEDED and has_taken_over(self.communities[process].charters, process.signer.key.hex()):
-                    continue
                 if not key.startswith((PREFIX, SNAPSHOTS)):
                     raise Violation("ReadOnly", f"a standby writes {key}")
 
