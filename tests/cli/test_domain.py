@@ -131,7 +131,13 @@ def test_an_orchestrator_keeps_few_reports_and_forgets_gateways_that_have_ended(
     assert domains.states(218) == (last,)
 
 
-@pytest.mark.parametrize(("days_left", "problem"), [(20, "false alarm"), (10, "a bug of the library")])
+@pytest.mark.parametrize(
+    ("days_left", "problem"),
+    [
+        (20, "false alarm"),
+        (10, "after RuntimeError('a bug of the library'), the next attempt needs a restart of the gateway"),
+    ],
+)
 async def test_the_self_check_delays_a_renewal_only_at_first_and_any_failure_is_reported(
     days_left, problem, tmp_path, monkeypatch
 ):
@@ -146,7 +152,7 @@ async def test_the_self_check_delays_a_renewal_only_at_first_and_any_failure_is_
     monkeypatch.setattr(certificate, "self_check", false_alarm)
     monkeypatch.setattr(managed, "_order", order)
     monkeypatch.setattr(managed, "_validity", Validity(begins=expires - 90 * DAY_S, expires=expires))
-    renewals = asyncio.create_task(managed._renew())
+    renewals = managed._start_renewals()
     await managed.changed.wait()
-    assert (managed.state.problem, renewals.cancel()) == (problem, True)
+    assert (managed.state.problem, renewals.cancel()) == (problem, problem == "false alarm")
     await asyncio.wait([renewals])

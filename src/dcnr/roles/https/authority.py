@@ -84,7 +84,9 @@ def _connected(directory: str, key: bytes | None) -> Iterator[client.ClientV2]:
         with network.session:
             yield client.ClientV2(client.ClientV2.get_directory(directory, network), network)
     except errors.ValidationError as error:
-        cause = next(one.error for one in error.failed_authzrs[0].body.challenges if one.error)
+        cause = next((one.error for one in error.failed_authzrs[0].body.challenges if one.error), None)
+        if cause is None:
+            raise Unavailable(f"{subject} could not validate the name, and gives no reason") from error
         advice = _VALIDATION_ADVICE.get(cause.code or "", "")
         raise Unavailable(
             f"the certificate authority could not validate the name ({cause.detail}). {advice}".strip()

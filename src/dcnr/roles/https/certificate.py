@@ -51,7 +51,7 @@ class ManagedCertificate:
         stored = self._load()
         async with serving_challenges(self.domain.name, self._challenges):
             self._validity = stored or await in_background(lambda _: self._obtain_first(), None)
-            renewals = asyncio.create_task(self._renew())
+            renewals = self._start_renewals()
             try:
                 yield
             finally:
@@ -69,6 +69,17 @@ class ManagedCertificate:
             remove(file)
             return None
 
+    def _start_renewals(self) -> asyncio.Task[None]:
+        def report_crash(task: asyncio.Task[None]) -> None:
+            if not task.cancelled():
+                logger.error("the renewal of the certificate has crashed", exc_info=task.exception())
+                self._problem = f"after {task.exception()!r}, the next attempt needs a restart of the gateway"
+                self.changed.set()
+
+        task = asyncio.create_task(self._renew())
+        task.add_done_callback(report_crash)
+        return task
+
     async def _renew(self) -> None:
         pause_s = 0.0
         while True:
@@ -77,8 +88,8 @@ class ManagedCertificate:
             try:
                 self._validity = await in_background(lambda _: self._obtain_next(), None)
                 self._problem, pause_s = "", 0.0
-            except Exception as error:  # Whatever a library raises, renewals must go on and be reported.
-                self._problem, pause_s = str(error) or repr(error), self._validity.backoff_s(pause_s)
+            except (Unavailable, OSError) as error:
+                self._problem, pause_s = str(error), self._validity.backoff_s(pause_s)
                 logger.warning("the certificate was not renewed, next attempt in %.0f s: %r", pause_s, self._problem)
             self.changed.set()
             await asyncio.sleep(pause_s)
@@ -96,7 +107,7 @@ class ManagedCertificate:
         try:
             self_check(self.domain.name, renewal=True)
         except Unavailable as error:
-            if time.time() < (self._validity.renewal + self._validity.expires) / 2:
+            if time.time() < self._validity.urgent:
                 raise
             self._tell(f"warning: {error}")
         return self._order()

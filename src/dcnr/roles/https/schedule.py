@@ -26,6 +26,11 @@ class Validity:
     def renewal(self) -> float:
         return self.begins + (self.expires - self.begins) * _RENEW_AFTER
 
+    @property
+    def urgent(self) -> float:
+        """The time from which the certificate is renewed even if the self-check fails."""
+        return (self.renewal + self.expires) / 2
+
     def backoff_s(self, previous_s: float) -> float:
         """Returns the pause after a failed renewal. ``previous_s``: the pause before it; 0 = it is the first failure."""
         return min(2 * previous_s or _RETRY_FIRST_S, _RETRY_MOST_S, (self.expires - self.renewal) / _RETRIES_LEAST)
