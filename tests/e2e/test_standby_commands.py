@@ -125,7 +125,9 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
         ana, ben = client.add_person("Ana").key, client.add_person("Ben").key
         club.copied(one, other)
         until(lambda: all(state.addresses for state in call(one, m.GetStatus()).standbys))
-        until(lambda: len(list((one.home / "store" / "standby" / "known").iterdir())) == 2)
+        known = one.home / "store" / "standby" / "known"
+        until(lambda: len(list(known.iterdir())) == 2)
+        until(lambda: other.listen in (known / other.peer).read_text())  # It is first saved without an address.
         assert "the store answers" in run("store", "take-over", "--home", one.home, code=1).output
         one.kill()
         client.remove_person("Ben")
@@ -151,6 +153,7 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
         call(one, m.GetProfile(key=ben))
     assert len(call(one, m.ListPersonalKeys()).people) == 1
 
+    until(lambda: all(state.silent_s >= 0 for state in call(one, m.GetStatus()).standbys))
     assert "has a fresher copy" in run("store", "take-over", "--home", one.home, code=1).output
     run("identity", "show", "--home", "stranger")
     unsigned = run("store", "take-over", "--home", one.home, "--catch-up", "--key", "stranger/key", code=1)
