@@ -11,7 +11,7 @@ import pytest
 from dcnr.cli.connection import find_network
 from dcnr.devtools.sim.process import Process
 from dcnr.errors import Unreachable
-from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown
+from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown, Tick
 from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.session.lineage import SUPERSEDED
 from tests.sim.standbys.loop import elapse
@@ -100,6 +100,27 @@ def test_the_later_of_two_takeovers_ends_although_it_dials_nobody_and_no_pnode_r
         world.network.heal(first, second)
         await elapse(30)
         assert (first.ended, second.ended) == (False, True)
+
+    assert run_standbys(0, course=course).violation == ""
+
+
+def test_a_standby_that_learns_of_an_earlier_takeover_before_its_restart_ends_as_the_store() -> None:
+    async def course(script: Script) -> None:
+        await script.start()
+        world = script.world
+        first, second = world.sites[1:3]
+        for process in set(world.processes) - {first, second}:
+            process.paused = True
+        world.network.cut(first, second)
+        await elapse(6)
+        await script.try_takeover(first)
+        await script.try_takeover(second, wait_s=2)
+        assert second.standby is not None
+        first.introduce(world.communities[second])
+        second.post(Tick())
+        await elapse(30)
+        assert (first.ended, second.ended) == (False, True)
+        assert b"a standby has taken over" in second.disk.objects[SUPERSEDED]
 
     assert run_standbys(0, course=course).violation == ""
 

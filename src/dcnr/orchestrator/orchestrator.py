@@ -130,7 +130,7 @@ class OrchestratorMachine:
         self._effects.session_states = lambda: {id: owner.status for id, owner in self._sessions.owners.items()}
         self._changes = 0
         """The community's change counter when the charter was last checked for a takeover."""
-        self._succession = Succession(self._effects, lineage or Lineage(), store)
+        self._succession = Succession(self._effects, lineage or Lineage(), store, writes_store=self._role.writes_store)
         self.flows = self._effects.flows.everywhere
         """All running flows: the coroutines of decisions that wait for answers."""
         self._admissions: Admissions | None = None

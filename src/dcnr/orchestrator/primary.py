@@ -22,6 +22,7 @@ from dcnr.protocol import messages as m
 class PrimaryRole:
     """The default :class:`~dcnr.orchestrator.role.Role`. Several orchestrators can have it on the same store."""
 
+    writes_store = True
     distrust_prefix = LEDGER_PREFIX
 
     def __init__(self, *, split_for_speed: bool = True) -> None:

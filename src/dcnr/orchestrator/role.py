@@ -59,6 +59,8 @@ class Role(HostingReports, Protocol):
 
     # --- while the state machine is made --------------------------------------------------------------------
 
+    writes_store: bool
+    """Whether this role writes the store, which a takeover by another machine must therefore fence."""
     distrust_prefix: str
     """Prefix of the store keys under which this role records distrusted PNodes."""
     why_no_splits: str

@@ -25,10 +25,11 @@ LAST_EPOCH = 1 << 48
 class Succession:
     """Announces that this store is a mirror that replaced a lost one, or exits if its own mirror has replaced it. ``store``: its URL."""
 
-    def __init__(self, effects: Effects, lineage: Lineage, store: str) -> None:
+    def __init__(self, effects: Effects, lineage: Lineage, store: str, *, writes_store: bool = True) -> None:
         self.lineage = lineage
         self._effects = effects
         self._store = store
+        self._writes_store = writes_store
         self._community = "" if effects.community is None else effects.community.id
         self.statement: tuple[m.Signed, ...] = ()
         """The statement for PNodes that this store has replaced a lost one, whose mirror it was; empty otherwise."""
@@ -40,6 +41,9 @@ class Succession:
 
     def when_sure(self, begin: Callable[[], None]) -> None:
         """Calls ``begin`` when the store may be written. If its mirror may have replaced it, PNodes first get time to say so."""
+        self._end_if_taken_over()
+        if self._superseded:
+            return
         if self.lineage.unsure:
             self._effects.after(self._effects.limits.ask_peers_s, lambda: None if self._superseded else begin())
         else:
@@ -60,6 +64,11 @@ class Succession:
     def charter_changed(self) -> None:
         """Exits if a standby has taken over in place of this store."""
         self.tell_standbys()
+        self._end_if_taken_over()
+
+    def _end_if_taken_over(self) -> None:
+        if not self._writes_store:
+            return  # A standby whose takeover has lost cannot mark its mirror. It ends when it restarts as the store.
         community, signer = self._effects.community, self._effects.signer
         if community is None or signer is None:
             return

@@ -51,6 +51,7 @@ class StandbyRole:
     """The :class:`~dcnr.orchestrator.role.Role` of a standby, which needs a community. ``saved_age``: the content of its file
     :data:`~.copy_age.AGE`. ``copy_of``: the id of the store that its mirror copies; '' = none yet."""
 
+    writes_store = False
     distrust_prefix = DISTRUSTED
     why_no_splits = "a standby serves it while the store is away"
 
