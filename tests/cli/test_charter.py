@@ -120,6 +120,11 @@ def test_a_backup_restores_the_key(people: tuple[Person, ...], tmp_path: Path) -
     assert cem.key == old
 
 
+def test_a_backup_warns_if_its_key_is_new(people: tuple[Person, ...]) -> None:
+    assert "had no key" in people[0].does("identity", "backup", "first")
+    assert "had no key" not in people[0].does("identity", "backup", "second")
+
+
 def test_another_file_is_no_backup(people: tuple[Person, ...], tmp_path: Path) -> None:
     (tmp_path / "photo").write_bytes(bytes(1000))
     assert "not a copy of a key" in people[0].fails("identity", "new", "--from", "photo")

@@ -89,7 +89,11 @@ def backup(
     """Copy your private key to a file. Whoever has this file can act in your name, so keep it where only you can read it."""
     from dcnr.runtime.keys import copy_key
 
-    open_identity()
+    if not own_key():
+        open_identity()
+        warn(
+            "warning: this machine had no key, so this one is new and has no rights. Back up a governor's key on the machine that has it"
+        )
     if file.is_dir():
         file /= "dcnr-key"
     try:
