@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -26,6 +27,7 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
 from dcnr.roles.text_models import CachedGenerator, TextModel, TextModels
 from dcnr.trust.responses import ResponseReceipt
+from tests import small_qwen3
 from tests.client.fake import FakeNetwork
 
 QUICK = Limits(
@@ -372,6 +374,22 @@ async def test_a_gateway_keeps_current_loaded_while_there_are_people_and_it_cann
             assert network.following == following
         keeping.cancel()
         await asyncio.wait({keeping})
+
+
+async def test_simultaneous_first_requests_load_the_tokenizer_once(tmp_path: Path) -> None:
+    data, downloads = (small_qwen3.write(tmp_path / "model") / "tokenizer.json").read_bytes(), []
+
+    class WithTokenizer(Network):
+        async def get_dataset_object(self, key: str) -> bytes:
+            downloads.append(key)
+            return data
+
+    network = WithTokenizer()
+    network.tell(replica("a"), tokenizer=hashlib.sha256(data).hexdigest())
+    async with network.client() as client, TextModels(client, None) as models:
+        first, second = await asyncio.gather(models.model("it"), models.model("it"))
+    assert first.tokenizer is second.tokenizer
+    assert len(downloads) == 1
 
 
 async def test_running_answers_finish_with_the_old_weights() -> None:
