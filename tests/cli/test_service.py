@@ -221,6 +221,12 @@ def test_an_agent_runs_the_watchdog(tmp_path: Path, tools: Path, monkeypatch: py
     ]
 
 
+@pytest.mark.parametrize(("options", "nice"), [((), 19), (("--no-low-priority",), None)])
+def test_an_agent_has_the_priority_of_its_pnode(options, nice, tmp_path: Path, tools: Path) -> None:
+    lifecycle.MANAGERS["launchd"].start(defined("join", *options))
+    assert plistlib.loads((tmp_path / "Library/LaunchAgents/dcnr.join.plist").read_bytes()).get("Nice") == nice
+
+
 def run(*words: str, code: int = 0) -> str:
     """Runs ``dcnr`` as a process, and returns all that it prints."""
     done = subprocess.run([*THIS_VERSION, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

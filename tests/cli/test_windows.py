@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from shutil import which
 
@@ -73,6 +74,15 @@ def test_a_task_has_no_time_limit_runs_on_battery_and_belongs_to_one_user(tasks,
     assert {path: schtasks.setting(started[0], path) for path in expected} == expected
     lifecycle.remove(service)
     assert not any(tasks.iterdir())
+
+
+def test_a_task_without_low_priority_has_the_normal_one(tasks, tmp_path, monkeypatch) -> None:
+    started = []
+    monkeypatch.setattr(schtasks, "start", started.append)
+    service = replace(service_of("join", tmp_path / "home"), low_priority=False)
+    service.save()
+    lifecycle.MANAGERS[service.manager].start(service)
+    assert schtasks.setting(started[0], "Settings/Priority") == "4"
 
 
 def test_a_task_that_never_starts_is_named_as_the_cause(tasks, tmp_path, monkeypatch) -> None:

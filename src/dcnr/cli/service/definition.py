@@ -76,6 +76,10 @@ class Service:
         return self.command in ("join", "pnode")
 
     @property
+    def has_low_priority(self) -> bool:
+        return self.is_pnode and self.low_priority
+
+    @property
     def domain(self) -> Domain | None:
         """The ``--domain`` of a gateway or a standby."""
         options = dict(word.split("=", 1) for word in self.arguments if "=" in word)

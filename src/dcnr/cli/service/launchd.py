@@ -23,7 +23,7 @@ class Launchd(Detached):
             "ExitTimeOut": STOP_S,
             "Umask": 0o077,
             "StandardErrorPath": str(service.file.with_name(LOG)),
-            **({"Nice": 19, "LowPriorityIO": True} if service.is_pnode else {}),
+            **({"Nice": 19, "LowPriorityIO": True} if service.has_low_priority else {}),
         }
         _file(service).parent.mkdir(parents=True, exist_ok=True)
         _file(service).write_bytes(plistlib.dumps(agent))

@@ -45,7 +45,7 @@ class TaskScheduler(Detached):
         task = _TASK.format(
             command=service.command,
             user=escape(_user()),
-            priority=_BELOW_NORMAL if service.is_pnode else _NORMAL,
+            priority=_BELOW_NORMAL if service.has_low_priority else _NORMAL,
             program=escape(str(program.with_stem(f"{program.stem}w"))),  # dcnrw and pythonw open no console.
             arguments=escape(subprocess.list2cmdline(arguments)),
         )

@@ -79,7 +79,7 @@ def unit_text(service: Service, user: int | None, isolated: bool = True) -> str:
         f"ExecStart={' '.join(map(_quoted, command)).replace('$', '$$')}",
         *([] if user is None else [f"User={user}"]),
         _COMMON,
-        *([_PNODE] if service.is_pnode and service.low_priority else []),
+        *([_PNODE] if service.has_low_priority else []),
     ]
     if isolated:
         writable = (service.home, *service.writable)
