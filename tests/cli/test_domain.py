@@ -8,6 +8,7 @@ import time
 import pytest
 
 from dcnr.cli import domain
+from dcnr.cli.invite import _with_domains
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import Unavailable, UsageError
 from dcnr.orchestrator.community.domains import Domains
@@ -156,3 +157,17 @@ async def test_the_self_check_delays_a_renewal_only_at_first_and_any_failure_is_
     await managed.changed.wait()
     assert (managed.state.problem, renewals.cancel()) == (problem, problem == "false alarm")
     await asyncio.wait([renewals])
+
+
+@pytest.mark.parametrize(
+    ("addresses", "added"),
+    [
+        (["10.0.0.4:7"], ["chat.example.org:7"]),
+        (["10.0.0.4:7", "[2001:db8::4]:7"], ["chat.example.org:7"]),
+        (["10.0.0.4:7", "203.0.113.4:7"], []),
+        (["127.0.0.1:7"], []),
+    ],
+)
+def test_an_invite_names_the_domain_of_a_server_without_a_public_ipv4_address(addresses, added):
+    domain = DomainState(name="chat.example.org", expires_unix_s=0.0, problem="")
+    assert _with_domains(addresses, [domain]) == added + addresses

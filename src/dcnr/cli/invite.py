@@ -119,10 +119,11 @@ def invite(
 
 
 def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState]) -> list[str]:
-    """Adds the gateways' domain names to the addresses of an orchestrator that has only private ones, as behind a cloud's NAT."""
+    """Adds the gateways' domain names to the addresses of an orchestrator without a public IPv4 address, as behind a cloud's NAT."""
     from dcnr.membership.reachability import is_private
 
-    if not all(is_private(address) and not is_local(address) for address in addresses):
+    has_public_ipv4 = any(not is_private(address) and not address.startswith("[") for address in addresses)
+    if has_public_ipv4 or any(map(is_local, addresses)):
         return list(addresses)
     port = addresses[0].rpartition(":")[2]
     return [*(f"{domain.name}:{port}" for domain in domains), *addresses]
