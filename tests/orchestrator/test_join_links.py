@@ -120,6 +120,11 @@ def test_a_name_that_imitates_another_is_refused():
     assert [orchestrator.ask(join(name))["name"] for name in (" Ana  B.", "Анна", "李")] == ["Ana B.", "Анна", "李"]
 
 
+@pytest.mark.parametrize("name", ["アナ・リー", "ג׳ני", "བསོད་ནམས"])
+def test_a_name_may_have_the_punctuation_of_its_script(name):
+    assert club({}).ask(join(name))["name"] == name
+
+
 def test_unconfirmed_people_neither_decide_nor_read_submissions_nor_count_for_the_quorum():
     orchestrator = club(with_releases("base", "new", "newer"))
     (id,) = orchestrator.ask(rated("Ana", "private"))["submissions"]

@@ -25,7 +25,7 @@ _INVISIBLE = dict.fromkeys((*_BLANKS, *_VARIATION_SELECTORS))
 """The characters that count as printable and remain after normalization, but show nothing."""
 _LOOKALIKES = str.maketrans("авекмнорстухіјѕαβεζηικμνορτυχ", "abekmhopctyxijsabezhikmnoptyx")
 """The Cyrillic and Greek letters whose capitals look like Latin ones."""
-_PUNCTUATION = " .-'’·"
+_PUNCTUATION = " .-'’·\N{KATAKANA MIDDLE DOT}\N{HEBREW PUNCTUATION GERESH}\N{TIBETAN MARK INTERSYLLABIC TSHEG}"
 """What a name may have besides letters, marks and digits. None of it means anything to a shell between double quotes."""
 _CONFUSED = str.maketrans("iı10", "lllo", _PUNCTUATION)
 """Latin letters and digits that look alike in one of their cases."""
