@@ -120,7 +120,8 @@ def test_a_quantized_base_and_its_adapter_are_exported(name, exported, command, 
     run("llama-quantize", own, file := tmp_path / "base.gguf", "Q4_0", "1")
     run("llama-quantize", "--allow-requantize", file, wide := tmp_path / "wide.gguf", "F32", "1")
     targets = [target for target in TARGETS if target != "per_layer"] if name.startswith("qwen3.5-") else ()
-    base, tuned = Imported(file), Imported(file, dcnr.LoRA(4, 1, targets))
+    alpha = 8 if name == "granite" else 1  # Its multipliers attenuate the blocks, and with them an adapter.
+    base, tuned = Imported(file), Imported(file, dcnr.LoRA(4, alpha, targets))
     command("export-gguf", tuned, "lora.gguf")
     tokens, theirs = llama_cpp.tokens_and_logits(wide, PROMPT, "--lora", "lora.gguf")
     before = base.logits(tokens)
