@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from dcnr.cli.connection import find_network
+from dcnr.config import LIMITS
+from dcnr.devtools.sim import community
 from dcnr.devtools.sim.process import Process
 from dcnr.errors import Unreachable
 from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown, Tick
 from dcnr.orchestrator.standby.copy_age import CopyAge
+from dcnr.protocol.messages import StandbyState
 from dcnr.session.lineage import SUPERSEDED
+from dcnr.store.standby.reports import Standbys
+from dcnr.trust.charter import read_charter
 from tests.sim.standbys.loop import elapse
 from tests.sim.standbys.script import Script, run_standbys
 
@@ -142,6 +148,15 @@ def test_a_replica_that_was_loading_from_the_lost_store_loads_from_a_standby(fro
         await script.replace_replica(standby)
 
     assert run_standbys(0, course=course).violation == ""
+
+
+async def test_a_report_without_addresses_does_not_displace_saved_ones_that_are_read_later() -> None:
+    charter = replace(read_charter(community.CHARTER), standbys=(community.signer_of("anna").key.hex(),))
+    known = community.knowing((charter.to_bytes(),))
+    standbys, (peer,) = Standbys(None, known, LIMITS, lambda event: None), known.standbys
+    standbys.heard(StandbyState(peer=peer, silent_s=0.0, waiting=3))
+    standbys.heard(StandbyState(peer=peer, addresses=("anna:1",)))
+    assert [(state.addresses, state.waiting) for state in standbys.states()] == [(("anna:1",), 3)]
 
 
 def test_a_copy_that_began_before_a_sleep_does_not_count_as_new() -> None:

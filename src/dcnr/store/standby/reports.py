@@ -75,6 +75,8 @@ class Standbys:
             placed = state if state.addresses else known.state  # A standby that starts has yet to test its addresses.
             known.state = replace(state, addresses=placed.addresses[: self._limits.addresses_most], url=placed.url)
             known.heard_at = at
+        elif state.addresses and not known.state.addresses:
+            known.state = replace(known.state, addresses=state.addresses[: self._limits.addresses_most], url=state.url)
 
     def hold(self, peer: PeerId, copying: tuple[m.HeldCheckpoint, ...]) -> None:
         """Keeps the checkpoints that a standby is copying, and releases those that it has copied."""
