@@ -163,7 +163,10 @@ class StandbyProcess:
             endpoint = self._options.metrics.duplicate()  # After a restart or a takeover, the socket is needed again.
             wiring.measure(endpoint, mirror, None, lambda: (follower.state(), *follower.others()))
         listens(hub.commands)
-        return await wiring.run_machine(self._background())
+        code = await wiring.run_machine(self._background())
+        if self.restarts:
+            self._save()  # It may have learned of a competing takeover since its own.
+        return code
 
     @contextlib.asynccontextmanager
     async def _background(self) -> AsyncIterator[None]:
