@@ -8,13 +8,19 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.cli.identity import open_identity
 from dcnr.cli.main import app
 from dcnr.errors import NotAdmitted, Unreachable
 from dcnr.huggingface import read_pretrained
+from dcnr.membership.community import COMMUNITY, recall, remembered
 from dcnr.membership.invite import parse_invite
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
+from dcnr.roles.joining import open_community
+from dcnr.session.lineage import SUPERSEDED
+from dcnr.system.charter_drafts import signed_draft
 from dcnr.transport.grpc.client import OrchestratorClient
+from dcnr.trust.takeover import takeover_charter
 from tests import small_qwen3
 from tests.e2e.processes import Processes
 from tests.e2e.test_inference import PROMPT
@@ -159,6 +165,7 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     unsigned = run("store", "take-over", "--home", one.home, "--catch-up", "--key", "stranger/key", code=1)
     assert "Later changes are missing" in " ".join(unsigned.output.split())
     assert "not the key of a governor" in unsigned.output
+    assert "has not answered" not in unsigned.output
     assert "charter-3-2.json" in run("store", "take-over", "--home", one.home, "--key", "stranger/key", code=1).output
     run("charter", "sign", "charter-3.json")
     run("store", "take-over", "charter-3.json", "--home", one.home)
@@ -167,6 +174,29 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     until(lambda: not list((one.home / "store" / "standby" / "queue").glob("*/*")))
     assert len(list((one.home / "store" / "people" / "texts").iterdir())) == 2
     assert scrape(metrics)["dcnr_standbys"] == 1
+
+
+@pytest.mark.trial(long=True)
+def test_a_standby_that_starts_after_its_takeover_has_lost_fences_its_store(processes):
+    club = Club(processes, "one", "other")
+    club.copied(one := club.start_standby("one"))
+    club.founder.kill()
+    run("identity", "show", "--home", "stranger")
+    unsigned = run("store", "take-over", "--home", one.home, "--key", "stranger/key", code=1)
+    assert unsigned.output.count("has not answered") == 1
+    one.kill()
+    saved = recall((one.home / COMMUNITY).read_bytes())
+    known = open_community(saved.community, saved.charters)
+    drafts = []
+    for name, unix_s in (("one", 200), ("other", 100)):
+        charter = takeover_charter(known.charters, open_identity(processes.folder / name / "key").key.hex(), unix_s)
+        drafts.append(signed_draft(charter, saved.charters, open_identity()))
+    for draft in drafts:
+        known.charters.offer(draft.envelopes)
+    (one.home / COMMUNITY).write_bytes(remembered(known, saved.addresses))
+    again = processes.launch("one", "standby", "--http", "127.0.0.1:0", "--listen", one.listen, *LIMITS)
+    assert again.process.wait() == 1
+    assert "a standby has taken over" in (one.home / "store" / SUPERSEDED).read_text()
 
 
 @pytest.mark.trial

@@ -192,6 +192,8 @@ def take_over(
     )
     if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + _NOTABLE_LAG_S:
         warn("Its sessions, datasets and other releases may be older.")
+    for peer in copy.unanswered:
+        warn(f"Standby {peer[:12]} has not answered. It may have a fresher copy, or have taken over.")
     if not copy.state.direct:
         warn("Other machines may not reach this one: forward the port of its --listen in the router's settings.")
     if file is None:
@@ -234,7 +236,9 @@ def _await_store(folder: Path, address: str) -> None:
         except DCNRError:
             pass
         threading.Event().wait(_POLL_S)
-    raise Unavailable("the standby has ended during its takeover: its output says why, and its next start continues")
+    raise Unavailable(
+        "the standby has ended during its takeover: its output says why. Unless another standby has taken over, its next start continues"
+    )
 
 
 def block(

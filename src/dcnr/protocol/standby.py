@@ -143,6 +143,8 @@ class StandbyCopy(Message):
     """Number of log entries in the mirror: the community's decisions, then those of sessions. The higher one is the fresher copy."""
     taking_over: bool = False
     charters: tuple[bytes, ...] = ()
+    unanswered: tuple[PeerId, ...] = ()
+    """In the reply to :class:`TakeOver`: the other standbys whose copies could not be compared."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from dcnr.errors import DCNRError, Refused
 from dcnr.membership.community import Community
@@ -100,7 +101,8 @@ class Takeover:
                     )
                 await self._catch_up(address, other)
                 own = await self.inspect()
-        return own
+        answered = {other.state.peer for _, other in others}
+        return replace(own, unanswered=tuple(one.peer for one in follower.others() if one.peer not in answered))
 
     async def _ask(self, address: str) -> m.StandbyCopy | None:
         with suppress(DCNRError):

@@ -3496,18 +3496,20 @@ class InspectStandby(_message.Message):
     def __init__(self) -> None: ...
 
 class StandbyCopy(_message.Message):
-    __slots__ = ("state", "store_answers", "position", "taking_over", "charters")
+    __slots__ = ("state", "store_answers", "position", "taking_over", "charters", "unanswered")
     STATE_FIELD_NUMBER: _ClassVar[int]
     STORE_ANSWERS_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TAKING_OVER_FIELD_NUMBER: _ClassVar[int]
     CHARTERS_FIELD_NUMBER: _ClassVar[int]
+    UNANSWERED_FIELD_NUMBER: _ClassVar[int]
     state: StandbyState
     store_answers: bool
     position: _containers.RepeatedScalarFieldContainer[int]
     taking_over: bool
     charters: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., store_answers: bool = ..., position: _Optional[_Iterable[int]] = ..., taking_over: bool = ..., charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    unanswered: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., store_answers: bool = ..., position: _Optional[_Iterable[int]] = ..., taking_over: bool = ..., charters: _Optional[_Iterable[bytes]] = ..., unanswered: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TakeOver(_message.Message):
     __slots__ = ("charters", "catch_up")
