@@ -9,11 +9,24 @@ import pytest
 from tests.sources import ROOT
 
 PYTHON = ROOT / "tools" / "windows-python"
+POLL_S = 5
 
 
 def windows_path(path):
     """The name under which Wine's programs reach a file of this machine."""
     return "Z:" + str(path).replace("/", "\\")
+
+
+def output_until_exit(process, typed):
+    """Returns a process's output, even if its pipe stays open: the console host of a child that is killed at its start never ends."""
+    while True:
+        has_exited = process.poll() is not None
+        try:
+            return process.communicate(typed, timeout=POLL_S)[0]
+        except subprocess.TimeoutExpired as expired:
+            if has_exited:
+                return (expired.output or b"").decode(errors="replace").replace("\r\n", "\n")
+        typed = None
 
 
 class Windows:
@@ -33,7 +46,7 @@ class Windows:
     def run(self, *arguments, typed="", **options):
         """Runs Python, which must succeed, with the input ``typed``, and returns its output."""
         with self.start(*arguments, stdin=subprocess.PIPE, **options) as process:
-            output = process.communicate(typed)[0]
+            output = output_until_exit(process, typed)
         assert process.returncode == 0, output
         return output
 

@@ -21,6 +21,9 @@ def environment(tmp_path):
         head = "import itertools, threading; from dcnr.roles import child; hang = threading.Event().wait"
         (tmp_path / f"{name}.py").write_text(f"{head}\n{start}")
     (tmp_path / "forking.py").write_text("import os, signal; os.fork() or print(1, flush=True); signal.pause()")
+    (tmp_path / "escaping.py").write_text(
+        "import os, signal; os.fork() or os.setsid() or print(os.getpid(), flush=True); signal.pause()"
+    )
     return os.environ | {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}
 
 
@@ -44,13 +47,28 @@ def test_a_child_is_killed_and_reaped(environment):
 
 
 @pytest.mark.timeout(60)
-async def test_a_sandbox_is_killed_with_its_fork(environment):
+async def test_a_sandbox_is_killed_with_its_fork(environment, monkeypatch):
+    monkeypatch.setattr(children, "_PIPES_CLOSE_S", None)  # Only the fork's death closes the pipe.
     process = await children.start_async("forking", (), environment)
     assert await process.stdout.readline() == b"1\n"
     process.stdin.write(bytes(1 << 20))
     await children.end_async(process)
     assert process.stdout.at_eof(), "the fork holds this pipe too"
     assert not psutil.pid_exists(process.pid)
+
+
+@pytest.mark.timeout(60)
+@pytest.mark.parametrize("unread_bytes", [0, 1 << 20])
+async def test_a_child_is_reaped_although_another_process_holds_its_pipes(unread_bytes, environment, monkeypatch):
+    monkeypatch.setattr(children, "_PIPES_CLOSE_S", 0.1)
+    process = await children.start_async("escaping", (), environment)
+    holder = psutil.Process(int(await process.stdout.readline()))
+    try:
+        process.stdin.write(bytes(unread_bytes))
+        await children.end_async(process)
+        assert (psutil.pid_exists(process.pid), holder.is_running()) == (False, True)
+    finally:
+        holder.kill()
 
 
 def test_a_worker_that_fails_at_its_start_exits_without_aborting():

@@ -15,7 +15,7 @@ from typing import IO, TYPE_CHECKING, Any, Protocol, cast
 from dcnr.platform import processes
 
 if TYPE_CHECKING:
-    from asyncio import StreamReader, StreamWriter
+    from asyncio import StreamReader, StreamWriter, SubprocessTransport
     from asyncio.subprocess import Process
 
     class AsyncChild(Process):
@@ -23,10 +23,14 @@ if TYPE_CHECKING:
 
         stdin: StreamWriter
         stdout: StreamReader
+        _transport: SubprocessTransport
+        """asyncio has no public way to close a child's stdout."""
 
 
 NO_GRPC_FORK = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
 """Added to the environment of children, where gRPC reads it at import. No process forks after it has used gRPC."""
+_PIPES_CLOSE_S = 2.0
+"""Time for which the pipes of a killed child may stay open. Another process can have inherited them, as Wine's console host does."""
 
 
 class ChildProcess(Protocol):
@@ -85,10 +89,26 @@ def kill_group(process: AsyncChild) -> None:
 
 async def end_async(process: AsyncChild) -> None:
     """Like :func:`end`, for an event loop, and with the child's forks. No other task may be reading the child's stdout."""
+    import asyncio
+
     kill_group(process)
-    await process.communicate(b"")
+    try:
+        async with asyncio.timeout(_PIPES_CLOSE_S):
+            await process.communicate(b"")
+    except TimeoutError:
+        _close_pipes(process)
+        await process.wait()
     with suppress(ConnectionError):  # Otherwise asyncio may log that the child has not read all.
         await process.stdin.wait_closed()
+
+
+def _close_pipes(process: AsyncChild) -> None:
+    """Closes this side of a child's pipes, and discards what has not been written."""
+    if process.stdin.transport.get_write_buffer_size():
+        process.stdin.transport.abort()
+    for descriptor in range(3):
+        if pipe := process._transport.get_pipe_transport(descriptor):
+            pipe.close()
 
 
 def _defaults(environment: Mapping[str, str] | None) -> dict[str, Any]:
