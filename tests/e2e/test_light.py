@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -214,15 +214,20 @@ def test_it_refuses_the_torch_work_of_an_older_orchestrator_which_finds_another_
         assert light.running
 
 
-@long_trial
-def test_the_commands_work_or_name_the_one_that_adds_torch(
-    processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def run(processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
+    """Runs a command line without torch and without cached kernels, beside the folder ``model``."""
+
     def run(line: str, code: int = 0) -> str:
         return run_light(processes, *line.split(), code=code)
 
     monkeypatch.delenv("DCNR_KERNEL_CACHE")
     small_qwen3.write(tmp_path / "model")
+    return run
+
+
+@long_trial
+def test_the_commands_of_fine_tuning_work(processes: Processes, tmp_path: Path, run: Callable[..., str]) -> None:
     with light_network(processes):
         run("model import-hf model --name base")
         assert "finished 2 steps" in run(f"train base --data {CLUB} --lora --steps 2 --name club")
@@ -234,10 +239,24 @@ def test_the_commands_work_or_name_the_one_that_adds_torch(
         run("model export-hf club-v1 adapter")
         run("model export-hf club-v1 merged --merge")
         run("model export club-v1 weights.safetensors")
+
+
+@long_trial
+def test_a_gguf_export_is_imported_and_trained(processes: Processes, run: Callable[..., str]) -> None:
+    with light_network(processes):
+        run("model import-hf model --name base")
+        run(f"train base --data {CLUB} --lora --steps 1 --name club")
+        run("model promote club --name club-v1")
         run("model export-gguf club-v1 club.gguf --dtype q8_0")
         run("model import-gguf club.gguf --name packed")
         run("generate packed Hello --max-tokens 4")
         assert "finished 1 step" in run(f"train packed --data {CLUB} --lora --steps 1 --name again")
+
+
+@long_trial
+def test_the_other_commands_name_the_one_that_adds_torch(processes: Processes, run: Callable[..., str]) -> None:
+    with light_network(processes):
+        run("model import-hf model --name base")
         for line in (f"train base --data {CLUB} --steps 2", "demo", "model check model", "pnode --portable"):
             assert INSTALL_TORCH in run(line, code=1)
     assert INSTALL_TORCH in run("doctor")

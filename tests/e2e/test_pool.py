@@ -235,9 +235,14 @@ def test_three_pnodes_serve_within_their_memory_and_download_only_their_stages(p
     check_memory(everybody, serving_bytes, BESIDE_SERVING)
 
 
-@pytest.mark.trial(long=True)
-def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet, pool, founded, serving_bytes, file):
-    large = founded("large", like=pool)
+@pytest.fixture(scope="module")
+def large(founded, pool):
+    return founded("large", like=pool)
+
+
+@contextmanager
+def both_serving(pool, large, serving_bytes, file):
+    """Three PNodes of ``pool`` and one of ``large`` have loaded the model during the block."""
     with watching(pool), watching(large):
         large.add(1, 2 * file.stat().st_size + (1 << 30), f"--store {large.store}")
         pool.add(STAGES, serving_bytes)
@@ -247,7 +252,13 @@ def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet
         check_downloads(pool, pool.pnodes)
         assert large.home.call(client.answer, 2, 0)["pnodes"] == 1
         report("one PNode has loaded the model")
+        yield
 
+
+@pytest.mark.trial(long=True)
+def test_three_pnodes_answer_like_a_large_one(internet, pool, large, serving_bytes, file):
+    with both_serving(pool, large, serving_bytes, file):
+        everybody = list(pool.pnodes)
         for delay_s, rounds in ROUNDS.items():
             with internet.delayed(delay_s):
                 round_trip_s = pool.pnodes[0].machine.call(client.round_trip_s, pool.pnodes[1].machine.host.ipv4, 50051)
@@ -262,7 +273,12 @@ def test_three_pnodes_answer_like_a_large_one_and_a_fourth_replaces_one(internet
                 f"{median(split / whole for split, whole in speeds):.2f} of the speed of one; tokens/s: "
                 + ", ".join(f"{split:.1f} and {whole:.1f}" for split, whole in speeds)
             )
+    check_memory(everybody, serving_bytes, BESIDE_SERVING)
 
+
+@pytest.mark.trial(long=True)
+def test_a_fourth_pnode_replaces_one_of_three(pool, large, serving_bytes, file):
+    with both_serving(pool, large, serving_bytes, file):
         everybody = list(pool.pnodes)
         for seed, lost in enumerate(everybody[: 1 if GIVEN else STAGES]):  # With the tiny model, each stage in turn.
             pool.add(1, serving_bytes)

@@ -59,10 +59,15 @@ def test_a_few_seeds_accuse_only_liars() -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", [pytest.param(33, marks=pytest.mark.trial), pytest.param(2000, marks=pytest.mark.trial(long=True))]
+    "seeds",
+    [
+        pytest.param(range(33), marks=pytest.mark.trial),
+        *(pytest.param(range(first, first + 100), marks=pytest.mark.trial(long=True)) for first in range(0, 2000, 100)),
+    ],
+    ids=str,
 )
-def test_no_misbehavior_gets_an_honest_pnode_accused(seeds: int) -> None:
-    assert run(range(seeds)).keys() >= {"quarantined", "wrong tokens: wrong", *(f"lies: {kind}" for kind in KINDS)}
+def test_no_misbehavior_gets_an_honest_pnode_accused(seeds: range) -> None:
+    assert run(seeds).keys() >= {"quarantined", "wrong tokens: wrong", *(f"lies: {kind}" for kind in KINDS)}
 
 
 @pytest.mark.trial
