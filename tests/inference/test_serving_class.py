@@ -2,12 +2,14 @@
 
 import functools
 import importlib
+import re
 from dataclasses import replace
 
 import pytest
 
 from dcnr.inference import serving_class as classes
 from dcnr.inference.serving_class import find_backend, serving_class
+from dcnr.installation import extra_command
 from dcnr.kernels import binding, target
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from tests.inference.test_equal_bits import KNOWN_ANSWERS, network_of
@@ -54,7 +56,9 @@ def test_without_llvmlite_the_fallback_says_what_to_install(monkeypatch):
     monkeypatch.setattr(target, "_llvm", target._llvm.__wrapped__)
     monkeypatch.setattr(classes, "find_target", target.find_target.__wrapped__)
     monkeypatch.setattr(importlib, "import_module", lambda name: __import__("no_such_package"))
-    assert "pip install 'llvmlite" in find_backend("int8", 1).fallback
+    command = find_backend("int8", 1).fallback.partition("): ")[2]
+    assert command == extra_command("light")  # Its installer and quotes depend on the system.
+    assert re.search("pip install .*llvmlite", command)
 
 
 def test_torch_has_a_class_for_each_cpu():
