@@ -65,7 +65,8 @@ def run_light(processes: Processes, *arguments: object, code: int = 0) -> str:
 def light_network(processes: Processes) -> Iterator[None]:
     """Runs ``dcnr up`` without torch during the block."""
     up = light_command(processes, "up", "--pnodes", 1, "--listen", "127.0.0.1:0")
-    with subprocess.Popen(up, stdout=subprocess.PIPE, encoding="utf-8") as network:
+    # Its PNode lowers its priority. With Linux's autogroups, that only counts within a session, so other tests cannot starve it.
+    with subprocess.Popen(up, stdout=subprocess.PIPE, encoding="utf-8", start_new_session=True) as network:
         try:
             assert network.stdout.readline().startswith("network at ")
             yield
