@@ -176,7 +176,7 @@ def test_a_standby_queues_blocks_and_takes_over_after_catching_up(processes):
     assert scrape(metrics)["dcnr_standbys"] == 1
 
 
-@pytest.mark.trial(long=True)
+@pytest.mark.trial
 def test_a_standby_that_starts_after_its_takeover_has_lost_fences_its_store(processes):
     club = Club(processes, "one", "other")
     club.copied(one := club.start_standby("one"))

@@ -2,7 +2,7 @@
 
 import functools
 import importlib
-import re
+import sys
 from dataclasses import replace
 
 import pytest
@@ -56,9 +56,9 @@ def test_without_llvmlite_the_fallback_says_what_to_install(monkeypatch):
     monkeypatch.setattr(target, "_llvm", target._llvm.__wrapped__)
     monkeypatch.setattr(classes, "find_target", target.find_target.__wrapped__)
     monkeypatch.setattr(importlib, "import_module", lambda name: __import__("no_such_package"))
-    command = find_backend("int8", 1).fallback.partition("): ")[2]
-    assert command == extra_command("light")  # Its installer and quotes depend on the system.
-    assert re.search("pip install .*llvmlite", command)
+    # Windows has other quotes, and its Python may have no pip.
+    command = extra_command("light") if sys.platform == "win32" else "pip install 'llvmlite"
+    assert command in find_backend("int8", 1).fallback
 
 
 def test_torch_has_a_class_for_each_cpu():
