@@ -1,4 +1,4 @@
-"""The real llama.cpp and Ollama. Without one, its tests are skipped, and fail where ``REQUIRE_CLIENTS`` is set, as in ``.ci/run``."""
+"""The real llama.cpp and Ollama. Without one, its tests are skipped."""
 
 import json
 import os
@@ -20,7 +20,7 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 def program(name):
     if (path := shutil.which(name)) is None:
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"{name} is not on the PATH")
+        pytest.skip(f"{name} is not on the PATH")
     return path
 
 

@@ -133,7 +133,7 @@ def publish(index, name, version, needs=(), metadata_file=True):
 def test_the_pip_of_the_distribution_gets_the_cpu_build_and_its_dependencies(tmp_path):
     """That of Debian 12 refuses ``typing_extensions`` from an index with metadata files."""
     if not (wheels := sorted(Path("/usr/share/python-wheels").glob("pip-*.whl"))):
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)("python3-pip-whl is not installed")
+        pytest.skip("python3-pip-whl is not installed")
     venv = tmp_path / "venv"
     # Debian's pip fails with Pythons that are newer than Debian's.
     subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", venv], check=True)

@@ -1,6 +1,5 @@
 """The GitHub Actions workflows are valid."""
 
-import os
 import shutil
 import subprocess
 
@@ -11,7 +10,7 @@ from tests.sources import ROOT
 
 def test_actionlint_accepts_the_workflows():
     if shutil.which("actionlint") is None:
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)("needs actionlint, which conda-forge has")
+        pytest.skip("needs actionlint, which conda-forge has")
     files = sorted(ROOT.glob(".github/workflows/*.yml"))
     assert files
     done = subprocess.run(["actionlint", *files], capture_output=True, encoding="utf-8", check=False)

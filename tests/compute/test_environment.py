@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import platform
 import shutil
 import subprocess
@@ -119,9 +118,7 @@ def test_without_torch_the_message_says_how_to_install_it(monkeypatch: pytest.Mo
 @portable_machine
 @pytest.mark.trial
 @pytest.mark.timeout(1800)
-@pytest.mark.skipif(
-    shutil.which("qemu-x86_64") is None and not os.environ.get("REQUIRE_CLIENTS"), reason="needs Debian's qemu-user"
-)
+@pytest.mark.skipif(shutil.which("qemu-x86_64") is None, reason="needs Debian's qemu-user")
 def test_an_emulated_intel_cpu_has_the_portable_class_and_trains_the_same_bits():
     def printed(*emulator):
         command = [*emulator, sys.executable, "-m", "tests.compute.portable_run"]

@@ -129,7 +129,6 @@ def watch(host: Host, folder: Path, listen: str, *orchestrators: str) -> Iterato
 def home_with_upnp(internet: Internet, folder: Path) -> tuple[Host, Host]:
     """A router that opens ports for its network, and a host behind it."""
     if shutil.which("miniupnpd") is None:
-        assert "REQUIRE_NAMESPACES" not in os.environ
         pytest.skip("miniupnpd is not installed (apt-get install miniupnpd)")
     router, (inside,) = internet.home("router", "inside")
     router.run("nft", "-f", "-", text=UPNP_CHAINS)

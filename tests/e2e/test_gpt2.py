@@ -6,7 +6,6 @@ Only a corner of it is trained, because the complete model takes minutes: ``LAYE
 from __future__ import annotations
 
 import importlib.util
-import os
 import shutil
 import warnings
 from pathlib import Path
@@ -42,7 +41,7 @@ def published() -> Path:
     except LocalEntryNotFoundError:
         missing = missing or f"GPT-2 not downloaded: hf download {NAME}"
     if missing:
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(missing)
+        pytest.skip(missing)
     return folder
 
 

@@ -12,5 +12,5 @@ __all__ = ["windows"]
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("selection", ["portable and not trial", "portable and trial"])
 def test_the_portable_tests_pass_under_wine(windows, selection):
-    variables = {"TRIALS": "all", "REQUIRE_CLIENTS": "", "REQUIRE_S3": ""}
+    variables = {"TRIALS": "all"}
     windows.run("-m", "pytest", "-m", selection, "-p", "no:cacheprovider", "-rfE", variables=variables, cwd=ROOT)

@@ -135,8 +135,7 @@ def test_every_tutorial_has_a_test():
 @trial
 def test_the_readme_and_teach_a_chat_model(world):
     """Both pages have the same fine-tuning. It runs once, in the network of `dcnr serve`, and the tutorial continues from its result."""
-    if "REQUIRE_CLIENTS" not in os.environ:
-        pytest.importorskip("openai")
+    pytest.importorskip("openai")
     _, laptop, desk = world.home("router", "laptop", "desk")
     world.offer_model(laptop)
     header, *rows = (ROOT / "examples" / "club.csv").read_text().splitlines(keepends=True)

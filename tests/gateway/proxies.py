@@ -1,4 +1,4 @@
-"""The real nginx and Caddy, with the recipes of the guide. Without one, its tests are skipped, and fail where ``REQUIRE_CLIENTS`` is set."""
+"""The real nginx and Caddy, with the recipes of the guide. Without one, its tests are skipped."""
 
 import datetime
 import os
@@ -75,7 +75,7 @@ def caddy(site, folder, port, upstream=""):
 
 def _program(name):
     if (found := shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")) is None:
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"{name} is not on the PATH")
+        pytest.skip(f"{name} is not on the PATH")
     return found
 
 

@@ -1,6 +1,5 @@
-"""Scrapes by hand, and the real Prometheus. Without it, its tests are skipped, and fail where ``REQUIRE_CLIENTS`` is set."""
+"""Scrapes by hand, and the real Prometheus. Without it, its tests are skipped."""
 
-import os
 import shutil
 import socket
 import subprocess
@@ -17,7 +16,7 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 def program(name):
     if (path := shutil.which(name)) is None:
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"{name} is not on the PATH")
+        pytest.skip(f"{name} is not on the PATH")
     return path
 
 

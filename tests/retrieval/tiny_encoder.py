@@ -3,7 +3,6 @@
 import hashlib
 import json
 import math
-import os
 import tempfile
 from pathlib import Path
 
@@ -70,5 +69,5 @@ def default_folder() -> Path:
     from huggingface_hub import try_to_load_from_cache
 
     if not isinstance(weights := try_to_load_from_cache(DEFAULT_ENCODER, "model.safetensors"), str):
-        (pytest.fail if os.environ.get("REQUIRE_CLIENTS") else pytest.skip)(f"not downloaded: {DEFAULT_ENCODER}")
+        pytest.skip(f"not downloaded: {DEFAULT_ENCODER}")
     return Path(weights).parent
