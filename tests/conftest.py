@@ -17,12 +17,13 @@ from hypothesis import settings
 
 from dcnr.kernels.target import cache_in
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
-from tests import durations, portable
+from tests import durations, passes, portable
 from tests.coroutines import pytest_pyfunc_call
+from tests.passes import pytest_addoption
 from tests.s3_server import _server, s3, s3_alone
 from tests.sources import ROOT, STARTUP
 
-__all__ = ["_server", "pytest_pyfunc_call", "s3", "s3_alone"]
+__all__ = ["_server", "pytest_addoption", "pytest_pyfunc_call", "s3", "s3_alone"]
 
 for name in [name for name in os.environ if name.startswith(("DCNR_", "AWS_"))]:
     del os.environ[name]
@@ -91,6 +92,7 @@ def pytest_collection_finish():
 
 
 def pytest_configure(config):
+    passes.pytest_configure(config)
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(durations.Recorder(ROOT))
 
@@ -110,9 +112,10 @@ def pytest_collection_modifyitems(items):
     trials = os.environ.get("TRIALS")
     durations.longest_first(items, durations.recorded(ROOT), trials=trials is not None)
     for item in items:
-        long = [trial.kwargs.get("long") for trial in item.iter_markers("trial")]
-        if long and (trials is None or (any(long) and trials != "all")):
+        if item.get_closest_marker("trial") and (trials is None or (passes.is_long_trial(item) and trials != "all")):
             item.add_marker(pytest.mark.skip(reason="a trial, which `make trials` runs"))
+        if (windows := item.get_closest_marker("windows")) and sys.platform != "win32":
+            item.add_marker(pytest.mark.skip(**windows.kwargs))
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -31,7 +31,7 @@ from tests.sources import ROOT
 from tests.waiting import until
 
 pytestmark = pytest.mark.portable
-only_windows = pytest.mark.skipif(sys.platform != "win32", reason="needs Windows")
+only_windows = pytest.mark.windows(reason="needs Windows")
 ODD = "Zoë & O'Neil [1]"
 
 

@@ -28,6 +28,7 @@ from dcnr.data.text import (
 from dcnr.data.text.documents import PIECE_CHARACTERS
 from dcnr.errors import InvalidData, NotInThisVersion, UnknownName, UsageError
 from dcnr.training.dataset import Manifest, shard_key, tokenizer_key
+from tests.permissions import enforced_permissions
 
 SAMPLE = Path(__file__).read_text() + "print('häßlich', argument)  # 日本語 🙂\n"
 TRAINED = train_tokenizer([SAMPLE], 400)
@@ -440,11 +441,10 @@ class TestBadInput:
         with pytest.raises(InvalidData, match="no data files"):
             prepare_text([])
 
-    @pytest.mark.skipif(os.geteuid() == 0, reason="root may read anything")
     def test_a_file_without_permission_is_named(self, tmp_path: Path) -> None:
         path = write(tmp_path / "secret.txt", SAMPLE)
         path.chmod(0)
-        with pytest.raises(InvalidData, match=r"secret\.txt: cannot be read"):
+        with enforced_permissions(), pytest.raises(InvalidData, match=r"secret\.txt: cannot be read"):
             prepare_text(path)
 
     def test_other_sources_and_tokenizers(self, tmp_path: Path) -> None:

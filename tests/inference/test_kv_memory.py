@@ -2,7 +2,6 @@
 
 import ctypes
 import gc
-import sys
 
 import numpy as np
 import pytest
@@ -15,7 +14,7 @@ from dcnr.platform import memory
 from tests.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights
 
 pytestmark = pytest.mark.portable
-on_windows = pytest.mark.skipif(sys.platform != "win32", reason="other systems overcommit")
+on_windows = pytest.mark.windows(reason="other systems overcommit")
 
 PAGE_BYTES = PAGE * 1024
 MEM_COMMIT, MEM_RESERVE, MEM_FREE = 0x1000, 0x2000, 0x10000

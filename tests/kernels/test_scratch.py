@@ -1,6 +1,5 @@
 """The largest models that the kernels accept need little stack, and large frames are probed where the system demands it."""
 
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -62,7 +61,7 @@ def test_gradients_of_the_widest_experts(dim, hidden):
     assert all(np.array_equal(gradient, together[key]) for key, gradient in alone.items())
 
 
-@pytest.mark.skipif(sys.platform != "win32", reason="only Windows' stacks grow one guard page at a time")
+@pytest.mark.windows(reason="only Windows' stacks grow one guard page at a time")
 def test_a_frame_of_many_pages_is_probed(monkeypatch, tmp_path):
     """Wine commits a stack at once, so only the machine code shows a missing probe."""
 

@@ -29,7 +29,7 @@ from dcnr.system.home_space import HomeSpace
 from tests.sources import ROOT
 
 pytestmark = pytest.mark.portable
-on_windows = pytest.mark.skipif(sys.platform != "win32", reason="only Windows has it")
+on_windows = pytest.mark.windows(reason="only Windows has it")
 DATA = b"line\r\nline\n\x1a end"
 """A descriptor in text mode would change it."""
 

@@ -15,7 +15,7 @@ from tests.portable import UNDER_WINE
 from tests.waiting import until
 
 pytestmark = pytest.mark.portable
-windows_only = pytest.mark.skipif(sys.platform != "win32", reason="a mechanism of Windows")
+windows_only = pytest.mark.windows(reason="a mechanism of Windows")
 """Wine ignores the memory limits of jobs, and passes no priority class on."""
 
 PRELUDE = """

@@ -33,6 +33,7 @@ from dcnr.store import opening
 from dcnr.store.folder import FolderStore
 from tests import file_systems
 from tests.contracts.store_contract import Stream, sha256_of
+from tests.permissions import enforced_permissions
 
 
 def open_store(url: str) -> Store:
@@ -82,10 +83,9 @@ class TestOpening:
         with pytest.raises(StoreUnavailable, match=str(tmp_path / "file")):
             open_store(str(tmp_path / "file" / "store"))
 
-    @pytest.mark.skipif(os.geteuid() == 0, reason="root may write anywhere")
     def test_a_folder_without_permission_is_named(self, tmp_path: Path) -> None:
         tmp_path.chmod(0o500)
-        with pytest.raises(StoreUnavailable, match=r"(?s)Permission denied.*store"):
+        with enforced_permissions(), pytest.raises(StoreUnavailable, match=r"(?s)Permission denied.*store"):
             open_store(str(tmp_path / "store"))
 
     @pytest.mark.skipif(not Path("/proc/self").is_dir(), reason="a folder that not even root can write")
