@@ -2,9 +2,11 @@
 
 import asyncio
 import json
+from http import HTTPStatus
 from itertools import pairwise
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
 
-import openai
 import pytest
 from typer.testing import CliRunner
 
@@ -43,32 +45,39 @@ def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache
 
         person = json.loads(run("people", "add", "Ana", "--json"))
         key = next(tmp_path.rglob("api-keys")).read_text().strip()  # Unlike a personal key, it has no rate limit.
-        with openai.OpenAI(base_url=person["base_url"], api_key=key, max_retries=0) as client:
-            messages = [{"role": "user", "content": "Pool?"}]
+        headers = {"Authorization": f"Bearer {key}"}
+        messages = [{"role": "user", "content": "Pool?"}]
 
-            def ask(model="current+documents"):
-                try:
-                    return client.chat.completions.create(
-                        model=model, messages=messages, max_tokens=2, extra_body={"truncation": "auto"}
-                    )
-                except openai.InternalServerError as error:
-                    return str(error)
+        def ask(model="current+documents"):
+            body = {"model": model, "messages": messages, "max_tokens": 2, "truncation": "auto"}
+            request = Request(f"{person['base_url']}/chat/completions", json.dumps(body).encode(), headers)
+            try:
+                response = urlopen(request)
+            except HTTPError as error:
+                if error.code != HTTPStatus.SERVICE_UNAVAILABLE:
+                    raise
+                response = error
+            with response:
+                return json.load(response)
 
-            reply = ask()
-            assert (reply.uncertified, len(reply.sources)) == ([untrusted], 1)
-            run("charter", "propose", "--trusted-documents")
-            assert "only untrusted PNodes serve 'current'" in ask()
-            assert ask("current").uncertified == [untrusted]
-            net.drain(trusted, on=False)
-            until(lambda: not isinstance(ask(), str))
+        reply = ask()
+        assert (reply["uncertified"], len(reply["sources"])) == ([untrusted], 1)
+        run("charter", "propose", "--trusted-documents")
+        assert "only untrusted PNodes serve 'current'" in ask()["error"]["message"]
+        assert ask("current")["uncertified"] == [untrusted]
+        net.drain(trusted, on=False)
+        until(lambda: "error" not in ask())
 
-            replies = []
-            for number in range(30):
-                replies.append(ask())
-                messages += [{"role": "assistant", "content": str(number)}, messages[0]]
-    assert all(one.sources and not hasattr(one, "uncertified") for one in replies)
-    kept = [(one, later) for one, later in pairwise(replies[1:]) if one.omitted_messages == later.omitted_messages]
+        replies = []
+        for number in range(30):
+            replies.append(ask())
+            messages += [{"role": "assistant", "content": str(number)}, messages[0]]
+    assert all(reply["sources"] and "uncertified" not in reply for reply in replies)
+    kept = []
+    for earlier, later in pairwise(replies[1:]):
+        if earlier["omitted_messages"] == later["omitted_messages"]:
+            kept.append((earlier["usage"], later["usage"]))
     assert 23 <= len(kept) < 28
-    last_message = replies[0].usage.prompt_tokens  # With its passage.
-    for one, later in kept:
-        assert later.usage.prompt_tokens_details.cached_tokens >= one.usage.prompt_tokens - last_message > 0
+    last_message = replies[0]["usage"]["prompt_tokens"]  # With its passage.
+    for earlier, later in kept:
+        assert later["prompt_tokens_details"]["cached_tokens"] >= earlier["prompt_tokens"] - last_message > 0

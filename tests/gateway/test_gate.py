@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, replace
 from unittest.mock import AsyncMock
 
 import numpy as np
-import openai
 import pytest
 
 from dcnr.errors import NotInThisVersion, Unavailable
@@ -19,8 +18,8 @@ from dcnr.inference_types import LENGTH, TokenLogprobs
 from dcnr.people.grounding import GATE_QUESTION
 from dcnr.retrieval.corrections import Correction, Corrections
 from dcnr.retrieval.library import Library
+from tests.gateway.member import QUESTION, Refused, ask, member, read, user
 from tests.gateway.serving import Model, Piece
-from tests.gateway.test_passages import QUESTION, ask, member, read, user
 from tests.retrieval.store import CLUB, Store
 
 YES, NO = b"YN"
@@ -79,7 +78,7 @@ async def calibrated(calibrations, model):
 
 
 async def gate_state(client):
-    return (await client.get(str(client.base_url.join("/api/v1/serving")), cast_to=object))["gate"]
+    return (await client.call("/api/v1/serving"))["gate"]
 
 
 @asynccontextmanager
@@ -92,7 +91,7 @@ async def gated(model, store=None, **more):
 
 
 def outcome(reply):
-    return reply.answer_type, reply.choices[0].message.content
+    return reply["answer_type"], reply["choices"][0]["message"]["content"]
 
 
 def finding(monkeypatch, **changes):
@@ -119,8 +118,8 @@ def test_the_sampler_replies_yes_exactly_above_the_threshold(threshold):
 )
 async def test_the_gate_decides_in_every_form_of_response(score, kind, text):
     model, name = Reader(score=score), "current+documents"
-    async with gated(model) as client:
-        whole = await ask(client, user(QUESTION), n=2)
+    async with gated(model) as person, person.official() as client:
+        whole = await client.chat.completions.create(model=name, messages=user(QUESTION), n=2)
         chunks = [
             one async for one in await client.chat.completions.create(model=name, messages=user(QUESTION), stream=True)
         ]
@@ -144,7 +143,7 @@ async def test_the_gate_decides_in_every_form_of_response(score, kind, text):
 async def test_the_gate_shares_the_persons_prefix_cache_also_during_a_vote():
     async with gated(model := Reader(score=0), voting=True) as client:
         await ask(client, user(QUESTION))
-        with pytest.raises(openai.APIStatusError, match="vote is open"):
+        with pytest.raises(Refused, match="vote is open"):
             await ask(client, user(QUESTION), logit_bias={"1": 1})
     text, salt = model.gates[0]
     assert read(model)[0].startswith(text.partition(GATE_QUESTION)[0])
@@ -154,10 +153,9 @@ async def test_the_gate_shares_the_persons_prefix_cache_also_during_a_vote():
 async def test_a_waiting_gate_sends_keepalives_and_ends_with_its_client():
     async with gated(model := Reader(), limits={"http_silence_s": 0.01}) as client:
         model.says, model.go_on = "", asyncio.Event()
-        create = client.chat.completions.with_streaming_response.create
-        async with create(model="current+documents", messages=user(QUESTION), stream=True) as response:
-            lines = response.iter_lines()
-            assert await anext(lines) == ": waiting"
+        body = {"model": "current+documents", "messages": user(QUESTION), "stream": True}
+        async with client.session.post("/v1/chat/completions", json=body) as response:
+            assert await response.content.readline() == b": waiting\n"
             await model.computes(1)
         await model.computes(0)
     assert [one["max_tokens"] for one in model.asked] == [1]
@@ -173,8 +171,8 @@ async def test_a_correction_comes_first_except_where_the_models_own_text_is_need
     async with gated(model := Reader()) as client:
         reply = await ask(client, user(QUESTION))
         assert outcome(reply) == ("correction", "It closes at 21 [1].")
-        assert reply.correction == {"id": "c", "question": "When?", "date": "2025-01-02"}
-        assert [one["number"] for one in reply.citations] == [1]
+        assert reply["correction"] == {"id": "c", "question": "When?", "date": "2025-01-02"}
+        assert [one["number"] for one in reply["citations"]] == [1]
         assert not model.asked
         for fields in (
             tools,
@@ -183,7 +181,7 @@ async def test_a_correction_comes_first_except_where_the_models_own_text_is_need
             {"continue_final_message": True},
         ):
             assert outcome(await ask(client, user(QUESTION), **fields)) == ("documents", ANSWER)
-        assert (await ask(client, user(QUESTION), guess=True)).answer_type == "guess"
+        assert (await ask(client, user(QUESTION), guess=True))["answer_type"] == "guess"
         assert not model.gates
         assert outcome(await ask(client, user(QUESTION), corrections=False)) == ("declined", DECLINED)
 
@@ -192,9 +190,9 @@ async def test_a_general_question_is_answered_without_the_excerpts_after_a_no(mo
     finding(monkeypatch, general=True)
     async with gated(model := Reader()) as client:
         reply = await ask(client, user(QUESTION))
-    assert (outcome(reply), reply.sources, len(model.gates)) == (("general", ANSWER), [], 1)
+    assert (outcome(reply), reply["sources"], len(model.gates)) == (("general", ANSWER), [], 1)
     assert read(model)[0].endswith(f"user: {QUESTION}\n")
-    assert reply.usage.prompt_tokens == len(model.asked[0]["prompt"])
+    assert reply["usage"]["prompt_tokens"] == len(model.asked[0]["prompt"])
 
 
 async def test_without_excerpts_a_question_is_declined_in_its_language_unless_there_are_no_documents(monkeypatch):
@@ -212,21 +210,19 @@ async def test_nothing_is_declined_for_lack_of_room_constraints_or_an_index(monk
         model.context = 100
         assert outcome(await ask(client, user(QUESTION))) == ("guess", ANSWER)
         model.context, model.error = 4000, NotInThisVersion("too old")
-        assert (await ask(client, user(QUESTION))).answer_type == "documents"
+        assert (await ask(client, user(QUESTION)))["answer_type"] == "documents"
         model.error = None
         monkeypatch.setattr(Library, "indexing", property(lambda self: self._updating is not None))
-        assert (await ask(client, user(QUESTION))).answer_type == "guess"
+        assert (await ask(client, user(QUESTION)))["answer_type"] == "guess"
 
 
 async def test_the_setting_keeps_the_requests_system_message_and_needs_no_search():
     messages = [{"role": "system", "content": "Be brief."}, *user(QUESTION)]
     async with member(model := Reader()) as client:
-        reply = await client.chat.completions.create(
-            model="current", messages=messages, extra_body={"community_prompt": True}
-        )
-    assert reply.setting["today"][:4] in read(model)[0]
+        reply = await ask(client, messages, model="current", community_prompt=True)
+    assert reply["setting"]["today"][:4] in read(model)[0]
     assert read(model)[0].endswith(f"Be brief.\nuser: {QUESTION}\n")
-    assert not hasattr(reply, "sources")
+    assert "sources" not in reply
 
 
 async def test_a_greeting_starts_the_calibration():

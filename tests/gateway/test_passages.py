@@ -1,58 +1,18 @@
 """Answers and ballots with passages of the community's documents."""
 
-import json
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
 from itertools import pairwise
 from unittest.mock import patch
 
 import aiohttp
-import openai
 import pytest
 
 from dcnr.people.documents import Passage
 from dcnr.people.grounding import Excerpt, Setting, with_excerpts, with_setting
-from dcnr.protocol import messages as m
+from tests.gateway.member import QUESTION, Refused, ask, member, pair, read, user
 from tests.gateway.serving import Model, Network, served
-from tests.gateway.test_people import ANA, KEYED, Orchestrator
 from tests.retrieval.store import CLUB, Store
 
-QUESTION = "When does the swimming pool open?"
 POOLS = [f"The swimming pool in {town} opens at 7. " + "It is warm. " * 15 for town in ("Aue", "Bonn", "Celle", "Diez")]
-
-
-@dataclass
-class WithDocuments(Orchestrator):
-    held_out: tuple = ()
-    """Ids of the passages of the held-out example."""
-
-    async def expect(self, message, kind):
-        reply = await super().expect(message, kind)
-        if isinstance(message, m.PrepareBallot) and not message.question:
-            return replace(reply, prompt=json.dumps(user(QUESTION)).encode(), passages=self.held_out)
-        return reply
-
-
-@asynccontextmanager
-async def member(model, store=None, limits=None, **more):
-    """The official client, with a personal key."""
-    async with (
-        served(model, KEYED, calls=WithDocuments(store=store or Store(**CLUB), **more), **limits or {}) as url,
-        openai.AsyncOpenAI(base_url=f"{url}/v1", api_key=ANA, max_retries=0) as client,
-    ):
-        yield client
-
-
-def user(text):
-    return [{"role": "user", "content": text}]
-
-
-async def ask(client, messages, **fields):
-    return await client.chat.completions.create(model="current+documents", messages=messages, extra_body=fields)
-
-
-def read(model):
-    return [bytes(one["prompt"]).decode() for one in model.asked]
 
 
 def shown(sources):
@@ -65,38 +25,38 @@ def shown(sources):
 
 def system(reply):
     """The beginning of the prompt for a reply's setting."""
-    return f"system: {with_setting([], Setting(**reply.setting))[0]['content']}\n" if hasattr(reply, "setting") else ""
+    return f"system: {with_setting([], Setting(**reply['setting']))[0]['content']}\n" if "setting" in reply else ""
 
 
 async def test_a_field_or_a_model_name_gives_the_sources_in_every_form_of_response():
     model, opted = Model(context=1000), {"model": "current", "extra_body": {"search_documents": True}}
-    async with member(model) as client:
-        whole = await ask(client, user(QUESTION))
+    async with member(model) as person, person.official() as client:
+        whole = await client.chat.completions.create(model="current+documents", messages=user(QUESTION))
         stream = await client.chat.completions.create(messages=user(QUESTION), stream=True, **opted)
         first, *rest = [chunk async for chunk in stream]
         response = await client.responses.create(model="current+documents", input=QUESTION)
         created, *_, done = [one async for one in await client.responses.create(input=QUESTION, stream=True, **opted)]
-        nothing = await ask(client, user("Who invented quantum gravity?"))
+        nothing = await ask(person, user("Who invented quantum gravity?"))
         plain = await client.chat.completions.create(model="current", messages=user(QUESTION))
-        with pytest.raises(openai.BadRequestError, match="search_documents"):
-            await client.post("/completions", body={"prompt": QUESTION, "search_documents": True}, cast_to=object)
+        with pytest.raises(Refused, match=r"^400 .*search_documents"):
+            await person.call("/v1/completions", prompt=QUESTION, search_documents=True)
     assert [whole.sources[0][name] for name in ("number", "name", "text")] == [1, "pool", CLUB["pool"]]
     assert [one.sources for one in (first, response, created.response, done.response)] == [whole.sources] * 4
     assert (whole.model, whole.choices[0].message.content) == ("current+documents", response.output_text)
-    assert nothing.sources == []
+    assert nothing["sources"] == []
     assert not any(hasattr(one, "sources") for one in (*rest, plain))
     asked = [*[shown(whole.sources)] * 4, "Who invented quantum gravity?"]
-    assert read(model) == [*(f"{system(whole)}user: {text}\n" for text in asked), f"user: {QUESTION}\n"]
+    assert read(model) == [*(f"{system(whole.to_dict())}user: {text}\n" for text in asked), f"user: {QUESTION}\n"]
 
 
 async def test_the_names_are_listed_last_and_only_while_there_are_documents():
     async with member(Model(), store := Store(**CLUB)) as client:
-        assert [one.id async for one in client.models.list()] == ["current", "current+documents"]
-        assert (await client.models.retrieve("current+documents")).id == "current+documents"
-        with pytest.raises(openai.NotFoundError):
-            await client.responses.create(model="owner/small+documents", input=QUESTION)
+        assert [model["id"] for model in (await client.call("/v1/models"))["data"]] == ["current", "current+documents"]
+        assert (await client.call("/v1/models/current+documents"))["id"] == "current+documents"
+        with pytest.raises(Refused, match=r"^404 "):
+            await client.call("/v1/responses", model="owner/small+documents", input=QUESTION)
         store.documents.clear()
-        assert [one.id async for one in client.models.list()] == ["current"]
+        assert [model["id"] for model in (await client.call("/v1/models"))["data"]] == ["current"]
 
 
 async def test_a_small_context_gets_fewer_passages():
@@ -104,7 +64,7 @@ async def test_a_small_context_gets_fewer_passages():
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
         for model.context in (4000, *range(1000, 400, -50), 100):
             reply = await ask(client, user(QUESTION))
-            sources = reply.sources
+            sources = reply["sources"]
             assert read(model)[-1] == f"{system(reply)}user: {shown(sources)}\n"
             assert model.asked[-1]["max_tokens"] >= model.context // (8 if len(sources) == 1 else 4)
             counts.append(len(sources))
@@ -120,19 +80,13 @@ async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversat
         for question in questions * 8:
             replies.append(await ask(client, messages + user(question), truncation="auto"))
             messages += [*user(question), {"role": "assistant", "content": "Hello, world!"}]
-    omitted = [one.omitted_messages for one in replies]
-    assert all(one.sources for one in replies[::2])
-    assert not all(one.sources for one in replies)
+    omitted = [reply["omitted_messages"] for reply in replies]
+    assert all(reply["sources"] for reply in replies[::2])
+    assert not all(reply["sources"] for reply in replies)
     assert omitted == sorted(omitted)
     assert 2 < len(set(omitted)) < 8
     for (earlier, later), (before, after) in zip(pairwise(read(model)), pairwise(omitted), strict=True):
         assert before != after or later.startswith(earlier.rpartition("user: ")[0])
-
-
-async def pair(client, **body):
-    async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {ANA}"}) as session:
-        response = await session.post(str(client.base_url.join("/api/v1/vote/pair")), json=body)
-        return json.loads((await response.text()).removeprefix("data: "))
 
 
 @pytest.mark.parametrize("contexts", [(4000, 500), (500, 4000)])
@@ -169,7 +123,7 @@ async def test_the_charter_keeps_answers_and_ballots_with_documents_on_trusted_p
         await ask(client, user(QUESTION))
         await ask(client, user("Who invented quantum gravity?"))  # Earlier answers could quote documents.
         await pair(client, question=QUESTION)
-        await client.chat.completions.create(model="current", messages=user(QUESTION))
+        await ask(client, user(QUESTION), model="current")
     assert [CLUB["pool"] in one for one in read(anywhere)] == [True, False]
     assert [CLUB["pool"] in one for one in read(trusted)] == [True, False, True, True]
     assert trusted.asked[0]["cache_salt"] == anywhere.asked[0]["cache_salt"]  # It is still the person's own model.
@@ -198,7 +152,6 @@ async def test_passages_lower_the_default_temperature_only():
 
 async def test_a_good_answer_cannot_cite_a_passage_that_it_does_not_have():
     async with member(Model()) as client:
-        url = str(client.base_url).replace("/v1/", "/api/v1/submissions")
         example = {"prompt": user(QUESTION), "chosen": "At 7 [1, 3], since [2024].", "passages": ["a" * 32, "b" * 32]}
-        with pytest.raises(openai.APIStatusError, match=r"cites \[3\], but its last passage is \[2\]"):
-            await client.post(url, body={"examples": [example]}, cast_to=object)
+        with pytest.raises(Refused, match=r"cites \[3\], but its last passage is \[2\]"):
+            await client.call("/api/v1/submissions", examples=[example])

@@ -15,8 +15,8 @@ from tests.client.test_community_data import frozen
 from tests.data.test_chat_families import examples, model_with
 from tests.data.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.
 from tests.family_templates import QWEN3_5
+from tests.gateway.member import QUESTION, WithDocuments, ask, member, pair, read
 from tests.gateway.serving import Model
-from tests.gateway.test_passages import QUESTION, WithDocuments, ask, member, pair, read
 from tests.orchestrator.test_editions import add, edition
 from tests.orchestrator.test_people import Orchestrator, with_releases
 from tests.orchestrator.test_settings import BRIEF
@@ -42,8 +42,13 @@ def asking(orchestrator):
 
 def hold_out(orchestrator, reply):
     """Submits a reply as the chat page does, and makes it a test question."""
-    given = {"prompt": talk(QUESTION), "chosen": f"{ANSWER} [1]", "setting": reply.setting, "excerpts": reply.sources}
-    example = RatedExample.from_json(given | {"passages": [one["id"] for one in reply.sources]})
+    given = {
+        "prompt": talk(QUESTION),
+        "chosen": f"{ANSWER} [1]",
+        "setting": reply["setting"],
+        "excerpts": reply["sources"],
+    }
+    example = RatedExample.from_json(given | {"passages": [one["id"] for one in reply["sources"]]})
     ids = orchestrator.ask(m.SubmitExamples(key="Ana", examples=(example.to_bytes(),)))["submissions"]
     page = orchestrator.ask(m.ListApproved())
     orchestrator.ask(m.RecordDataset(dataset="d", version=page.version, position=page.position, held_out=tuple(ids)))
