@@ -42,8 +42,8 @@ async def test_messages_arrive_in_order_both_ways() -> None:
         assert [m.sequence for m in a.events.messages()] == [-n for n in range(500)]
 
 
-@pytest.mark.parametrize(("takes_bundles", "most"), [(True, 4), (False, 101)])
-async def test_messages_that_are_sent_together_cross_together(takes_bundles: bool, most: int) -> None:
+@pytest.mark.parametrize(("takes_bundles", "writes"), [(True, 2), (False, 100)])
+async def test_messages_that_are_sent_together_cross_together(takes_bundles: bool, writes: int) -> None:
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
         link = a.hub._links[b.id]
@@ -52,7 +52,8 @@ async def test_messages_that_are_sent_together_cross_together(takes_bundles: boo
         write = link._stream.write
 
         async def counted(frame: bytes) -> None:
-            written.append(frame)
+            if not link_pb2.Frame.FromString(frame).HasField("alive"):  # Their number depends on the time.
+                written.append(frame)
             await write(frame)
 
         link._stream = SimpleNamespace(write=counted, read=link._stream.read)
@@ -60,7 +61,7 @@ async def test_messages_that_are_sent_together_cross_together(takes_bundles: boo
             a.hub.send(b.id, beat(number))
         await b.events.count("received", 100)
         assert [m.sequence for m in b.events.messages()] == list(range(100))
-        assert len(written) <= most
+        assert len(written) == writes
 
 
 @pytest.mark.parametrize(
