@@ -164,10 +164,10 @@ async def test_the_self_check_delays_a_renewal_only_at_first_and_any_failure_is_
     [
         (["10.0.0.4:7"], ["chat.example.org:7"]),
         (["10.0.0.4:7", "[2001:db8::4]:7"], ["chat.example.org:7"]),
-        (["10.0.0.4:7", "203.0.113.4:7"], []),
+        (["10.0.0.4:7", "203.0.113.4:7"], ["chat.example.org:7"]),
         (["127.0.0.1:7"], []),
     ],
 )
-def test_an_invite_names_the_domain_of_a_server_without_a_public_ipv4_address(addresses, added):
+def test_an_invite_names_the_domain_and_then_the_addresses(addresses, added):
     domain = DomainState(name="chat.example.org", expires_unix_s=0.0, problem="")
     assert _with_domains(addresses, [domain]) == added + addresses

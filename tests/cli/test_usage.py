@@ -407,7 +407,6 @@ TRAIN = ["train", MLP, "--data", "README.md", "--steps", "1"]
         (["session", "verify", "x", "--from", "5", "--to", "4"], "--from 5 is after --to 4"),
         (["data", "add", "no*.txt"], "no*.txt: file, folder or match not found"),
         (["data", "add", "README.md", "--tokenizer", "bpe:x"], "tokenizer bpe:x: found 'x', expected a number"),
-        (["people", "link", "--network", "127.0.0.1:1", "list"], "--network has no effect before `list`"),
         (["data", "add", "README.md", "--invalid-utf8", "keep"], "found 'keep', expected refuse or replace"),
         (["data", "add", "README.md", "--missing", "keep"], "found 'keep', expected refuse, drop, zero"),
     ],

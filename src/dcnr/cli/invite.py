@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.layers import has_subcommand
 from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.invitations import print_invitations, print_qr_code
@@ -62,7 +63,7 @@ def invite(
     json: JsonOption = False,
 ) -> None:
     """Print an invite for `dcnr join`, or manage invites. On a terminal, the invite is also shown as a QR code."""
-    if context.invoked_subcommand is not None:
+    if has_subcommand(context):
         return
     given = tuple(parse_listen(part.strip(), "--address") for part in address.split(",")) if address else ()
     with open_client(network) as net:
@@ -102,7 +103,8 @@ def invite(
         warn(f"The machines that join with it belong to {person}: `dcnr people list` counts them.")
     warn(f"To end it:  dcnr invite revoke {created.invite}")
     if trusted:
-        warn(f"Trusted until {moment(until_unix_s)}. To renew that:  dcnr trust issue {created.invite}")
+        renewal = f"dcnr trust issue {created.invite} --days {max(days, DAYS):g}"
+        warn(f"Trusted until {moment(until_unix_s)}. To renew that:  {renewal}")
     from dcnr.membership.reachability import is_private
 
     if given and all(map(is_local, given)):
@@ -119,11 +121,8 @@ def invite(
 
 
 def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState]) -> list[str]:
-    """Adds the gateways' domain names to the addresses of an orchestrator without a public IPv4 address, as behind a cloud's NAT."""
-    from dcnr.membership.reachability import is_private
-
-    has_public_ipv4 = any(not is_private(address) and not address.startswith("[") for address in addresses)
-    if has_public_ipv4 or any(map(is_local, addresses)):
+    """Puts the gateways' domain names before an orchestrator's addresses, so that an invite survives a move to another server."""
+    if not addresses or any(map(is_local, addresses)):
         return list(addresses)
     port = addresses[0].rpartition(":")[2]
     return [*(f"{domain.name}:{port}" for domain in domains), *addresses]

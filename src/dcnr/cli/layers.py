@@ -22,7 +22,7 @@ from typer.core import TyperGroup
 
 from dcnr.cli.other_names import harmless, known_as
 from dcnr.cli.show.output import warn
-from dcnr.errors import ConfigError, UsageError
+from dcnr.errors import ConfigError
 
 PREFIX = "DCNR"
 OTHERS = (
@@ -49,7 +49,7 @@ BARE = {"up": ("--http", "127.0.0.1:8000"), "join": ("--http", "127.0.0.1:8001")
 
 
 class Root(TyperGroup):
-    """Root of the command tree: accepts global options anywhere on the line, and improves the parser's error messages."""
+    """Root of the command tree: accepts options before and after the names of commands, and improves the parser's error messages."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -57,7 +57,8 @@ class Root(TyperGroup):
             option.parameter.show_envvar = False  # One rule names them all: docs/reference/configuration.md.
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, with_values(_hoisted(args)))
+        global_options, rest = _split_global(args)
+        return super().parse_args(ctx, with_values(global_options + _options_after_command(self, rest)))
 
     def invoke(self, ctx: Any) -> Any:
         """Runs the command. On a usage error, suggests the option that another tool's name stands for, or quotes if the shell has expanded
@@ -86,8 +87,8 @@ def with_values(arguments: list[str]) -> list[str]:
     ]
 
 
-def _hoisted(arguments: list[str]) -> list[str]:
-    """Moves the global options (:data:`ANYWHERE`) to the front of the arguments."""
+def _split_global(arguments: list[str]) -> tuple[list[str], list[str]]:
+    """Separates the global options (:data:`ANYWHERE`) from the other arguments."""
     first: list[str] = []
     rest: list[str] = []
     words = iter(arguments)
@@ -100,7 +101,38 @@ def _hoisted(arguments: list[str]) -> list[str]:
                 first += islice(words, 1)  # The file's name, if there is one.
         else:
             rest.append(word)
-    return first + rest
+    return first, rest
+
+
+def _options_after_command(root: Command, arguments: list[str]) -> list[str]:
+    """Moves a command's options behind its name: ``invite --network ADDR list`` becomes ``invite list --network ADDR``."""
+    command, rest = root, arguments
+    leading: list[list[str]] = []  # Each is the name of a command, or an option with its value.
+    while rest and hasattr(command, "commands"):
+        word, length = rest[0], 1
+        if word in command.commands:
+            command = command.commands[word]
+        else:
+            matching = [option.parameter for option in options(command) if _is_named(option.parameter, word)]
+            if not matching:
+                break
+            if "=" not in word and not all(parameter.is_flag for parameter in matching):
+                length = 2
+        leading.append(rest[:length])
+        rest = rest[length:]
+    kept: list[str] = []
+    moved: list[str] = []
+    for words in leading:
+        if any(_is_named(parameter, words[0]) for parameter in command.params):
+            moved += words
+        else:
+            kept += words
+    return kept + moved + rest
+
+
+def _is_named(parameter: Command, word: str) -> bool:
+    """Whether ``word`` is a flag of ``parameter``, with or without ``=VALUE``."""
+    return word.startswith("-") and word.partition("=")[0] in (*parameter.opts, *parameter.secondary_opts)
 
 
 # --- the tree of commands ----------------------------------------------------------------------------------
@@ -336,14 +368,12 @@ def of_root(context: Any, name: str) -> Any:
 
 
 def has_subcommand(context: Any) -> bool:
-    """Whether a group that is also a command was given a subcommand. Raises :class:`UsageError` for flags before it, which it would ignore."""
+    """Whether a group that is also a command was given a subcommand. Warns of flags before it that only the group has."""
     if context.invoked_subcommand is None:
         return False
     for parameter in context.command.params:
         if context.get_parameter_source(parameter.name).name == "COMMANDLINE":
-            raise UsageError(
-                f"{parameter.opts[0]} has no effect before `{context.invoked_subcommand}`: put options after it"
-            )
+            warn(f"warning: {parameter.opts[0]} has no effect on `{context.invoked_subcommand}`")
     return True
 
 

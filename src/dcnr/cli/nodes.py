@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, moment, print_json, print_table, printable, say, size, warn
@@ -53,7 +54,7 @@ def nodes(
     work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke --members`).
     In a community, also shows whether they are trusted (`dcnr trust`).
     """
-    if context.invoked_subcommand is not None:
+    if has_subcommand(context):
         return
     if export is not None and not credit:
         raise UsageError("--export writes the credit of the PNodes: add --credit")
