@@ -32,8 +32,15 @@ from tests.released import python_path
         ("20ec03c", "20ec03c", ("--gradient-bits", "8", "--delay", "1")),
         pytest.param("ad64d92", "ad64d92", ("--gradient-bits", "8"), marks=pytest.mark.trial(long=True)),
         ("4a2353c1", "4a2353c1", ("--gradient-bits", "8")),
+        ("f53f83f5", "f53f83f5", ("--gradient-bits", "8")),
     ],
-    ids=["pipeline-parallel from 0.1", "data-parallel from 0.2", "data-parallel from 0.3", "data-parallel from 0.4"],
+    ids=[
+        "pipeline-parallel from 0.1",
+        "data-parallel from 0.2",
+        "data-parallel from 0.3",
+        "data-parallel from 0.4",
+        "data-parallel from 0.5",
+    ],
 )
 def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     first: str, later: str, options: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

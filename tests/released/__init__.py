@@ -19,13 +19,19 @@ Of ``ad64d92``, version 0.3.0:
   submissions and an open vote. ``person.json``: the link of a third person, and the next entry of the store's directory, which adds her.
 - ``volunteer.json``: the files with a volunteer's settings and totals, and with the definition of her service.
 
-Of ``4a2353c1``, version 0.4.0, which offers everything that the earlier ones did:
+Of ``4a2353c1``, version 0.4.0:
 
-- ``surface.txt``: its public names. ``surface-node-types.txt``: the names that ``docs/guides/custom-node-types.md`` imports, or once did.
 - ``routes-4a2353c1.json``: the form of its gateway's responses, also about documents, and the metrics of its orchestrators and PNodes.
 - ``store-4a2353c1.tar.gz`` and ``.json``: a store with a Qwen3.5 in Q4_K_M, a finished and a suspended LoRA session in the numeric class
   of every CPU, an adapter release, two documents and a removed one.
 - ``evidence-4a2353c1.bin``: the evidence of a wrong response, with the model's weights, as its `dcnr trust check --save` wrote it.
+
+Of ``f53f83f5``, version 0.5.0, which offers everything that the earlier ones did:
+
+- ``surface.txt``: its public names. ``surface-node-types.txt``: the names that ``docs/guides/custom-node-types.md`` imports, or once did.
+- ``routes-f53f83f5.json``: the form of its gateway's responses, also to a join and with a correction, and the metrics of all roles.
+- ``store-f53f83f5.tar.gz`` and ``.json``: a store like that of 0.4.0, with a join link, an unconfirmed person, public corrections, an
+  unanswered question and a document's corrected date.
 - ``proto/baseline.binpb``, in the root: its messages and services.
 
 ``source*.tar.xz`` are the packages of these and of ``da49331``, to run their processes. Nothing is ever removed from these files.
@@ -54,6 +60,7 @@ SOURCES = {
     "20ec03c": FOLDER / "source-20ec03c.tar.xz",
     "ad64d92": FOLDER / "source-ad64d92.tar.xz",
     "4a2353c1": FOLDER / "source-4a2353c1.tar.xz",
+    "f53f83f5": FOLDER / "source-f53f83f5.tar.xz",
 }
 WEIGHTS: dict[str, str] = json.loads((FOLDER / "store-format-1.json").read_text())
 """By session; the finished one first."""

@@ -62,6 +62,22 @@ def document_forms(address: str, key: str, question: str) -> dict[str, list[str]
     return {name: form(f"http://{address}{path}", body, key) for name, (path, body) in requests.items()}
 
 
+def answer_forms(address: str, key: str, secret: str, corrected: str) -> dict[str, list[str]]:
+    """The :func:`form` of the responses to a join with a link's ``secret``, and to a question that has a correction."""
+    messages = [{"role": "user", "content": corrected}]
+    chat = _SHORT | {"messages": messages, "search_documents": True}
+    requests = {
+        "check a join link": ("/api/v1/join", {"secret": secret}, ""),
+        "join": ("/api/v1/join", {"secret": secret, "name": "Bea", "nonce": "n" * 32}, ""),
+        "excerpts": ("/api/v1/search", {"messages": messages, "excerpts": True}, key),
+        "correction": ("/v1/chat/completions", chat, key),
+        "without corrections": ("/v1/chat/completions", chat | {"corrections": False}, key),
+        "guess": ("/v1/chat/completions", chat | {"guess": True}, key),
+        "setting": ("/v1/chat/completions", _CHAT | {"community_prompt": True}, key),
+    }
+    return {name: form(f"http://{address}{path}", body, bearer) for name, (path, body, bearer) in requests.items()}
+
+
 def _request(url: str, body: dict[str, Any] | bytes | None, key: str) -> urllib.request.Request:
     headers = {"Authorization": f"Bearer {key}"} if key else {}
     if isinstance(body, bytes):

@@ -9,13 +9,17 @@ import pytest
 import dcnr
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.released import FOLDER, unpack
-from tests.released.test_store import SAMPLE_OF_0_4, sample
+from tests.released.test_store import SAMPLE_OF_0_4, SAMPLE_OF_0_5, sample
+
+SAMPLES = {"store-4a2353c1": SAMPLE_OF_0_4, "store-f53f83f5": SAMPLE_OF_0_5}
 
 
 @pytest.mark.portable
 @pytest.mark.trial(long=True)
 @pytest.mark.timeout(200)
-@pytest.mark.parametrize("name", ["store-format-1", "store-20ec03c", "store-ad64d92", "store-4a2353c1"])
+@pytest.mark.parametrize(
+    "name", ["store-format-1", "store-20ec03c", "store-ad64d92", "store-4a2353c1", "store-f53f83f5"]
+)
 def test_a_released_store_has_its_weights_and_is_served(tmp_path, name):
     unpack(FOLDER / f"{name}.tar.gz", tmp_path / "store")
     weights = json.loads((FOLDER / f"{name}.json").read_bytes())
@@ -27,8 +31,8 @@ def test_a_released_store_has_its_weights_and_is_served(tmp_path, name):
             assert (
                 hashlib.sha256(b"".join(key.encode() + array.tobytes() for key, array in state)).hexdigest() == sha256
             )
-        if name == "store-4a2353c1":
-            assert asyncio.run(sample(local.address, "sums")) == SAMPLE_OF_0_4
+        if name in SAMPLES:
+            assert asyncio.run(sample(local.address, "sums")) == SAMPLES[name]
             return
         if name != "store-ad64d92":
             assert "".join(client.generate(finished, "import ", 8, 0.0, 1.0, 1))

@@ -28,7 +28,7 @@ def test_a_record_is_written_as_it_was_read(session: str) -> None:
     assert (record.catalogue, record.node_types, record.recipe.needs()) == (CATALOGUE, (), ())
 
 
-@pytest.mark.parametrize("store", ["store-20ec03c", "store-ad64d92", "store-4a2353c1"])
+@pytest.mark.parametrize("store", ["store-20ec03c", "store-ad64d92", "store-4a2353c1", "store-f53f83f5"])
 def test_a_record_of_a_later_release_is_written_as_it_was_read(store: str) -> None:
     for session, data in records(store).items():
         record = Record.from_bytes(data)

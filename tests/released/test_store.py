@@ -30,8 +30,9 @@ ANSWER_OF_0_3 = "It 2.", "c0fa9a384c54-f4a903751bc3"
 """The text and the fingerprint. The int8 kernels give the same bits on every CPU."""
 SAMPLE_OF_0_4 = "8c62ef04213a-034f95129fbc", [13, 430, 400, 183, 40, 83, 176, 130]
 """The fingerprint of the release ``sums``, and the tokens that :func:`sample` gets from it."""
+SAMPLE_OF_0_5 = "b3d9ee3b7850-034f95129fbc", SAMPLE_OF_0_4[1]
 NEXT_LOSS_OF_0_4 = 8.99694197707706
-"""The loss with which version 0.4 continues its own suspended session, on every CPU."""
+"""The loss with which versions 0.4 and 0.5 continue their own suspended sessions, on every CPU."""
 
 
 def digest(state: Mapping[str, np.ndarray]) -> str:
@@ -47,6 +48,20 @@ async def ask(address: str, message: m.Message) -> m.SessionCreated:
         answer: m.SessionCreated = await client.call(message)
     assert isinstance(answer, m.SessionCreated), answer
     return answer
+
+
+def with_every_role(tmp_path: Path) -> tuple[LocalNetwork, dict[str, str]]:
+    """A network on the folder ``store``, with a mirror and a gateway, and the addresses of its metrics by role."""
+    metrics = {"orchestrator": free_address(), "pnode": free_address()}
+    local = LocalNetwork(
+        tmp_path / "home",
+        1,
+        store=str(tmp_path / "store"),
+        mirror=str(tmp_path / "mirror"),
+        gateway=("--listen", "127.0.0.1:0"),
+        metrics=[("--metrics", address) for address in metrics.values()],
+    )
+    return local, metrics
 
 
 async def sample(address: str, release: str) -> tuple[str, list[int]]:
@@ -112,15 +127,7 @@ def test_a_store_of_version_0_3_goes_on_with_its_adapters_people_routes_and_metr
     unpack(FOLDER / "store-ad64d92.tar.gz", store)
     weights, person = (json.loads((FOLDER / name).read_text()) for name in ("store-ad64d92.json", "person.json"))
     (store / f"people/directory/{4:020}").write_text(person["entry"])
-    metrics = {"orchestrator": free_address(), "pnode": free_address()}
-    local = LocalNetwork(
-        tmp_path / "home",
-        1,
-        store=str(store),
-        mirror=str(tmp_path / "mirror"),
-        gateway=("--listen", "127.0.0.1:0"),
-        metrics=[("--metrics", address) for address in metrics.values()],
-    )
+    local, metrics = with_every_role(tmp_path)
     with local, dcnr.connect(local.address) as client:
         assert {session: digest(client.session(session).state_dict()) for session in weights} == weights
         releases = {one.release.name: one.current for one in client.releases()}
@@ -157,15 +164,7 @@ def test_a_store_of_version_0_3_goes_on_with_its_adapters_people_routes_and_metr
 def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_documents_routes_and_metrics(tmp_path: Path) -> None:
     unpack(FOLDER / "store-4a2353c1.tar.gz", tmp_path / "store")
     weights = json.loads((FOLDER / "store-4a2353c1.json").read_text())
-    metrics = {"orchestrator": free_address(), "pnode": free_address()}
-    local = LocalNetwork(
-        tmp_path / "home",
-        1,
-        store=str(tmp_path / "store"),
-        mirror=str(tmp_path / "mirror"),
-        gateway=("--listen", "127.0.0.1:0"),
-        metrics=[("--metrics", address) for address in metrics.values()],
-    )
+    local, metrics = with_every_role(tmp_path)
     with local, dcnr.connect(local.address) as client:
         assert {session: digest(client.session(session).state_dict()) for session in weights} == weights
         assert asyncio.run(sample(local.address, "sums")) == SAMPLE_OF_0_4
@@ -186,3 +185,36 @@ def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_documents_routes_an
         found |= {role: routes.form(f"http://{address}/metrics") for role, address in metrics.items()}
         run.stop()
     assert routes.gone(FOLDER / "routes-4a2353c1.json", found) == {}
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(200)
+def test_a_store_of_version_0_5_goes_on_with_its_join_links_corrections_routes_and_metrics(tmp_path: Path) -> None:
+    unpack(FOLDER / "store-f53f83f5.tar.gz", tmp_path / "store")
+    weights = json.loads((FOLDER / "store-f53f83f5.json").read_text())
+    local, metrics = with_every_role(tmp_path)
+    with local, dcnr.connect(local.address) as client:
+        assert {session: digest(client.session(session).state_dict()) for session in weights} == weights
+        assert asyncio.run(sample(local.address, "sums")) == SAMPLE_OF_0_5
+
+        assert {person.name: person.unconfirmed for person in client.people()} == {"author": False, "visitor": True}
+        assert [(link.uses, link.joined) for link in client.join_links().links] == [(5, 2)]
+        dates = {document.name: document.date for document in client.documents()}
+        assert dates == {"club/bar.csv": "", "club/boathouse.md": "", "club/fees.txt": "2026-03-17"}
+        for command, text in (("unanswered", "sauna"), ("list", "Where is the key?"), ("list", "Is tea free?")):
+            assert text in CliRunner().invoke(app, ["examples", command, "--json", "--network", local.address]).stdout
+
+        gateway, secret = local.gateways[0].address, client.create_join_link().secret
+        found = routes.forms(gateway, "sums")
+        # Each person has a rate limit.
+        found |= routes.document_forms(gateway, client.add_person("Ada").key, "students pay")
+        found |= routes.answer_forms(gateway, client.add_person("Cem").key, secret, "Where is the key?")
+
+        _, suspended = weights
+        run = client.session(suspended)
+        run.resume()
+        done = next(event for event in run.events(7) if isinstance(event, dcnr.StepDone))
+        assert (done.step, done.loss) == (8, NEXT_LOSS_OF_0_4)
+        found |= {role: routes.form(f"http://{address}/metrics") for role, address in metrics.items()}
+        run.stop()
+    assert routes.gone(FOLDER / "routes-f53f83f5.json", found) == {}

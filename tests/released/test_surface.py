@@ -51,6 +51,7 @@ STARTED = (
     "dcnr.completions.sandboxes.rendering",
     "dcnr.completions.sandboxes.compilation",
     "dcnr.roles.contributing",
+    "dcnr.roles.encoder",
     "dcnr.roles.gpu",
     "dcnr.roles.kernel_process",
     "dcnr.roles.serving",
@@ -116,7 +117,7 @@ def of_node_types() -> Iterator[str]:
 
 def test_no_released_public_name_is_gone() -> None:
     released = set(SURFACE.read_text().splitlines())
-    assert len(released) == 1714
+    assert len(released) == 1989
     assert not released - {*library(), *commands(typer.main.get_command(app), "dcnr")}
 
 
@@ -171,7 +172,7 @@ def test_a_former_module_name_runs_as_a_program() -> None:
     assert "42" in subprocess.check_output(command, input=f"{request}\n", text=True)
 
 
-@pytest.mark.parametrize("release", ["20ec03c", "ad64d92", "4a2353c1"])
+@pytest.mark.parametrize("release", ["20ec03c", "ad64d92", "4a2353c1", "f53f83f5"])
 def test_limits_can_be_read_and_set_by_their_released_names(release) -> None:
     """``AsyncClient`` takes them as an argument."""
     with tarfile.open(SOURCES[release]) as archive:
