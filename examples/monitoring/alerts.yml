@@ -101,6 +101,23 @@ groups:
           summary: The renewal of the certificate of {{ $labels.domain }} has failed for an hour.
           description: "`dcnr status` says why, and when the certificate expires."
 
+      # An operator may let trust expire on purpose, so the alert ends a month later.
+      - alert: DcnrTrustExpiring
+        expr: abs(max by (subject) (dcnr_trust_expiry_timestamp_seconds) - time()) <= 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The trust in {{ $labels.subject }} expires within 30 days, or has expired.
+          description: "An operator renews it with `dcnr trust issue {{ $labels.subject }} --days 365`."
+
+      - alert: DcnrCharterExpiring
+        expr: max(dcnr_charter_expiry_timestamp_seconds) - time() <= 30 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: The charter expires within 30 days, or has expired.
+          description: "A governor renews it with `dcnr charter propose --expires YYYY-MM-DD`."
+
       # The rules above are silent without an orchestrator.
       - alert: DcnrOrchestratorDown
         expr: up{job="dcnr-orchestrator"} == 0

@@ -223,3 +223,30 @@ tests:
             exp_annotations:
               summary: The renewal of the certificate of chat.example.org has failed for an hour.
               description: "`dcnr status` says why, and when the certificate expires."
+
+  - name: trust and the charter are reported from 30 days before they expire until they are renewed
+    interval: 1m
+    input_series:  # 2592090 s are 30 days and 90 s.
+      - {series: 'dcnr_trust_expiry_timestamp_seconds{instance="a",subject="0123456789ab"}', values: 2592090+0x2 31536000}
+      - {series: 'dcnr_trust_expiry_timestamp_seconds{instance="b",subject="0123456789ab"}', values: 2592090+0x3}
+      - {series: 'dcnr_trust_expiry_timestamp_seconds{instance="a",subject="long-expired"}', values: -2592090+0x3}
+      - {series: 'dcnr_charter_expiry_timestamp_seconds{instance="a"}', values: 2592090+0x2 31536000}
+    alert_rule_test:
+      - {alertname: DcnrTrustExpiring, eval_time: 1m, exp_alerts: []}
+      - {alertname: DcnrCharterExpiring, eval_time: 1m, exp_alerts: []}
+      - alertname: DcnrTrustExpiring
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, subject: 0123456789ab}
+            exp_annotations:
+              summary: The trust in 0123456789ab expires within 30 days, or has expired.
+              description: "An operator renews it with `dcnr trust issue 0123456789ab --days 365`."
+      - alertname: DcnrCharterExpiring
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The charter expires within 30 days, or has expired.
+              description: "A governor renews it with `dcnr charter propose --expires YYYY-MM-DD`."
+      - {alertname: DcnrTrustExpiring, eval_time: 3m, exp_alerts: []}
+      - {alertname: DcnrCharterExpiring, eval_time: 3m, exp_alerts: []}

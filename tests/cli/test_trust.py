@@ -23,6 +23,7 @@ from dcnr.roles.state import client_key
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.system.charter_files import open_envelope, seal
 from dcnr.trust.charter import id_of
+from dcnr.trust.expiry import trust_warning
 from dcnr.trust.operators import CERTIFICATE, Certificates, read_certificate
 from dcnr.trust.verdict import GONE, NOBODY, UNTRUSTED
 from tests.cli.test_nodes import node
@@ -173,6 +174,14 @@ def test_an_unclear_subject_is_refused(network: Network, subject: str, said: str
     message = fails("issue", subject)
     assert "expected the id of a PNode" in message
     assert said in message
+
+
+@pytest.mark.parametrize("subject", [OTHER, INVITE])
+def test_the_command_of_a_warning_renews_the_trust_for_a_year(network: Network, subject: str) -> None:
+    does("issue", INVITE, "--days", "1")
+    command = trust_warning("it", subject, int(NOW + trust.DAY_S), NOW).split("`")[1]
+    does(*command.removeprefix("dcnr trust ").split())
+    assert network.known.operator_of(OTHER, INVITE, network.operators, NOW + 364 * trust.DAY_S)
 
 
 def test_a_short_beginning_is_refused_even_if_only_one_pnode_has_it(network: Network) -> None:

@@ -133,7 +133,7 @@ class Club:
         """Founds the community, with a current model, the people Ana, Ben and Cem, both standbys and all PNodes."""
         founder = self.founder
         self.start_founder()
-        self.invite = founder.run("dcnr invite --trusted").output.strip()
+        self.invite = founder.run("dcnr invite --trusted --days 365").output.strip()
         for name, machine in self.pnodes.items():
             self.commands[name] = machine.start(f"{JOIN} --name {name} '{self.invite}'")
         for name, machine in self.standbys.items():

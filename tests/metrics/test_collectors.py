@@ -80,7 +80,9 @@ def test_recoveries_and_audits_are_counted_by_kind():
 
 def idle_orchestrator(store=None, mirror=None):
     overview = Overview(states=(), active=(), store_full=False, store_stalled=True, unaudited_models=2)
-    machine = SimpleNamespace(pnodes=tuple, domains=tuple, overview=lambda: overview)
+    machine = SimpleNamespace(
+        pnodes=tuple, domains=tuple, trust_expiries=dict, charter_expiry=lambda: None, overview=lambda: overview
+    )
     return orchestrator.OrchestratorMetrics(machine, None, store, mirror)
 
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,10 +15,14 @@ from dcnr.orchestrator.community.admissions import invite_key
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.protocol import messages as m
+from dcnr.roles import volunteer
+from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 from dcnr.runtime.keys import PrivateKey
 from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
 from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
+from tests.cli.test_usage import dcnr
+from tests.metrics.scraping import values
 from tests.orchestrator.test_charter import Community
 from tests.orchestrator.test_orchestrator import asked
 from tests.transport.community import CHARTER, GOVERNOR
@@ -26,6 +33,7 @@ FIRST = replace(CHARTER, operators=(ANN.key.hex(), BEN.key.hex()))
 COMMUNITY = id_of(FIRST.to_bytes())
 WITHIN_S = 10.0
 START_UNIX_S = 10**9
+DAY_S = 86400
 
 
 def certificate(
@@ -100,6 +108,62 @@ def test_trust_ends_by_itself(stage: Trusting) -> None:
     (listed,) = asked(stage, m.ListCertificates())
     assert isinstance(listed, m.CertificateList)
     assert [(info.subject, info.valid) for info in listed.certificates] == [(INVITE, False)]
+
+
+def expiry_warnings(stage: Trusting) -> str:
+    stage.run_for(WITHIN_S)
+    return "\n".join(asked(stage, m.GetStatus())[0].expiry_warnings)
+
+
+async def gauges(stage: Trusting) -> dict:
+    return values(await OrchestratorMetrics(stage.orchestrator.machine, None, None, None).collect())
+
+
+async def test_the_status_and_a_gauge_announce_the_end_of_trust(stage: Trusting, monkeypatch) -> None:
+    until_unix_s = START_UNIX_S + 365 * DAY_S
+    stage.certify(certificate(INVITE, until_unix_s=until_unix_s))
+    assert (await gauges(stage))["dcnr_trust_expiry_timestamp_seconds", INVITE] == until_unix_s
+    stage.clock_s += 334 * DAY_S
+    assert not expiry_warnings(stage)
+    stage.clock_s += DAY_S
+    net = SimpleNamespace(status=lambda: asked(stage, m.GetStatus())[0], sessions=tuple, nodes=tuple)
+    monkeypatch.setattr("dcnr.cli.status.open_client", lambda _: nullcontext(net))
+    assert f"within 30 days. An operator renews it with `dcnr trust issue {INVITE} --days 365`" in dcnr("status").stderr
+    stage.clock_s += 30 * DAY_S
+    assert "has expired" in expiry_warnings(stage)
+    stage.clock_s += 30 * DAY_S
+    assert not expiry_warnings(stage)
+
+
+@pytest.mark.parametrize("until_unix_s", [START_UNIX_S + 365 * DAY_S, 0], ids=["renewed", "revoked"])
+async def test_a_pnode_warns_until_the_operator_decides(stage: Trusting, until_unix_s: int, monkeypatch) -> None:
+    pnode = stage.pnodes[1]
+    monkeypatch.setattr(volunteer, "time", SimpleNamespace(time=lambda: START_UNIX_S))
+    monkeypatch.setattr(volunteer, "_NARRATE_S", 0)
+
+    async def told() -> list[str]:
+        lines: list[str] = []
+        task = asyncio.create_task(volunteer.warn_of_expiry(pnode.peer, pnode.machine._community, lines.append))
+        for _ in range(3):
+            await asyncio.sleep(0)
+        task.cancel()
+        return lines
+
+    stage.certify(certificate(INVITE))
+    assert "within a day" in expiry_warnings(stage)
+    (line,) = await told()
+    assert f"`dcnr trust issue {pnode.peer} --days 365`" in line
+    stage.certify(certificate(pnode.peer, until_unix_s=until_unix_s))
+    assert (expiry_warnings(stage), await told()) == ("", [])
+
+
+async def test_the_end_of_the_charter_is_announced(stage: Trusting) -> None:
+    second = replace(FIRST, version=2, previous=(COMMUNITY,), expires=START_UNIX_S + 31 * DAY_S)
+    stage.world.store.objects[charter_key(2)] = seal(second.to_bytes(), GOVERNOR)
+    assert not expiry_warnings(stage)
+    assert (await gauges(stage))["dcnr_charter_expiry_timestamp_seconds"] == second.expires
+    stage.clock_s += DAY_S
+    assert "`dcnr charter propose --expires 2002-09-10`" in expiry_warnings(stage)
 
 
 def test_trust_follows_the_clock_in_both_directions(stage: Trusting) -> None:

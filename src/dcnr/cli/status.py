@@ -41,7 +41,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
         )
     warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
-    warnings += [printable(names.in_text(warning)) for warning in now.serving_warnings]
+    warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
     auditors = [
         info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
     ]

@@ -133,6 +133,8 @@ class Community:
         """Counter that grows whenever the community's charter or exclusions change, so that readers refresh what they derived."""
         self.operator: str | None = None
         """On a PNode: the key of the operator who certifies it; '' = it is untrusted, ``None`` = that is not known yet."""
+        self.trusted_until_unix_s = 0
+        """On a PNode: when the trust in it expires or has expired; 0 = it has no certificate, or that is not known."""
 
     @property
     def id(self) -> str:
@@ -311,7 +313,7 @@ class Community:
     def hear(self, news: m.CommunityNews) -> None:
         """Apply an orchestrator's update of charters and exclusions. Raises :class:`ProtocolError` or :class:`Refused` for a wrong charter."""
         if news.operator_known:
-            self.operator = news.operator
+            self.operator, self.trusted_until_unix_s = news.operator, news.trusted_until_unix_s
         blocked, revoked = frozenset(news.blocked), frozenset(news.revoked)
         if (blocked, revoked) != (self.blocked, self.revoked):
             self.blocked, self.revoked = blocked, revoked

@@ -360,6 +360,18 @@ class OrchestratorMachine:
         """The HTTPS certificates that running gateways have reported."""
         return self._domains.states(self._effects.now)
 
+    def trust_expiries(self) -> dict[str, int]:
+        """The Unix time at which the trust in known PNodes first ends, by the subject of their certificate."""
+        expiries: dict[str, int] = {}
+        for certificate in self._operators.in_use() if self._operators else ():
+            subject, until_unix_s = certificate.subject, certificate.until_unix_s
+            expiries[subject] = min(until_unix_s, expiries.get(subject, until_unix_s))
+        return expiries
+
+    def charter_expiry(self) -> int | None:
+        """The Unix time at which the charter expires; ``None`` = never, or there is no community."""
+        return None if self._effects.community is None else self._effects.community.charter.expires
+
     def pnodes(self) -> Iterator[m.NodeInfo]:
         """Describes the known PNodes one by one. Events may be handled in between."""
         for peer in list(self._effects.nodes):
@@ -511,4 +523,6 @@ class OrchestratorMachine:
             replica_warnings=self._models.replica_warnings(),
             domains=self.domains(),
             unconfirmed_people=self._clients.people.unconfirmed,
+            # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
+            expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),
         )

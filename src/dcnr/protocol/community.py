@@ -131,6 +131,8 @@ class CommunityNews(Message):
     """Key of the operator who certifies the PNode that gets this message; '' = it is untrusted."""
     operator_known: bool = False
     """Whether the orchestrator knows yet if the PNode is trusted: ``operator`` is valid only after it has read the certificates."""
+    trusted_until_unix_s: int = 0
+    """When the trust in the PNode expires or has expired; 0 = it has no certificate, or the orchestrator is older."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -187,6 +187,8 @@ class Status(Message):
     """The certificates that running gateways have reported. Those of standbys are in ``standbys``."""
     unconfirmed_people: int = 0
     """Number of people who have joined by a link, and wait for a producer's confirmation."""
+    expiry_warnings: tuple[str, ...] = ()
+    """For the charter and each certificate of an operator that is about to expire or has: when, and the command that renews it."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

@@ -42,6 +42,7 @@ from dcnr.pnode.limits import VolunteerLimits
 from dcnr.pnode.pnode import INT8_WITHDRAWN, PNodeMachine
 from dcnr.protocol.messages import Capabilities, Register, Registered
 from dcnr.roles.capabilities import default_memory_bytes
+from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.group import lead
 from dcnr.roles.joining import Membership, presence
 from dcnr.roles.kernel_process import KernelProcess
@@ -50,7 +51,7 @@ from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, seed_of, stop_on_signals
 from dcnr.roles.state import standby_home
 from dcnr.roles.training_workers import TrainingWorkers
-from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time
+from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time, warn_of_expiry
 from dcnr.runtime.driver import Driver, Ports
 from dcnr.runtime.ports import EventSink, ObjectTransfer
 from dcnr.runtime.process_worker import ProcessWorker
@@ -118,7 +119,7 @@ class PNodeProcess:
         )
         self.training = TrainingWorkers(options, folder.path, self._pack, self.throttle, folder.weights.spare_bytes)
         self.training_workers: Sequence[ProcessWorker] = ()
-        self.relay = Relay(LIMITS, self.pace) if options.relay else None
+        self.relay = Relay(within_descriptors(), self.pace) if options.relay else None
         self.limiter = Limiter(self, options)
         # `dcnr join` passes on the saved limits as options. If such a limit is removed, the default applies, not the option.
         saved = self.limiter.limits
@@ -401,6 +402,8 @@ class PNodeProcess:
         if options.tell is not None or leader is not None:
             self._has_volunteer.set()
         yield self._narrate(narrator)
+        if self.security is not None:
+            yield warn_of_expiry(machine.peer, self.security.community, options.tell)
         if options.page is not None:
             yield VolunteerDashboard(
                 options.page, narrator, self.limiter, self.offered, options.home, self.driver.shutdown

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import socket
 import time
@@ -22,10 +23,14 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.registration import NO_TORCH
 from dcnr.system import settings
 from dcnr.system.totals import Totals
+from dcnr.trust.expiry import trust_warning
 
 if TYPE_CHECKING:
+    from dcnr.membership.community import Community
     from dcnr.pnode.pnode import PNodeMachine
     from dcnr.transport.grpc.credentials import Security
+
+logger = logging.getLogger(__name__)
 
 _NARRATE_S = 2.0
 """Interval at which a PNode checks whether its status line has changed."""
@@ -36,6 +41,24 @@ _ASK_S = 20.0
 def local_time(instant: float) -> str:
     """Formats a time of the monotonic clock, which the state machine gets, in this machine's time zone."""
     return time.strftime("%Y-%m-%d %H:%M %z", time.localtime(time.time() + instant - time.monotonic()))
+
+
+def _expiry_warning(peer: str, community: Community) -> str:
+    return trust_warning("this machine", peer, community.trusted_until_unix_s, time.time())
+
+
+async def warn_of_expiry(peer: str, community: Community, tell: Callable[[str], None] | None) -> None:
+    """Warns daily while the trust in this PNode is about to expire, and once when it has: with ``tell``, or else in the log."""
+    previous = ""
+    while True:
+        warning = _expiry_warning(peer, community)
+        if warning and warning != previous:
+            if tell is None:
+                logger.warning("%s", warning)
+            else:
+                tell(f"warning: {warning}")
+        previous = warning
+        await asyncio.sleep(_NARRATE_S)
 
 
 class Narrator:
@@ -185,7 +208,9 @@ class VolunteerDashboard:
         return {
             "name": offered.name or invented(peer),
             "community": community.charter.name,
-            "trust": "" if community.operator is None else trust(community.operator),
+            "trust": ""
+            if community.operator is None
+            else _expiry_warning(peer, community) or trust(community.operator),
             "doing": narrator.doing,
             "doing_unix_s": narrator.since_unix_s,
             "working": activity.linked and bool(activity.hosted or activity.contributes or activity.servings),

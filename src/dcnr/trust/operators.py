@@ -96,13 +96,26 @@ class Certificates:
         ``operators``: those of the charter. A certificate for the PNode itself comes before one for its invite, and an operator can
         revoke its trust in a single PNode of an invite. Of several operators, the one that was first counts.
         """
+        for operator, certificate in self._covering(peer, invite, operators):
+            if certificate.until_unix_s > now_unix_s:
+                return operator
+        return ""
+
+    def last_to_expire(self, peer: str, invite: str, operators: Collection[str]) -> OperatorCertificate | None:
+        """The certificate with which the trust in a PNode ends or has ended; ``None`` if it has none, or all are revoked."""
+        certificates = [certificate for _, certificate in self._covering(peer, invite, operators)]
+        return max(certificates, key=lambda certificate: certificate.until_unix_s, default=None)
+
+    def _covering(
+        self, peer: str, invite: str, operators: Collection[str]
+    ) -> Iterator[tuple[str, OperatorCertificate]]:
+        """Yields the unrevoked certificates for a PNode and then for its invite, also expired ones, with their operators."""
         own = self._by_subject.get(peer, {})
         revoked = {operator for operator, certificate in own.items() if not certificate.until_unix_s}
         for by_operator in (own, self._by_subject.get(invite, {})):
             for operator, certificate in by_operator.items():
-                if operator in operators and operator not in revoked and certificate.until_unix_s > now_unix_s:
-                    return operator
-        return ""
+                if operator in operators and operator not in revoked and certificate.until_unix_s:
+                    yield operator, certificate
 
     def next_end_unix_s(self, now_unix_s: float) -> float:
         """Returns the time at which the next certificate expires, or infinity if none will."""

@@ -140,7 +140,13 @@ class Admissions:
         for peer in peers:
             node = self._effects.nodes[peer]
             if node.linked:
-                self._effects.send(peer, replace(news, operator=node.operator, operator_known=node.operator_known))
+                with_trust = replace(
+                    news,
+                    operator=node.operator,
+                    operator_known=node.operator_known,
+                    trusted_until_unix_s=node.trusted_until_unix_s,
+                )
+                self._effects.send(peer, with_trust)
 
     def _adopt(self, envelope: bytes) -> None:
         """Applies the next version of the charter log, and tells PNodes and sessions if it changes anything."""

@@ -23,6 +23,7 @@ from dcnr.orchestrator.community.admissions import Admissions, invite_key, is_in
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
+from dcnr.trust.expiry import charter_warning, trust_warning
 from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate, check_operator, read_certificate
 
 
@@ -121,13 +122,34 @@ class Operators:
         for peer in peers:
             node = self._effects.nodes[peer]
             operator = self._certificates.operator_of(peer, node.invite, operators, now_unix_s)
-            if node.operator_known:
-                if operator == node.operator:
-                    continue
+            last = self._certificates.last_to_expire(peer, node.invite, operators)
+            until_unix_s = last.until_unix_s if last else 0
+            if node.operator_known and (operator, until_unix_s) == (node.operator, node.trusted_until_unix_s):
+                continue
+            if node.operator_known and operator != node.operator:
                 self._effects.emit("trust_changed", None, {"peer": peer, "operator": operator})
-            node.operator, node.operator_known = operator, True
+            node.operator, node.operator_known, node.trusted_until_unix_s = operator, True, until_unix_s
             news.append(peer)
         self._admissions.tell(news)
+
+    def in_use(self) -> dict[OperatorCertificate, list[PeerId]]:
+        """Groups the known PNodes that are not excluded by the certificate with which the trust in them ends."""
+        groups: dict[OperatorCertificate, list[PeerId]] = {}
+        for peer, node in self._effects.nodes.items():
+            if not node.trusted_until_unix_s or self._community.has_excluded(peer, node.invite):
+                continue
+            if last := self._certificates.last_to_expire(peer, node.invite, self._community.charter.operators):
+                groups.setdefault(last, []).append(peer)
+        return groups
+
+    def expiry_warnings(self) -> tuple[str, ...]:
+        """The warnings that are due about the charter and the certificates in use."""
+        now_unix_s = self._effects.unix_s()
+        warnings = [charter_warning(self._community.charter.expires, now_unix_s)]
+        for certificate, peers in self.in_use().items():
+            machines = f"PNode {peers[0]}" if len(peers) == 1 else f"{len(peers)} PNodes"
+            warnings.append(trust_warning(machines, certificate.subject, certificate.until_unix_s, now_unix_s))
+        return tuple(filter(None, warnings))
 
     # --- requests -------------------------------------------------------------------------------------------
 

@@ -74,8 +74,19 @@ class OrchestratorMetrics:
             *disk,
             *self._replication(),
             *self._standby_gauges(),
+            *self._expiry_gauges(),
             *DomainGauges(self._domains).collect(),
         ]
+
+    def _expiry_gauges(self) -> Iterator[Metric]:
+        trust = GaugeMetricFamily(
+            "dcnr_trust_expiry_timestamp_seconds", "When the trust in a PNode or invite expires.", labels=("subject",)
+        )
+        for subject, until_unix_s in self._machine.trust_expiries().items():
+            trust.add_metric((subject,), until_unix_s)
+        yield trust
+        if (expires := self._machine.charter_expiry()) is not None:
+            yield GaugeMetricFamily("dcnr_charter_expiry_timestamp_seconds", "When the charter expires.", expires)
 
     def _domains(self) -> Iterator[DomainState]:
         for standby in self._standbys() if self._standbys else ():

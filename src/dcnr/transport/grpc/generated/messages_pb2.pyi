@@ -272,18 +272,20 @@ class PeerBlocked(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., undo: bool = ...) -> None: ...
 
 class CommunityNews(_message.Message):
-    __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known")
+    __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known", "trusted_until_unix_s")
     CHARTERS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
     OPERATOR_FIELD_NUMBER: _ClassVar[int]
     OPERATOR_KNOWN_FIELD_NUMBER: _ClassVar[int]
+    TRUSTED_UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     blocked: _containers.RepeatedScalarFieldContainer[str]
     revoked: _containers.RepeatedScalarFieldContainer[str]
     operator: str
     operator_known: bool
-    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ...) -> None: ...
+    trusted_until_unix_s: int
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ..., trusted_until_unix_s: _Optional[int] = ...) -> None: ...
 
 class PublishCharter(_message.Message):
     __slots__ = ("charters",)
@@ -1594,7 +1596,7 @@ class UnauditedModel(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1617,6 +1619,7 @@ class Status(_message.Message):
     REPLICA_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     DOMAINS_FIELD_NUMBER: _ClassVar[int]
     UNCONFIRMED_PEOPLE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1639,7 +1642,8 @@ class Status(_message.Message):
     replica_warnings: _containers.RepeatedScalarFieldContainer[str]
     domains: _containers.RepeatedCompositeFieldContainer[DomainState]
     unconfirmed_people: int
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ...) -> None: ...
+    expiry_warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DomainState(_message.Message):
     __slots__ = ("name", "expires_unix_s", "problem")

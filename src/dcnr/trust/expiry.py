@@ -1,0 +1,38 @@
+"""Warnings before trust in a PNode or a charter expires, each with the command that renews it."""
+
+from __future__ import annotations
+
+import math
+from datetime import UTC, datetime
+
+_DAY_S = 86400
+_WARNING_S = 30 * _DAY_S
+"""Time before an expiry from which it is announced. ``examples/monitoring/alerts.yml`` has the same."""
+_RENEWAL_DAYS = 365
+
+
+def trust_warning(machines: str, subject: str, until_unix_s: int, now_unix_s: float) -> str:
+    """Returns the warning about the ``machines`` that a certificate for ``subject`` covers; '' = none is due.
+
+    It ends a month after the expiry, which the operator may have intended.
+    """
+    left_s = until_unix_s - now_unix_s
+    if not until_unix_s or abs(left_s) > _WARNING_S:
+        return ""
+    command = f"dcnr trust issue {subject} --days {_RENEWAL_DAYS}"
+    return f"the trust in {machines} {_expires(left_s)}. An operator renews it with `{command}`"
+
+
+def charter_warning(expires_unix_s: int | None, now_unix_s: float) -> str:
+    """Returns the warning about a charter that expires soon or has expired; '' = none is due."""
+    if expires_unix_s is None or expires_unix_s - now_unix_s > _WARNING_S:
+        return ""
+    renewed_until = datetime.fromtimestamp(now_unix_s + _RENEWAL_DAYS * _DAY_S, UTC)
+    command = f"dcnr charter propose --expires {renewed_until:%Y-%m-%d}"
+    return f"the charter {_expires(expires_unix_s - now_unix_s)}. A governor renews it with `{command}`"
+
+
+def _expires(left_s: float) -> str:
+    if left_s <= 0:
+        return "has expired"
+    return f"expires within {math.ceil(left_s / _DAY_S)} days" if left_s > _DAY_S else "expires within a day"
