@@ -260,10 +260,12 @@ class Limits:
     """Most open requests of a gateway. Each needs some 100 KB, and PNodes decode only a few at once."""
     http_visitor_requests: int = 128
     """Most open requests without an API key, counted apart from ``http_requests``: ``dashboard_viewers`` dashboards and their files."""
+    http_join_requests: int = 64
+    """Most open requests of people who join by a link, counted apart too: only their bodies are read without a key."""
     http_headers_s: float = 10.0
     """Deadline for the headers of a request, from the start of the connection or the end of the previous response."""
     http_idle_connections: int = 512
-    """Most idle connections of a gateway; a new one evicts the oldest. With the requests, they stay below the usual 1,024 descriptors."""
+    """Most idle connections of a gateway; a new one evicts the oldest. A low descriptor limit reduces them, and the requests."""
     http_json_depth: int = 64
     """Deepest nesting of a request body. JSON schemas need about 20 levels, and Python's recursion ends near 1,000."""
     http_body_bytes: int = 4 << 20

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from dcnr import errors
-from dcnr.gateway import joining, middleware
+from dcnr.gateway import joining
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, post, served
 from tests.gateway.test_people import CHAT, KEYED, Watched, gateway
@@ -69,10 +69,9 @@ async def test_wrong_requests_reach_no_orchestrator_and_a_link_only_exhausts_its
         assert (await post(session, JOIN, secret="new"))[0] == 200
 
 
-async def test_a_body_that_never_arrives_only_takes_a_slot_for_joining(monkeypatch):
-    monkeypatch.setattr(middleware, "_JOINS_OPEN", 1)
+async def test_a_body_that_never_arrives_only_takes_a_slot_for_joining():
     async with (
-        served(Model(), KEYED, Watched(), Calls(), http_visitor_requests=1) as url,
+        served(Model(), KEYED, Watched(), Calls(), http_visitor_requests=1, http_join_requests=1) as url,
         aiohttp.ClientSession(url) as session,
     ):
         reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+from contextlib import suppress
+from typing import Any
 
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
@@ -15,9 +18,19 @@ def bounded_protocol(limits: Limits) -> type[H11Protocol]:
 
     class BoundedProtocol(H11Protocol):
         _timer: asyncio.TimerHandle | None = None
+        _socket: socket.socket | None = None
+
+        def __init__(self, *arguments: Any, **keywords: Any) -> None:
+            super().__init__(*arguments, **keywords)
+            # A connection needs a descriptor during its TLS handshake too, when only the task that accepts it can close it.
+            self._accepting = asyncio.current_task()
+            if self._accepting is not None:  # Windows has no such task, and no descriptor limit.
+                self._accepting.add_done_callback(self._forget_failed_handshake)
+                self._count_as_idle()
 
         def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
             super().connection_made(transport)
+            self._socket = transport.get_extra_info("socket")
             self._await_request()
 
         def on_response_complete(self) -> None:
@@ -45,11 +58,27 @@ def bounded_protocol(limits: Limits) -> type[H11Protocol]:
             self._timer = self.loop.call_later(limits.http_headers_s, self._expire)
             idle.pop(self, None)
             if not self._busy:
-                idle[self] = None
+                self._count_as_idle()
+
+        def _forget_failed_handshake(self, accepting: asyncio.Task[Any]) -> None:
+            if self._socket is None:
+                idle.pop(self, None)
+
+        def _count_as_idle(self) -> None:
+            idle[self] = None
             if len(idle) > limits.http_idle_connections:
                 oldest = next(iter(idle))
                 del idle[oldest]
-                oldest.transport.close()
+                oldest.evict()
+
+        def evict(self) -> None:
+            if self._socket is not None:
+                if not self.transport.is_closing():
+                    self.transport.close()
+                with suppress(OSError):  # TLS would wait for the client's `close_notify`.
+                    self._socket.shutdown(socket.SHUT_RD)
+            elif self._accepting is not None:
+                self._accepting.cancel()
 
         def _expire(self) -> None:
             if self._busy:

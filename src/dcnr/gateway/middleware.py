@@ -32,8 +32,8 @@ _UPLOADS_OPEN = 4
 _UPLOAD_S = 300.0
 """Time in which an uploaded document must arrive: 25 MiB at 0.7 Mbit/s."""
 _JOIN = "/api/v1/join"
-_JOINS_OPEN, _JOIN_BYTES, _JOIN_S = 64, 2048, 5.0
-"""Limits of the only requests whose bodies are read without a key: their number, a body's size, and the time in which it must arrive."""
+_JOIN_BYTES, _JOIN_S = 2048, 5.0
+"""Limits of the only requests whose bodies are read without a key: a body's size, and the time in which it must arrive."""
 _FORWARDING = (
     "forwarded",
     "x-forwarded",
@@ -197,7 +197,7 @@ class RequestGuard:
                 request_timeout_s=_UPLOAD_S,
             ),
             _Kind.JOIN: replace(
-                limits, http_body_bytes=_JOIN_BYTES, http_requests=_JOINS_OPEN, request_timeout_s=_JOIN_S
+                limits, http_body_bytes=_JOIN_BYTES, http_requests=limits.http_join_requests, request_timeout_s=_JOIN_S
             ),
         }
         self._open: Counter[_Kind] = Counter()

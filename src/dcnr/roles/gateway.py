@@ -18,6 +18,7 @@ from dcnr.keywords import function_of
 from dcnr.platform import processes
 from dcnr.protocol import messages as m
 from dcnr.roles import flat_memory
+from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import process_in, report_ready, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of, tls_context
@@ -116,13 +117,16 @@ async def serve_gateway(
         DashboardFeed(client, access.public_url) as watch,
     ):
         library = Library(client, options.home / "search", options.network)
-        people = People(client, _read_examples, client.limits, library, options.home / "gate")
+        limits = within_descriptors(client.limits)
+        people = People(client, _read_examples, limits, library, options.home / "gate")
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
         local = LocalKeys(client, lambda found: options.keys_for(url, found))
         access = access if access.keys else replace(access, later_keys=local.get)
-        app = application(models, access, watched=watch, people=people, default_model=model, read_document=read_upload)
+        app = application(
+            models, access, limits, watched=watch, people=people, default_model=model, read_document=read_upload
+        )
         server = server_of(app, tls=tls)
 
         def end(number: int) -> None:

@@ -15,6 +15,7 @@ from dcnr.dataservice.service import DataService
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.role import Role
 from dcnr.protocol.messages import Message, StandbyState, Status
+from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.joining import presence
 from dcnr.roles.process import (
     announce_ready,
@@ -80,7 +81,7 @@ class OrchestratorWiring:
             security=security,
             commands=commands,
             pace=pace,
-            relay=Relay(LIMITS, pace),
+            relay=Relay(within_descriptors(), pace),
         )
         return self.hub
 

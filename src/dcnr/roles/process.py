@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from dcnr.config import LIMITS, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.errors import AddressInUse
-from dcnr.platform import processes
+from dcnr.platform import machine, processes
 from dcnr.platform.children import command
 from dcnr.protocol.messages import Descriptor
 from dcnr.roles.child import end_with_parent
@@ -132,6 +132,7 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
 
     # Set this before gRPC is loaded, which would otherwise print its own message when a port is in use.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    machine.raise_descriptor_limit()
     child = supervised()
     if child:
         end_with_parent()

@@ -17,6 +17,7 @@ from dcnr.config import LIMITS, Limits
 from dcnr.errors import AddressInUse, Unavailable, UsageError
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
+from dcnr.roles.descriptors import within_descriptors
 from dcnr.system.addresses import host_of, is_loopback
 
 if TYPE_CHECKING:
@@ -27,6 +28,10 @@ logger = logging.getLogger(__name__)
 
 _VIRTUAL = ip_network("172.16.0.0/12")
 """The range from which Docker and WSL take the addresses of their adapters."""
+_BACKLOG = 2048
+"""Connections that may wait in the kernel, where they need no descriptor. It is uvicorn's default."""
+_ACCEPT_BATCHES = 8
+"""Least number of event loop iterations in which new connections replace all idle ones. Reading a request, or evicting, takes about four."""
 
 
 @contextlib.contextmanager
@@ -123,10 +128,14 @@ def server_of(app: Starlette, limits: Limits = LIMITS, tls: ssl.SSLContext | Non
 
     from dcnr.gateway.connections import bounded_protocol
 
+    limits = within_descriptors(limits)
+
     class Server(uvicorn.Server):
         async def startup(self, sockets: list[socket.socket] | None = None) -> None:
             machine.keep_accepting(asyncio.get_running_loop())
             await super().startup(sockets)
+            for listener in sockets or ():
+                listener.listen(_BACKLOG)
 
         @contextlib.contextmanager
         def capture_signals(self) -> Generator[None]:
@@ -137,6 +146,8 @@ def server_of(app: Starlette, limits: Limits = LIMITS, tls: ssl.SSLContext | Non
         uvicorn.Config(
             app,
             http=bounded_protocol(limits),
+            # asyncio accepts a whole backlog at once, before any bound applies. `startup` lengthens the kernel's queue again.
+            backlog=max(1, limits.http_idle_connections // _ACCEPT_BATCHES) if os.name == "posix" else _BACKLOG,
             ws="none",
             lifespan="off",
             log_config=None,

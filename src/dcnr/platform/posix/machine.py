@@ -7,7 +7,7 @@ import resource
 import socket
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -21,6 +21,8 @@ CPU_TICK_S = 0.0
 """CPU time that a thread may use without a change of its CPU clock."""
 PORT_DENIED = "ports below 1024 require root rights"
 """The usual reason why the system refuses to bind a port."""
+_DESCRIPTOR_LIMITS = 10_240, 65_536
+"""Soft limits that a server asks for in turn. macOS may refuse more than the first, its ``OPEN_MAX``, whatever the hard limit says."""
 
 
 def state_folder(environment: Mapping[str, str]) -> Path:
@@ -37,6 +39,22 @@ def limitations() -> list[str]:
     """Describes the guarantees that this system cannot give, for `dcnr doctor`."""
     unlimited = "macOS does not limit the memory of the sandboxes for chat templates and grammars"
     return [unlimited] if sys.platform == "darwin" else []
+
+
+def descriptor_limit() -> int:
+    """Returns the number of files and sockets that this process may have open."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return sys.maxsize if soft == resource.RLIM_INFINITY else soft
+
+
+def raise_descriptor_limit() -> None:
+    """Raises the soft limit of this process and its later children, within the hard one. launchd gives 256, and systemd 1,024."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in _DESCRIPTOR_LIMITS:
+        soft = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        if soft > descriptor_limit():
+            with suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 def allow_rebinding(listener: socket.socket) -> None:

@@ -39,7 +39,7 @@ def limitations() -> list[str]:
     found = [
         "at logoff and shutdown, and when its window is closed, Windows may kill a PNode after 5 s. If the handover takes longer, its "
         "sessions recover as after a crash. Ctrl-C and `dcnr pause` have no such limit",
-        "--keep-awake does not prevent sleep when the lid is closed, nor Modern Standby on battery",
+        "--keep-awake and --keep-serving do not prevent sleep when the lid is closed, nor Modern Standby on battery",
     ]
     if (version := sys.getwindowsversion()).major < 10:
         found.append(f"DCNR needs Windows 10 or 11, found version {version.major}.{version.minor}")
@@ -62,6 +62,15 @@ def _blocked_networks(program: Path) -> set[str]:
             if blocking.issubset(fields):
                 networks.update([each.partition("=")[2] for each in fields if each.startswith("profile=")] or ["all"])
     return networks
+
+
+def descriptor_limit() -> int:
+    """Sockets are handles, of which a process may have millions."""
+    return sys.maxsize
+
+
+def raise_descriptor_limit() -> None:
+    """Does nothing: sockets do not count against a limit."""
 
 
 def allow_rebinding(listener: socket.socket) -> None:

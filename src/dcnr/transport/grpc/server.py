@@ -57,6 +57,8 @@ _MEMBERSHIP = services_pb2.DESCRIPTOR.services_by_name["Membership"]
 _ORCHESTRATOR = services_pb2.DESCRIPTOR.services_by_name["Orchestrator"]
 _DATA = services_pb2.DESCRIPTOR.services_by_name["Data"]
 _SERVING = services_pb2.DESCRIPTOR.services_by_name["Serving"]
+_CONNECTIONS_MOST = 1 << 30
+"""Bound on incoming connections where descriptors have no limit. gRPC takes a 32-bit integer."""
 
 logger = logging.getLogger(__name__)
 
@@ -134,7 +136,9 @@ async def serve(
     host, port = parse_address(listen)
     security = hub.security
     admit = status.admit_all if security is None else security.admit
-    options = transport.server_options(hub.limits)
+    # A quarter of the descriptors stays for the store, the home, and the connections that this process opens.
+    connections = min(machine.descriptor_limit() * 3 // 4, _CONNECTIONS_MOST)
+    options = [*transport.server_options(hub.limits), ("grpc.max_allowed_incoming_connections", connections)]
     if data is not None or objects is not None:
         options += transport.upload_options(hub.limits)
     # Without serializers the handler receives bytes, so that a malformed message ends one link with a reason.
