@@ -30,13 +30,11 @@ class Manager(Protocol):
         """Lets services survive a reboot where that is possible, and returns a sentence that says when they start."""
 
 
-def call(*command: str, stdin: str = "", check: bool = True) -> str:
+def call(*command: str, check: bool = True) -> str:
     """Runs a program and returns its output. If it fails, raises :class:`Unavailable`, or returns '' without ``check``."""
     encoding = "oem" if (sys.platform, command[0]) == ("win32", "schtasks") else "utf-8"
     try:
-        done = subprocess.run(
-            command, input=stdin, capture_output=True, encoding=encoding, errors="replace", check=True
-        )
+        done = subprocess.run(command, input="", capture_output=True, encoding=encoding, errors="replace", check=True)
         return done.stdout.strip()
     except (subprocess.CalledProcessError, FileNotFoundError) as error:
         if not check:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from dcnr.cli.service.definition import Service
 from dcnr.cli.service.manager import call, user_id
@@ -37,8 +38,11 @@ class Systemd:
             )
 
     def _start(self, service: Service, isolated: bool) -> None:
-        text = unit_text(service, user_id() if self.system else None, isolated)
-        call(*self._sudo, "install", "-D", "-m", "644", "/dev/stdin", str(self._file(service)), stdin=text)
+        # The `install` of the Rust coreutils cannot replace a file with the contents of a pipe.
+        with TemporaryDirectory() as folder:
+            draft = Path(folder, _unit(service))
+            draft.write_text(unit_text(service, user_id() if self.system else None, isolated), encoding="utf-8")
+            call(*self._sudo, "install", "-D", "-m", "644", str(draft), str(self._file(service)))
         call(*self._sudo, *self._systemctl, "enable", _unit(service))  # This also reloads the units.
         call(*self._sudo, *self._systemctl, "restart", _unit(service))
 
