@@ -168,14 +168,24 @@ def define(context: Any, manager: str, without: str = "") -> Service:
             arguments += (parameter.opts if value else parameter.secondary_opts)[:1]
         else:
             arguments += [f"{parameter.opts[0]}={each}" for each in (value if parameter.multiple else [value])]
+    home = Path(context.params["home"] or state_folder() / HOMES[name]).resolve()
     return Service(
         command=name,
-        home=str(Path(context.params["home"] or state_folder() / HOMES[name]).resolve()),
+        home=str(home),
         arguments=tuple(arguments),
         environment=_inherited(),
         readable=tuple(readable),
         writable=tuple(writable),
         manager=manager,
         program=program(),
-        low_priority="--no-low-priority" not in arguments,
+        low_priority=name != "join" or _joins_with_low_priority(arguments, home),
     )
+
+
+def _joins_with_low_priority(arguments: list[str], home: Path) -> bool:
+    """Whether ``dcnr join`` has low priority with these arguments. Its home remembers the choice of an earlier start."""
+    from dcnr.system import settings
+
+    if "--no-low-priority" in arguments:
+        return False
+    return "--low-priority" in arguments or "--defaults" in arguments or "no_low_priority" not in settings.load(home)

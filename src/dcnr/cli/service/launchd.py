@@ -23,6 +23,8 @@ class Launchd(Detached):
             "ExitTimeOut": STOP_S,
             "Umask": 0o077,
             "StandardErrorPath": str(service.file.with_name(LOG)),
+            # launchd throttles the processor and I/O of a "Standard" job, whatever its niceness.
+            "ProcessType": "Standard" if service.has_low_priority else "Interactive",
             **({"Nice": 19, "LowPriorityIO": True} if service.has_low_priority else {}),
         }
         _file(service).parent.mkdir(parents=True, exist_ok=True)
