@@ -1,6 +1,7 @@
 """``dcnr init``: its proposals, its answers, and what it refuses before it founds anything."""
 
 import socket
+from unittest.mock import Mock
 
 import pytest
 
@@ -75,6 +76,14 @@ def test_download_and_wait_are_shown_before_the_consent(tmp_path):
     for text in ("apache-2.0", "0 B now", "offers 5.0 GiB", "expected wait", "too small for documents", "needs --yes"):
         assert text in done.output
     assert not charter_file().exists()
+
+
+def test_the_founders_pnode_keeps_its_machine_awake(monkeypatch):
+    plans = []
+    monkeypatch.setattr("dcnr.cli.founding.model_choice.choose_model", lambda *arguments: "model")
+    monkeypatch.setattr("dcnr.cli.founding.steps.Founding", lambda plan, *others: Mock(run=lambda: plans.append(plan)))
+    assert dcnr("init", "--yes", "--name", "Club", "--founder", "Ana", "--no-compute").exit_code == 0
+    assert "--keep-serving" in plans[0].pnode_options
 
 
 @pytest.mark.parametrize("home", ["orchestrator", "up"])

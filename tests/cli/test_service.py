@@ -7,6 +7,7 @@ import json
 import os
 import plistlib
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -27,7 +28,9 @@ from dcnr.cli.service import lifecycle
 from dcnr.cli.service.definition import THIS_VERSION, Service, installed
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import UsageError
+from dcnr.system import settings
 from dcnr.system.home_lock import named_user
+from dcnr.system.totals import Totals
 from dcnr.transport.grpc import credentials, status
 from tests.children import is_alive
 from tests.cli.test_invite import INVITE
@@ -225,6 +228,52 @@ def test_an_agent_runs_the_watchdog(tmp_path: Path, tools: Path, monkeypatch: py
 def test_an_agent_has_the_priority_of_its_pnode(options, nice, tmp_path: Path, tools: Path) -> None:
     lifecycle.MANAGERS["launchd"].start(defined("join", *options))
     assert plistlib.loads((tmp_path / "Library/LaunchAgents/dcnr.join.plist").read_bytes()).get("Nice") == nice
+
+
+@pytest.mark.parametrize(
+    ("command", "kind"),
+    [("join", "Standard"), ("join --no-low-priority", "Interactive"), ("gateway", "Interactive")],
+)
+def test_launchd_only_throttles_a_pnode_with_low_priority(command: str, kind: str, tmp_path: Path) -> None:
+    lifecycle.MANAGERS["launchd"].start(defined(*command.split()))
+    (file,) = (tmp_path / "Library/LaunchAgents").iterdir()
+    assert plistlib.loads(file.read_bytes())["ProcessType"] == kind
+
+
+def test_a_service_has_the_priority_that_its_home_remembers() -> None:
+    settings.save(Path(defined("join").home), {"no_low_priority": True})
+    assert not defined("join").has_low_priority
+    assert defined("join", "--low-priority").has_low_priority
+    assert defined("join", "--defaults").has_low_priority
+
+
+def test_a_unit_is_replaced_by_an_install_that_takes_no_pipe(tools: Path) -> None:
+    """That of the Rust coreutils takes none if the target exists."""
+    (tools / "install").write_text(
+        f'#!/bin/sh\nfor word; do [ ! -p "$word" ] || exit 1; done\nexec {shutil.which("install")} "$@"\n'
+    )
+    (tools / "install").chmod(0o755)
+    for options in ((), ("--no-low-priority",)):
+        service = defined("join", *options)
+        lifecycle.MANAGERS["systemd-user"].start(service)
+        unit = Path(".config/systemd/user/dcnr-join.service")
+        assert (unit.read_text(), unit.stat().st_mode & 0o777) == (unit_text(service, None), 0o644)
+
+
+@pytest.mark.parametrize(("warning", "version"), [("", 255), ("", 257), ("Allow the polkit action", 257)])
+def test_an_installation_tells_whether_the_machine_stays_awake(warning, version, tools: Path, monkeypatch) -> None:
+    def start_pnode(service: Service) -> None:
+        home = Path(service.home)
+        settings.save(home, {"keep_serving": True})
+        (home / "lock").touch()
+        Totals(warning=warning).save(home)
+
+    (tools / "systemctl").write_text(f"#!/bin/sh\necho systemd {version}\n")
+    monkeypatch.setattr(lifecycle, "install", start_pnode)
+    result = dcnr("service", "install", "join", "--keep-serving")
+    assert (result.exit_code, warning in result.stderr) == (0, True)
+    assert ("The system allows --keep-serving" in result.stdout) == (not warning)
+    assert ("automatic suspend" in result.stderr) == (version < 257)
 
 
 def run(*words: str, code: int = 0) -> str:

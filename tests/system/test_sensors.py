@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from dcnr.platform.posix.sleep import SleepInhibitor
+from dcnr.platform.posix.sleep import SleepInhibitor, refusal
 from dcnr.system import sensors
 from dcnr.system.totals import STATUS, Totals
 from tests.waiting import until
@@ -57,6 +57,26 @@ def test_the_inhibitor_runs_while_it_is_on_and_its_failure_is_told(tmp_path, mon
     program.write_text("#!/bin/sh\necho Access denied >&2; exit 1\n")
     until(lambda: inhibitor.turn(True) or inhibitor.problem)
     assert "Access denied. Allow the polkit action" in inhibitor.problem
+
+
+@linux
+@pytest.mark.parametrize(
+    ("error", "remedy"),
+    [
+        ("Failed to inhibit: Access denied", "| sudo tee /etc/polkit-1/rules.d/"),
+        ("Failed to inhibit: Interactive authentication required.", "org.freedesktop.login1.inhibit-block-sleep"),
+        ("Failed to connect to bus: No such file or directory", "power settings"),
+    ],
+)
+def test_a_refused_inhibitor_has_a_remedy(error, remedy, tmp_path, monkeypatch):
+    program = tmp_path / "systemd-inhibit"
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    program.write_text('#!/bin/sh\nshift 4; exec "$@"\n')
+    program.chmod(0o755)
+    assert refusal() == ""
+    program.write_text(f"#!/bin/sh\necho {error} >&2; exit 1\n")
+    assert error in refusal()
+    assert remedy in refusal()
 
 
 def test_totals_outlast_restarts_and_the_traffic_of_a_month_starts_from_zero(tmp_path):

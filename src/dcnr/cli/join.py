@@ -17,7 +17,7 @@ from dcnr.cli.flags import PNODE, headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import has_packages
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
-from dcnr.cli.options import GroupOption, KeepAwakeOption, PNodeHomeOption
+from dcnr.cli.options import GroupOption, KeepAwakeOption, KeepServingOption, PNodeHomeOption
 from dcnr.cli.parsing import parse_group, read_invite
 from dcnr.cli.show.output import say
 from dcnr.config import LIMITS
@@ -42,7 +42,7 @@ _END_S = 30.0
 @headings(
     {
         "Resources": "memory threads device gpu_memory cache_limit up down portable low_priority",
-        "This machine": "name http metrics keep_awake misbehave defaults home",
+        "This machine": "name http metrics keep_awake keep_serving misbehave defaults home",
         "Connections": "lan listen relay http_proxy",
         "Group of machines": "lead group",
     }
@@ -75,6 +75,7 @@ def join(
         ),
     ] = None,
     keep_awake: KeepAwakeOption = None,
+    keep_serving: KeepServingOption = None,
     metrics: MetricsOption = None,
     misbehave: MisbehaveOption = None,
     defaults: Annotated[
@@ -114,6 +115,7 @@ def join(
     given = {name: flags[name] for name in PNODE if name in flags} | {  # They are saved and shown in this order.
         "http": http,
         "keep_awake": keep_awake,
+        "keep_serving": keep_serving,
         "no_low_priority": None if low_priority is None else not low_priority,
         "metrics": metrics and parse_metrics(metrics),
         "lead": "" if group and not lead else lead,

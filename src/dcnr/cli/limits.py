@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.flags import headings
-from dcnr.cli.options import JsonOption, KeepAwakeOption, PNodeHomeOption
+from dcnr.cli.options import JsonOption, KeepAwakeOption, KeepServingOption, PNodeHomeOption
 from dcnr.cli.show.output import duration, moment, print_fields, print_json, say, size, warn
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
@@ -26,7 +26,7 @@ def _value(metavar: str, about: str) -> Any:
     return typer.Option(metavar=metavar, help=about)
 
 
-@headings({"How much": "cpu memory disk up down traffic", "When": "hours mains_only idle_only keep_awake"})
+@headings({"How much": "cpu memory disk up down traffic", "When": "hours mains_only idle_only keep_awake keep_serving"})
 def limits(
     cpu: Annotated[str | None, _value("PERCENT", "Share of the processor time of its threads, such as 50%.")] = None,
     memory: Annotated[str | None, _value("SIZE", "Memory for models, such as 4GiB.")] = None,
@@ -45,6 +45,7 @@ def limits(
         typer.Option("--idle-only/--no-idle-only", help="Rest while other programs use over 25 % of the processor."),
     ] = None,
     keep_awake: KeepAwakeOption = None,
+    keep_serving: KeepServingOption = None,
     defaults: Annotated[bool, typer.Option("--defaults", help="Return to the limits of a new volunteer.")] = False,
     home: PNodeHomeOption = None,
     json: JsonOption = False,
@@ -101,19 +102,20 @@ def _describe(limits: VolunteerLimits) -> dict[str, str]:
         "mains-only": "yes" if limits.mains_only else "no",
         "idle-only": "yes" if limits.idle_only else "no",
         "keep-awake": "yes" if limits.keep_awake else "no",
+        "keep-serving": "yes" if limits.keep_serving else "no",
     }
 
 
 def _given(totals: Totals, folder: Path, *, running: bool) -> dict[str, str]:
     """Describes the PNode's status and totals."""
     from dcnr.system.sensors import month
-    from dcnr.system.totals import STATUS
+    from dcnr.system.totals import has_current_status
 
     fields = {"status": f"no PNode runs with home {folder}"}
     if running:
         started_unix_s = (folder / "lock").stat().st_mtime
         fields = {"status": "starting", "since": moment(started_unix_s)}
-        if totals.doing and (folder / STATUS).stat().st_mtime >= started_unix_s:  # Otherwise an earlier start wrote it.
+        if totals.doing and has_current_status(folder):
             fields = {"status": totals.doing, "since": moment(totals.doing_unix_s)}
         fields |= {"warning": totals.warning} if totals.warning else {}
     if totals.first_unix_s:

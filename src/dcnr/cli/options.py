@@ -126,6 +126,13 @@ KeepAwakeOption = Annotated[
     bool | None,
     typer.Option("--keep-awake/--no-keep-awake", help="Keep this machine from sleeping while it computes."),
 ]
+KeepServingOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--keep-serving/--no-keep-serving",
+        help="Keep this machine from sleeping on mains power while it hosts a model, also without requests.",
+    ),
+]
 StoreOption = Annotated[
     str | None,
     typer.Option(

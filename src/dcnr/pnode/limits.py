@@ -56,6 +56,7 @@ class VolunteerLimits:
     mains_only: bool = False
     idle_only: bool = False
     keep_awake: bool = False
+    keep_serving: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

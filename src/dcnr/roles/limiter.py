@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
-from dcnr.platform import sleep
 from dcnr.pnode.activity import Activity
 from dcnr.pnode.limits import Conditions, RestPolicy, VolunteerLimits, over_traffic
+from dcnr.roles.awake import AwakeKeeper
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.system import sensors, settings
 from dcnr.system.throttle import Throttle
@@ -33,8 +33,6 @@ _YIELDING_POLL_S, _POLL_S, _RESTING_POLL_S = 0.2, 1.0, 2.0
 rests."""
 _SAVE_S, _IDLE_SAVE_S = 10.0, 300.0
 """Interval at which the totals are saved, with work and without. A killed PNode loses what it has counted since."""
-_AWAKE_S = 60.0
-"""Time after its last work for which a PNode keeps the machine awake, which bridges recoveries and gaps between requests."""
 _ABORT_AFTER_S = LIMITS.pause_patience_s + 0.5
 """Time after the start of a rest at which a data-parallel worker process that is still in a long kernel is killed."""
 
@@ -66,7 +64,7 @@ def conditions_of(home: Path, limits: VolunteerLimits, totals: Totals, unix_s: f
     return Conditions(
         unix_s=unix_s,
         week_minute=sensors.week_minute(unix_s),
-        on_battery=limits.mains_only and sensors.on_battery(),
+        on_battery=(limits.mains_only or limits.keep_serving) and sensors.on_battery(),
         busy=totals.busy,
         month_bytes=totals.month_bytes if totals.month == sensors.month(unix_s) else 0,
         paused=os.path.exists(home / settings.PAUSED),
@@ -85,7 +83,7 @@ class Limiter:
         self.totals.first_unix_s = self.totals.first_unix_s or sensors.unix_s()
         self.totals.doing = ""  # The status of the previous start has ended.
         self._policy = RestPolicy(yields=options.yields, rests=self.totals.rests)
-        self._load, self._inhibitor = sensors.ProcessorLoad(), sleep.SleepInhibitor()
+        self._load, self._awake = sensors.ProcessorLoad(), AwakeKeeper()
         self._offered: tuple[VolunteerLimits, bool, bool] | None = None
         self._counted = 0.0, 0, 0
         """This process's processor time, sent bytes and received bytes that are in the totals."""
@@ -105,7 +103,7 @@ class Limiter:
                 await asyncio.sleep(working_s if activity.working else _RESTING_POLL_S if activity.paused else _POLL_S)
                 await self.update()
         finally:
-            self._inhibitor.turn(False)
+            self._awake.release()
             self._count(sensors.unix_s(), 0.0, working=False)
             with suppress(OSError):
                 self.totals.save(self._home)
@@ -118,8 +116,7 @@ class Limiter:
         if working := activity.working:
             self._worked_at = now
         processor_time = self._count(unix_s, elapsed_s, working=working)
-        awake = now - self._worked_at < _AWAKE_S and (working or not policy.reason)
-        conditions = await asyncio.to_thread(self._measure, unix_s, processor_time, pnode.throttle.pids(), awake=awake)
+        conditions = await asyncio.to_thread(self._measure, unix_s, processor_time, pnode.throttle.pids())
         conditions, limits, before = replace(conditions, exceeded=activity.exceeded), self.limits, policy.reason
         policy.update(limits, conditions, elapsed_s)
         if policy.reason != before:
@@ -132,12 +129,11 @@ class Limiter:
         budget = policy.cpu_budget(limits, conditions.load, threads=threads, cores=cores)
         pnode.throttle.limit(budget if working or activity.servings else math.inf)
         self.throttling = policy.throttling(limits, budget / threads, elapsed_s)
+        await self._awake.update(limits, activity, now, on_battery=conditions.on_battery)
         await self._record(now, unix_s)
 
-    def _measure(
-        self, unix_s: float, processor_time: tuple[float, float], pids: list[int], *, awake: bool
-    ) -> Conditions:
-        """Reads the settings and the sensors, and applies ``--keep-awake``. It blocks."""
+    def _measure(self, unix_s: float, processor_time: tuple[float, float], pids: list[int]) -> Conditions:
+        """Reads the settings and the sensors. It blocks."""
         try:
             if (current := settings.load(self._home)) != self.settings:
                 self.limits, self.settings = settings.parse_limits(current), current
@@ -145,7 +141,6 @@ class Limiter:
         except (UsageError, OSError) as error:
             self._settings_problem = f"the limits stay as they were: {error}"
         limits = self.limits
-        self._inhibitor.turn(limits.keep_awake and awake)
         load = self._load.measure(*processor_time, pids) if self._policy.measures_load(limits) else 0.0
         return replace(conditions_of(self._home, limits, self.totals, unix_s), load=load)
 
@@ -170,8 +165,8 @@ class Limiter:
 
     async def _record(self, now: float, unix_s: float) -> None:
         """Saves the totals when the status has changed, or when it is due."""
-        totals, doing, problem = self.totals, self._pnode.status(), self._inhibitor.problem
-        warning = self._settings_problem or (problem and f"--keep-awake has no effect, because {problem}")
+        totals, doing = self.totals, self._pnode.status()
+        warning = self._settings_problem or self._awake.warning
         if warning not in ("", totals.warning):
             self._tell(warning)
         due = now - self._saved_at >= (_SAVE_S if self._worked_at >= self._saved_at else _IDLE_SAVE_S)

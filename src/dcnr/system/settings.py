@@ -109,7 +109,7 @@ PARSERS: dict[str, Callable[[str, str], Any]] = {
     "hours": _hours,
 }
 """The parser of each limit that has a value. It gets the text, and the option's name for errors."""
-SWITCHES = "mains_only", "idle_only", "keep_awake"
+SWITCHES = "mains_only", "idle_only", "keep_awake", "keep_serving"
 LIMIT_NAMES = (*PARSERS, *SWITCHES)
 """The names of all limits, which are the fields of :class:`~dcnr.pnode.limits.VolunteerLimits`."""
 

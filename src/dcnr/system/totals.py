@@ -58,3 +58,11 @@ class Totals:
                 setattr(totals, name, saved[name])
         totals.rests = [began for began in totals.rests if isinstance(began, float)]
         return totals
+
+
+def has_current_status(home: Path) -> bool:
+    """Whether the PNode of a home has saved its status since its last start."""
+    try:
+        return (home / STATUS).stat().st_mtime >= (home / "lock").stat().st_mtime
+    except FileNotFoundError:
+        return False

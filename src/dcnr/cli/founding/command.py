@@ -214,6 +214,7 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
             "--threads",
             str(pnode.threads),
             "--no-low-priority",
+            "--keep-serving",
         ),
     )
 

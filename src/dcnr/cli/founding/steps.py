@@ -28,7 +28,7 @@ from dcnr.roles.web import reachable_url
 
 _TRUSTED_DAYS = 365
 _ADVICE = f"""
-The model answers while a machine that runs it is on, and not on battery.
+The model answers while a machine that runs it is plugged in, with its lid open.
 Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
 Your own is trusted for {_TRUSTED_DAYS} days. `dcnr trust issue` renews that.
 Members can review and vote after `dcnr people confirm NAME`.
@@ -139,6 +139,8 @@ class Founding:
                 say(f"\nQR code of the {subject}:")
                 print_qr_code(text)
         say(_ADVICE)
+        if not plan.domain:
+            say("This machine serves the pages, so turn off its automatic sleep.")
         say(f"\n{plan.name} is founded. Copy the following now: it is shown only once.")
         if sys.stdout.isatty():
             say("Scroll up for the QR codes.")

@@ -49,6 +49,7 @@ def install(
     process. Installing it again replaces its options.
     """
     from dcnr.cli.service import lifecycle
+    from dcnr.cli.service.awake import report_sleep_test
     from dcnr.cli.service.definition import define
 
     if words[0] not in COMMANDS:
@@ -81,6 +82,8 @@ def install(
         say(f"https://{service.domain.name} has its certificate. If a browser cannot connect, {OPEN_PORTS}.")
     say(lifecycle.MANAGERS[service.manager].persist())
     say(f"`dcnr service logs {service.name}` shows what it does, and `dcnr service uninstall {service.name}` ends it.")
+    if service.is_pnode:
+        report_sleep_test(service)
     if name == "standby":
         key = open_identity(Path(service.home) / "key").key.hex()
         say(

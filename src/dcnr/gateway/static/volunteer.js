@@ -9,6 +9,7 @@ const SWITCHES = [
   ["mains_only", "Only on mains power"],
   ["idle_only", "Only while other programs leave the processor idle"],
   ["keep_awake", "Keep this machine awake while it computes"],
+  ["keep_serving", "Keep this machine awake on mains power while it hosts a model"],
 ];
 
 // The limits that are typed as text: name, title, hint, and what an empty field means.

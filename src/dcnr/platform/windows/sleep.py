@@ -19,3 +19,8 @@ class SleepInhibitor:
     def turn(self, on: bool) -> None:
         accepted = self._set_state((_CONTINUOUS | _SYSTEM_REQUIRED) if on else _CONTINUOUS)
         self.problem = "Windows has refused to stay awake" if on and not accepted else ""
+
+
+def refusal() -> str:
+    """Returns '': every program may set its execution state."""
+    return ""
