@@ -13,6 +13,7 @@ BROAD = {
     "dcnr.runtime.worker": 2,
     "dcnr.runtime.driver": 1,
     "dcnr.llm.async_engine": 1,
+    "dcnr.roles.https.certificate": 1,
     "dcnr.data.documents.extraction": 1,
     "dcnr.data.text.tokenizer": 1,
     "dcnr.data.text.workers": 1,

@@ -1,9 +1,7 @@
 """The options, rights and schedule of ``--domain``. ``tests/e2e/test_domain.py`` has those with an authority."""
 
-import asyncio
 import re
 import subprocess
-import time
 
 import pytest
 
@@ -14,8 +12,6 @@ from dcnr.errors import Unavailable, UsageError
 from dcnr.orchestrator.community.domains import Domains
 from dcnr.platform import processes
 from dcnr.protocol.messages import DomainState
-from dcnr.roles.https import certificate
-from dcnr.roles.https.domain import Domain
 from dcnr.roles.https.schedule import Validity, order_wait_s
 from tests.cli.test_service import defined, tools  # noqa: F401
 from tests.cli.test_usage import dcnr
@@ -130,33 +126,6 @@ def test_an_orchestrator_keeps_few_reports_and_forgets_gateways_that_have_ended(
         last = domains.report(DomainState(name=f"{now}.test", expires_unix_s=1, problem="x" * 10000), now)
     assert (len(domains.states(100)), len(last.problem)) == (32, 600)
     assert domains.states(218) == (last,)
-
-
-@pytest.mark.parametrize(
-    ("days_left", "problem"),
-    [
-        (20, "false alarm"),
-        (10, "after RuntimeError('a bug of the library'), the next attempt needs a restart of the gateway"),
-    ],
-)
-async def test_the_self_check_delays_a_renewal_only_at_first_and_any_failure_is_reported(
-    days_left, problem, tmp_path, monkeypatch
-):
-    def false_alarm(*_, **__):
-        raise Unavailable("false alarm")
-
-    def order():
-        raise RuntimeError("a bug of the library")
-
-    managed = certificate.ManagedCertificate(Domain(name="club.test", directory="", home=tmp_path), [].append)
-    expires = time.time() + days_left * DAY_S
-    monkeypatch.setattr(certificate, "self_check", false_alarm)
-    monkeypatch.setattr(managed, "_order", order)
-    monkeypatch.setattr(managed, "_validity", Validity(begins=expires - 90 * DAY_S, expires=expires))
-    renewals = managed._start_renewals()
-    await managed.changed.wait()
-    assert (managed.state.problem, renewals.cancel()) == (problem, problem == "false alarm")
-    await asyncio.wait([renewals])
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,16 @@ def terms_url(directory: str) -> str:
         return str(authority.directory.meta.terms_of_service or "")
 
 
+def renewal_advice(directory: str, pem: bytes) -> tuple[float | None, float]:
+    """Asks for a certificate's renewal information (ARI, RFC 9773).
+
+    Returns two Unix times: a random one in the suggested window, or ``None`` if the authority has no ARI, and when to ask again.
+    """
+    with _connected(directory, None) as authority:
+        suggested, ask_again = authority.renewal_time(pem)
+    return suggested.timestamp() if suggested else None, ask_again.timestamp()
+
+
 @contextmanager
 def account(directory: str, key: bytes) -> Iterator[client.ClientV2]:
     """Signs in with an account's key. If the authority does not know the key, this registers it and so accepts the terms."""

@@ -10,6 +10,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 from cryptography import x509
 
@@ -20,11 +21,13 @@ from dcnr.platform.durable import read_file, remove, replacing
 from dcnr.protocol.messages import DomainState
 from dcnr.roles.https.domain import Domain
 from dcnr.roles.https.plain_http import serving_challenges
-from dcnr.roles.https.schedule import ORDERS_KEPT, Validity, order_wait_s
+from dcnr.roles.https.schedule import ORDERS_KEPT, RenewalSchedule, Validity, order_wait_s
 from dcnr.roles.https.self_check import OPEN_PORTS, self_check
 from dcnr.roles.web import tls_context
 
 logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 _CLOCK_CHECK_S = 60.0
 """Longest sleep before the wall clock is read again, which jumps after a suspension or a correction."""
@@ -35,7 +38,7 @@ class ManagedCertificate:
 
     def __init__(self, domain: Domain, tell: Callable[[str], None]) -> None:
         self.domain, self._tell = domain, tell
-        self._validity = Validity(begins=0, expires=0)
+        self._schedule = RenewalSchedule(Validity(begins=0, expires=0))
         self._problem = ""
         self._challenges: dict[str, str] = {}
         self.changed = asyncio.Event()
@@ -43,15 +46,15 @@ class ManagedCertificate:
 
     @property
     def state(self) -> DomainState:
-        return DomainState(name=self.domain.name, expires_unix_s=self._validity.expires, problem=self._problem)
+        return DomainState(name=self.domain.name, expires_unix_s=self._schedule.validity.expires, problem=self._problem)
 
     @asynccontextmanager
     async def renewing(self) -> AsyncIterator[None]:
         """Gets a certificate unless one is stored, and renews it during the block. Raises :class:`Unavailable`, ``OSError``."""
         stored = self._load()
         async with serving_challenges(self.domain.name, self._challenges):
-            self._validity = stored or await in_background(lambda _: self._obtain_first(), None)
-            renewals = self._start_renewals()
+            self._schedule = RenewalSchedule(stored or await _attempt(self._obtain_first))
+            renewals = asyncio.create_task(self._keep_renewed())
             try:
                 yield
             finally:
@@ -69,30 +72,38 @@ class ManagedCertificate:
             remove(file)
             return None
 
-    def _start_renewals(self) -> asyncio.Task[None]:
-        def report_crash(task: asyncio.Task[None]) -> None:
-            if not task.cancelled():
-                logger.error("the renewal of the certificate has crashed", exc_info=task.exception())
-                self._problem = f"after {task.exception()!r}, the next attempt needs a restart of the gateway"
-                self.changed.set()
+    async def _keep_renewed(self) -> None:
+        while True:
+            if time.time() >= self._schedule.ask_at:
+                await self._ask_for_advice()
+            if time.time() >= self._schedule.order_at:
+                await self._renew()
+            left_s = min(self._schedule.ask_at, self._schedule.order_at) - time.time()
+            await asyncio.sleep(min(left_s, _CLOCK_CHECK_S))
 
-        task = asyncio.create_task(self._renew())
-        task.add_done_callback(report_crash)
-        return task
+    async def _ask_for_advice(self) -> None:
+        try:
+            suggested, ask_again = await _attempt(self._fetch_advice)
+        except (Unavailable, OSError) as error:
+            logger.info("the authority has not said when to renew the certificate: %r", str(error))
+            self._schedule.ask_failed(time.time())
+        else:
+            self._schedule.advised(suggested, ask_again, time.time())
 
     async def _renew(self) -> None:
-        pause_s = 0.0
-        while True:
-            while (left_s := self._validity.renewal - time.time()) > 0:  # noqa: ASYNC110
-                await asyncio.sleep(min(left_s, _CLOCK_CHECK_S))
-            try:
-                self._validity = await in_background(lambda _: self._obtain_next(), None)
-                self._problem, pause_s = "", 0.0
-            except (Unavailable, OSError) as error:
-                self._problem, pause_s = str(error), self._validity.backoff_s(pause_s)
-                logger.warning("the certificate was not renewed, next attempt in %.0f s: %r", pause_s, self._problem)
-            self.changed.set()
-            await asyncio.sleep(pause_s)
+        try:
+            validity = await _attempt(self._obtain_next)
+        except (Unavailable, OSError) as error:
+            self._problem, pause_s = str(error), self._schedule.order_failed(time.time())
+            logger.warning("the certificate was not renewed, next attempt in %.0f s: %r", pause_s, self._problem)
+        else:
+            self._problem, self._schedule = "", RenewalSchedule(validity, renewed_at=time.time())
+        self.changed.set()
+
+    def _fetch_advice(self) -> tuple[float | None, float]:
+        from dcnr.roles.https import authority  # Gateways without a domain do not need its libraries.
+
+        return authority.renewal_advice(self.domain.directory, read_file(self.domain.certificate_file))
 
     def _obtain_first(self) -> Validity:
         for warning in self_check(self.domain.name):
@@ -103,18 +114,18 @@ class ManagedCertificate:
         return self._order()
 
     def _obtain_next(self) -> Validity:
-        """Renews the certificate. The self-check can be wrong, so it only holds orders back for half of the time that is left."""
+        """Renews the certificate. The self-check can be wrong, so it only holds orders back until they are urgent."""
         try:
             self_check(self.domain.name, renewal=True)
         except Unavailable as error:
-            if time.time() < self._validity.urgent:
+            if time.time() < self._schedule.urgent_at:
                 raise
             self._tell(f"warning: {error}")
         return self._order()
 
     def _order(self) -> Validity:
         """Orders and stores a certificate. Each order is first recorded as failed, so the limit also holds in a crash loop."""
-        from dcnr.roles.https import authority  # Most starts do not need its libraries.
+        from dcnr.roles.https import authority
 
         domain = self.domain
         failed, cause = self._read_failures()
@@ -154,6 +165,17 @@ class ManagedCertificate:
 
     def _write_failures(self, failed: list[float], cause: str) -> None:
         _write(self.domain.orders_file, json.dumps({"failed": failed[-ORDERS_KEPT:], "cause": cause}).encode())
+
+
+async def _attempt(exchange: Callable[[], T]) -> T:
+    """Runs an exchange with the authority in a thread. Raises only :class:`Unavailable` and ``OSError``, so that no error ends the renewals."""
+    try:
+        return await in_background(lambda _: exchange(), None)
+    except (Unavailable, OSError):
+        raise
+    except Exception as error:
+        logger.exception("unexpected error in the exchange with the certificate authority")
+        raise Unavailable(f"the exchange with the certificate authority has failed: {error!r}") from error
 
 
 def _validity_of(pem: bytes) -> Validity:

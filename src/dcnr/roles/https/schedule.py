@@ -6,13 +6,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 _RENEW_AFTER = 2 / 3
-"""Fraction of a certificate's lifetime after which it is renewed, as Let's Encrypt recommends."""
+"""Fraction of a certificate's lifetime after which it is renewed unless the authority suggests a time, as Let's Encrypt recommends."""
 _RETRY_FIRST_S, _RETRY_MOST_S = 60.0, 6 * 3600.0
 _RETRIES_LEAST = 10
 """Number of retries that fit between a failed renewal and the expiry, however short the lifetime is."""
 _ORDERS_MOST = {3600: 4, 86400: 12}
 """Limit of unsuccessful orders, by period in seconds. Let's Encrypt allows five failed validations per hour."""
 ORDERS_KEPT = max(_ORDERS_MOST.values())
+_ASK_LEAST_S, _ASK_MOST_S = 60.0, 86400.0
+"""Bounds of the interval between requests for renewal information, from RFC 9773, section 4.3.2."""
+_EARLY_RENEWAL_GAP_S = 6 * 3600.0
+"""Least time from a renewal to an early one, so that an authority that always suggests the past causes no loop of orders."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,12 +32,49 @@ class Validity:
 
     @property
     def urgent(self) -> float:
-        """The time from which the certificate is renewed even if the self-check fails."""
+        """The latest time to which the self-check or the authority can delay the renewal."""
         return (self.renewal + self.expires) / 2
 
     def backoff_s(self, previous_s: float) -> float:
         """Returns the pause after a failed renewal. ``previous_s``: the pause before it; 0 = it is the first failure."""
         return min(2 * previous_s or _RETRY_FIRST_S, _RETRY_MOST_S, (self.expires - self.renewal) / _RETRIES_LEAST)
+
+
+class RenewalSchedule:
+    """When one certificate is ordered again, and when its renewal information (ARI, RFC 9773) is requested.
+
+    ``renewed_at``: when this process has replaced the previous certificate; 0 = it has not.
+    """
+
+    def __init__(self, validity: Validity, renewed_at: float = 0.0) -> None:
+        self.validity = validity
+        self.order_at = validity.renewal
+        self.urgent_at = validity.urgent
+        """The time from which the certificate is renewed even if the self-check fails."""
+        self.ask_at = 0.0
+        self._earliest = min(renewed_at + _EARLY_RENEWAL_GAP_S, validity.renewal)
+        self._order_pause_s = self._ask_pause_s = 0.0
+
+    def advised(self, suggested: float | None, ask_again: float, now: float) -> None:
+        """Applies the authority's answer. A late suggestion leaves time for retries, and none overrides the backoff of a failed order."""
+        self.ask_at = min(max(ask_again, now + _ASK_LEAST_S), now + _ASK_MOST_S)
+        self._ask_pause_s = 0.0
+        if suggested is None:
+            return
+        # The certificate may be revoked, so the self-check must not hold the order back.
+        self.urgent_at = min(max(suggested, self._earliest), self.validity.urgent)
+        if not self._order_pause_s:
+            self.order_at = self.urgent_at
+
+    def ask_failed(self, now: float) -> None:
+        self._ask_pause_s = min(2 * self._ask_pause_s or _RETRY_FIRST_S, _RETRY_MOST_S)
+        self.ask_at = now + self._ask_pause_s
+
+    def order_failed(self, now: float) -> float:
+        """Postpones the next order, and returns by how many seconds."""
+        self._order_pause_s = self.validity.backoff_s(self._order_pause_s)
+        self.order_at = now + self._order_pause_s
+        return self._order_pause_s
 
 
 def order_wait_s(failed: Sequence[float], now: float) -> float:
