@@ -30,7 +30,7 @@ _TRUSTED_DAYS = 365
 _ADVICE = f"""
 The model answers while a machine that runs it is plugged in, with its lid open.
 Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
-Your own is trusted for {_TRUSTED_DAYS} days. `dcnr trust issue` renews that.
+Your own is trusted for {_TRUSTED_DAYS} days. `dcnr status` says when to renew that.
 Members can review and vote after `dcnr people confirm NAME`.
 `dcnr status` shows what needs attention."""
 
