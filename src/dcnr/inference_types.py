@@ -138,9 +138,9 @@ class Answered(Message):
     receipt: tuple[Signed, ...] = ()
     """The PNode's signed :class:`dcnr.trust.responses.ResponseReceipt`, in the last message and only in a community."""
     drafted: int = 0
-    """Number of draft tokens that speculative decoding has tried for the whole request, in the last message."""
+    """Number of draft tokens that speculative decoding has tried since the previous count. Older PNodes only count in the last message."""
     accepted: int = 0
-    """Number of the ``drafted`` tokens that matched the sampled ones."""
+    """Number of draft tokens that have matched the sampled ones since the previous count."""
     signature: TokenSignature | None = None
     """The signature that each message with tokens has if :attr:`Ask.signed` is set."""
     queue_place: int = 0

@@ -11,6 +11,7 @@ from dcnr.config import LIMITS
 from dcnr.inference.engine import Engine
 from dcnr.inference.prompt_lookup import PromptLookup
 from dcnr.protocol.messages import Ask, Sampling
+from dcnr.workers.serving.loop import _joined
 
 PROMPT = list(range(1000, 1200))
 QUOTING = [token for start in range(0, 200, 20) for token in (start, *PROMPT[start : start + 15])]
@@ -98,6 +99,15 @@ def test_drafts_speed_up_a_response_that_quotes_its_prompt_and_overlap_in_a_pipe
     whole, split = Pipeline(), Pipeline(3, latency_s=0.02)
     assert 2 < whole.speedup(QUOTING) < split.speedup(QUOTING)
     assert split.overlapping > 10
+
+
+def test_drafts_are_reported_with_their_tokens_so_that_a_response_that_ends_early_has_them():
+    pipeline = Pipeline()
+    pipeline.run(PROMPT, QUOTING)
+    chunks = [chunk for _, chunk in pipeline.outputs[:-1]]
+    received = _joined(chunks)
+    assert received.drafted >= received.accepted == len(received.tokens) - len(chunks) > 0
+    assert pipeline.drafted() == sum(pipeline.rows) - len(PROMPT) - len(chunks)
 
 
 def test_draft_lengths_follow_the_measured_cost():

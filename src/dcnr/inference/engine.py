@@ -41,6 +41,9 @@ class _Request:
     draft_masks: list[bytes] = field(default_factory=list)
     """The grammar's mask after each token of the draft, while that is being scheduled."""
     has_output: bool = False
+    reported_drafted: int = 0
+    reported_accepted: int = 0
+    """The numbers of drafted and accepted tokens that the request's earlier chunks have reported."""
 
     def guesses(self) -> Iterator[Guess]:
         return self.lookup.guesses() if self.lookup else iter(())
@@ -269,10 +272,11 @@ class Engine:
             finish=chunk.finish,
             cached=0 if request.has_output else seq.num_cached_tokens,
             prompt_logprobs=tuple(chunk.prompt_logprobs),
-            drafted=seq.num_drafted_tokens if chunk.finish else 0,
-            accepted=seq.num_accepted_tokens if chunk.finish else 0,
+            drafted=seq.num_drafted_tokens - request.reported_drafted,
+            accepted=seq.num_accepted_tokens - request.reported_accepted,
         )
         request.has_output = True
+        request.reported_drafted, request.reported_accepted = seq.num_drafted_tokens, seq.num_accepted_tokens
         if chunk.finish:
             self._remove(seq)
         return request.id, answered

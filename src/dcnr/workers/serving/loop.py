@@ -71,8 +71,13 @@ def _ready_state(runner: ModelRunner) -> dict[str, Any]:
 
 def _joined(chunks: list[Answered]) -> Answered:
     """Joins consecutive chunks after a response's first token, which have no prompt logprobs and no count of cached tokens."""
-    tokens = tuple(token for chunk in chunks for token in chunk.tokens)
-    return replace(chunks[-1], tokens=tokens, logprobs=tuple(each for chunk in chunks for each in chunk.logprobs))
+    return replace(
+        chunks[-1],
+        tokens=tuple(token for chunk in chunks for token in chunk.tokens),
+        logprobs=tuple(scores for chunk in chunks for scores in chunk.logprobs),
+        drafted=sum(chunk.drafted for chunk in chunks),
+        accepted=sum(chunk.accepted for chunk in chunks),
+    )
 
 
 def run_later_stage(stage: Stage, pipes: Pipes) -> None:
