@@ -16,10 +16,10 @@ WORKING = """add_generation_prompt add_special_tokens best_of chat_template_kwar
 include_stop_str_in_output logprobs max_completion_tokens max_tokens messages min_p min_tokens model n presence_penalty prompt
 reasoning_effort repetition_penalty seed skip_special_tokens stop stop_token_ids stream stream_options temperature top_k top_logprobs top_p
 include_reasoning logit_bias parallel_tool_calls response_format tool_choice tools"""
-WITHOUT_EFFECT = """metadata prompt_cache_key prompt_cache_options prompt_cache_retention safety_identifier service_tier
+WITHOUT_EFFECT = """metadata prediction prompt_cache_key prompt_cache_options prompt_cache_retention safety_identifier service_tier
 store user media_io_kwargs mm_payload mm_processor_kwargs priority request_id return_mm_kwargs routed_experts_prompt_start session_id
 spaces_between_special_tokens stream_interval truncation_side"""
-OPENAI = "audio function_call functions modalities moderation prediction suffix verbosity web_search_options"
+OPENAI = "audio function_call functions modalities moderation suffix verbosity web_search_options"
 VLLM = """allowed_token_ids bad_words cache_salt chat_template documents ec_transfer_params kv_transfer_params length_penalty
 logprob_token_ids prompt_embeds prompt_logprobs repetition_detection return_prompt_text return_token_ids return_token_offsets
 return_tokens_as_token_ids return_weight_versions structured_outputs thinking_token_budget truncate_prompt_tokens use_beam_search vllm_xargs
@@ -46,6 +46,13 @@ async def test_fields_that_are_not_implemented_are_refused_unless_they_are_neutr
         assert (await post(session, path, messages=HELLO, **neutral, **dict.fromkeys(WITHOUT_EFFECT.split(), 1)))[
             0
         ] == 200
+
+
+async def test_the_responses_api_ignores_fields_without_an_effect():
+    names = [*WITHOUT_EFFECT.split(), "access_programs", "background_options", "max_tool_calls", "storage_routing"]
+    ignored = dict.fromkeys(names, 1) | {"metadata": {"a": "b"}, "image": {"context_compression": "auto"}}
+    async with asked(Model()) as session:
+        assert (await post(session, "/v1/responses", input="Hi", **ignored))[0] == 200
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from dcnr.completions.fields import Fields
 
 _OFF: tuple[Any, ...] = (False, "", [], {})
 _NEUTRAL: Mapping[str, tuple[Any, ...]] = {
-    **dict.fromkeys(("functions", "suffix", "audio", "prediction", "moderation"), _OFF),
+    **dict.fromkeys(("functions", "suffix", "audio", "moderation"), _OFF),
     "function_call": (*_OFF, "none", "auto"),
     "modalities": (*_OFF, ["text"]),
     "verbosity": (*_OFF, "medium"),
@@ -44,7 +44,7 @@ _ONLY_IN_CHATS: Mapping[str, tuple[Any, ...]] = {
 }
 _STATEFUL = dict.fromkeys(("previous_response_id", "conversation", "prompt", "background"), _OFF)
 _NEUTRAL_IN_RESPONSES: Mapping[str, tuple[Any, ...]] = {
-    **dict.fromkeys(("context_management", "image"), _OFF),
+    "context_management": _OFF,
     "truncation": ("disabled", "auto"),
     "n": (1,),
 }
