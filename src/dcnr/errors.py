@@ -12,6 +12,7 @@
     ├── Unavailable              the request is valid, but something that it needs is missing
     │   ├── Unreachable          no orchestrator answers at the address
     │   ├── AddressInUse         the port is in use
+    │   ├── AdapterNotSaved      a trained adapter could not be written; can still save it
     │   ├── NotOwner             another orchestrator owns the session; says where it is
     │   └── NoCapacity           the connected PNodes cannot hold the model; says how much is missing
     ├── StoreError               the object store
@@ -32,7 +33,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 LOCAL_NETWORK_PRIVACY = (
     "macOS 15 and later may deny a program the local network, especially a service: allow Python, or your terminal, under System "
@@ -98,6 +99,13 @@ class Unreachable(Unavailable):
 
 class AddressInUse(Unavailable):
     """The address to listen on is in use."""
+
+
+class AdapterNotSaved(Unavailable):
+    """``LLM.finetune`` has trained an adapter, but could not write it."""
+
+    save: Callable[..., None]
+    """Writes the adapter into the folder that it is given. Raises ``OSError``."""
 
 
 class NotOwner(Unavailable):

@@ -392,3 +392,17 @@ def test_an_interrupted_export_leaves_nothing_that_looks_whole(folder, tmp_path)
     with pytest.raises(KeyError):
         write_pretrained(tmp_path / "out", definition, weights.__getitem__)
     assert list((tmp_path / "out").iterdir()) == []
+
+
+def test_an_export_that_fails_after_its_weights_can_be_repeated(folder, tmp_path, monkeypatch):
+    def full_disk(*_):
+        raise OSError("No space left on device")
+
+    definition = read_definition(folder)
+    arguments = tmp_path / "out", definition, random_weights(definition).__getitem__
+    with monkeypatch.context() as patch:
+        patch.setattr("dcnr.huggingface.exporting.write_json", full_disk)
+        with pytest.raises(OSError, match="No space"):
+            write_pretrained(*arguments)
+    assert list((tmp_path / "out").iterdir()) == []
+    write_pretrained(*arguments)

@@ -1,5 +1,7 @@
 """``dcnr.LLM.finetune``, and the use of its adapters."""
 
+import errno
+import os
 import shutil
 import sys
 
@@ -7,7 +9,9 @@ import pytest
 
 import dcnr
 from dcnr.data.chat import prepare
-from dcnr.errors import InvalidData, UsageError
+from dcnr.errors import AdapterNotSaved, InvalidData, UsageError
+from dcnr.huggingface import adapters
+from dcnr.llm import finetuning
 from tests.chats import talk
 
 pytestmark = pytest.mark.portable
@@ -73,3 +77,34 @@ def test_what_cannot_work_is_refused_before_the_training(llm, trained, tmp_path)
         llm.finetune(EXAMPLES, tmp_path, lora=dcnr.LoRA(base_precision="float32"))
     with pytest.raises(InvalidData, match="fewer than a batch"):
         llm.finetune(EXAMPLES, tmp_path, batch_size=64)
+
+
+def full_disk(*_):
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+
+def test_room_for_the_adapter_is_taken_before_the_training(llm, tmp_path, monkeypatch):
+    reserved_bytes, large = [], dcnr.LoRA(rank=32)
+    monkeypatch.setattr(finetuning, "PIECE_BYTES", 1024)
+    monkeypatch.setattr(finetuning, "_SMALL_FILES_BYTES", 16_384)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", lambda descriptor: full_disk(reserved_bytes.append(os.fstat(descriptor).st_size)))
+        patch.delattr(finetuning, "Trainer")
+        with pytest.raises(UsageError, match=r"No space left.*room for \d+ MiB") as refused:
+            llm.finetune(EXAMPLES, tmp_path, lora=large)
+    assert str(tmp_path) in str(refused.value)
+    assert not list(tmp_path.iterdir())
+    llm.finetune(EXAMPLES, tmp_path, lora=large, steps=1)
+    assert sum(file.stat().st_size for file in tmp_path.iterdir()) <= reserved_bytes[0]
+
+
+def test_an_adapter_that_cannot_be_written_leaves_no_file_and_can_be_saved_later(llm, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(adapters, "write_tokenizer", full_disk)
+        with pytest.raises(AdapterNotSaved, match="No space left") as failed:
+            llm.finetune(EXAMPLES, tmp_path, steps=1)
+    assert not list(tmp_path.iterdir())
+    failed.value.save(str(tmp_path))
+    trained = llm.finetune(EXAMPLES, tmp_path / "direct", steps=1)
+    weights = "adapter_model.safetensors"
+    assert (tmp_path / weights).read_bytes() == (trained.path / weights).read_bytes()

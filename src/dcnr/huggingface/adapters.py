@@ -24,7 +24,7 @@ from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, AdapterConfig, read_
 from dcnr.huggingface.exporting import (
     FamilyMatch,
     match_family,
-    prepare_folder,
+    staged_export,
     write_card,
     write_json,
     write_tokenizer,
@@ -123,7 +123,6 @@ def write_adapter(
     assert lora is not None
     match = match_family(network, tokenizer)
     modules = _modules(network, match, lora, base)
-    prepare_folder(folder)
     arrays: dict[str, Array] = {}
     widths: dict[str, int] = {}
     wrapper = _layout_of(base) not in ("", *FAMILIES)
@@ -136,9 +135,6 @@ def write_adapter(
         widths[f"{parent}.{last}" if last == "c_proj" or parent == "shared_expert" else last] = len(module.parts)
     # Vision and audio models have modules of the same names. On the language model alone, peft then fails instead of loading nothing.
     modules_within = rf"{re.escape(prefix)}\.(.*\.)?({'|'.join(widths)})"
-    (folder / ADAPTER_WEIGHTS).write_bytes(save(arrays, {"format": "pt"}))
-    write_tokenizer(folder, tokenizer, chat_template, generation or {}, match.written.positions)
-    write_card(folder, provenance, licence, library="peft")
     alpha = int(lora.alpha) if lora.alpha == int(lora.alpha) else lora.alpha
     # transformers cannot load a repository of GGUF files, so the name is that of the release, whose export it can load.
     origin = {} if base is None or network.gguf else base.origin
@@ -157,8 +153,18 @@ def write_adapter(
         "lora_dropout": 0.0,
         "inference_mode": True,
     }
-    # Written last, so that an incomplete folder is never taken for an adapter.
-    write_json(folder / ADAPTER_CONFIG, config)
+    with staged_export(folder) as staging:
+        (staging / ADAPTER_WEIGHTS).write_bytes(save(arrays, {"format": "pt"}))
+        write_tokenizer(staging, tokenizer, chat_template, generation or {}, match.written.positions)
+        write_json(staging / ADAPTER_CONFIG, config)
+        write_card(folder, provenance, licence, library="peft")
+
+
+def adapter_bytes(network: Network, lora: LoRA, base: ReleaseMetadata, tokenizer: bytes) -> int:
+    """Returns the size of the matrices that :func:`write_adapter` writes. Raises :class:`InvalidNetwork` if it cannot write them."""
+    modules = _modules(network, match_family(network, tokenizer), lora, base).values()
+    elements = sum(len(module.parts) * lora.rank * (module.rows + len(module.columns)) for module in modules)
+    return elements * np.dtype(np.float32).itemsize
 
 
 # --- import ------------------------------------------------------------------------------------------------

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import math
+import os
+import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, fields, is_dataclass, replace
 from itertools import groupby
 from pathlib import Path
@@ -31,8 +33,11 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.network import Network
+from dcnr.platform import files
+from dcnr.platform.durable import replace_whole
 from dcnr.training import release_metadata
 
+_STAGING = "export.partial"
 _BIASES = ("qkv_bias", "out_bias", "feed_forward_bias")
 _EXPORTED = {name: family for name, family in FAMILIES.items() if family.exported}
 _TORCH_DTYPES = {"F32": "float32", "F16": "float16", "BF16": "bfloat16"}
@@ -58,36 +63,33 @@ def write_pretrained(
     """
     network = analyse(definition)
     chosen = match_family(network, tokenizer)
-    prepare_folder(folder)
-    family, expected = chosen.family, tuple(tensors(chosen.family, chosen.written))
-    writer = Writer(folder, len(expected), shard_bytes)
-    try:
-        for tensor, array in file_tensors(expected, lambda vnode: weights(chosen.nodes[vnode]), folder):
-            writer.add(family.full_name(tensor.name), array, flat=tensor.share is not None)
-        writer.finish()
-    except BaseException:
-        writer.discard()
-        raise
-    defaults = {name: value for name, value in (generation or {}).items() if name != release_metadata.TOKENIZER_CONFIG}
-    if end_tokens := write_tokenizer(folder, tokenizer, chat_template, generation or {}, chosen.written.positions):
-        defaults["eos_token_id"] = end_tokens
-    ends = defaults.get("eos_token_id")
-    if isinstance(ends, list) and len(ends) == 1:
-        defaults["eos_token_id"] = ends[0]
-    if defaults:
-        write_json(folder / GENERATION, defaults)
-    write_card(folder, provenance or Provenance(name=definition.name), licence, library="transformers")
-    ((largest, _),) = writer.dtype_bytes.most_common(1)
-    config = {
-        "architectures": [family.architecture],
-        "model_type": family.model_type,
-        **chosen.config,
-        # Without them, some families have defaults, and a text would end at a wrong token.
-        **{name: defaults.get(name) for name in ("bos_token_id", "eos_token_id", "pad_token_id")},
-        "torch_dtype": _TORCH_DTYPES[largest],
-    }
-    # Written last, so that an incomplete folder is never taken for a model.
-    write_json(folder / CONFIG, config)
+    with staged_export(folder) as staging:
+        family, expected = chosen.family, tuple(tensors(chosen.family, chosen.written))
+        with closing(Writer(staging, len(expected), shard_bytes)) as writer:
+            for tensor, array in file_tensors(expected, lambda vnode: weights(chosen.nodes[vnode]), staging):
+                writer.add(family.full_name(tensor.name), array, flat=tensor.share is not None)
+            writer.finish()
+        defaults = {
+            name: value for name, value in (generation or {}).items() if name != release_metadata.TOKENIZER_CONFIG
+        }
+        if end_tokens := write_tokenizer(staging, tokenizer, chat_template, generation or {}, chosen.written.positions):
+            defaults["eos_token_id"] = end_tokens
+        ends = defaults.get("eos_token_id")
+        if isinstance(ends, list) and len(ends) == 1:
+            defaults["eos_token_id"] = ends[0]
+        if defaults:
+            write_json(staging / GENERATION, defaults)
+        ((largest, _),) = writer.dtype_bytes.most_common(1)
+        config = {
+            "architectures": [family.architecture],
+            "model_type": family.model_type,
+            **chosen.config,
+            # Without them, some families have defaults, and a text would end at a wrong token.
+            **{name: defaults.get(name) for name in ("bos_token_id", "eos_token_id", "pad_token_id")},
+            "torch_dtype": _TORCH_DTYPES[largest],
+        }
+        write_json(staging / CONFIG, config)
+        write_card(folder, provenance or Provenance(name=definition.name), licence, library="transformers")
     return _TORCH_DTYPES[largest]
 
 
@@ -97,6 +99,23 @@ def prepare_folder(folder: Path) -> None:
         if (there := file_in(folder, name)).exists():
             raise UsageError(f"{folder}: found {there.name}, expected a folder without a model", argument="folder")
     folder.mkdir(parents=True, exist_ok=True)
+
+
+@contextmanager
+def staged_export(folder: Path) -> Iterator[Path]:
+    """Yields a staging folder whose files move to ``folder`` if the block succeeds, so that a failed export leaves none and can be repeated.
+    Raises as :func:`prepare_folder`, and ``OSError``."""
+    prepare_folder(folder)
+    staging = folder / _STAGING
+    shutil.rmtree(staging, ignore_errors=True)  # A killed process may have left it.
+    staging.mkdir()
+    try:
+        yield staging
+        # The config moves last, so that an incomplete folder is never taken for a model.
+        for file in sorted(staging.iterdir(), key=lambda path: path.name in (CONFIG, ADAPTER_CONFIG)):
+            files.retrying(os.replace, file, folder / file.name)
+    finally:
+        shutil.rmtree(staging, ignore_errors=True)
 
 
 def write_tokenizer(
@@ -114,7 +133,7 @@ def write_tokenizer(
 def write_card(folder: Path, provenance: Provenance, licence: str, *, library: str) -> None:
     """Write the model card, unless the folder has the user's own README."""
     if not has_own_readme(folder):
-        (folder / README).write_bytes(model_card(provenance, licence, library=library).encode())
+        replace_whole(folder / README, model_card(provenance, licence, library=library).encode())
 
 
 def write_json(path: Path, value: Mapping[str, Any]) -> None:

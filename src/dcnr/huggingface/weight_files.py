@@ -179,7 +179,7 @@ class Writer:
         full = self._end and self._end + array.nbytes > self._shard_bytes
         # Readers want numbers at multiples of their size, and a file cannot have gaps.
         if self._file is None or full or self._end % array.itemsize:
-            self._close()
+            self._finish_file()
             self._headers.append([])
             self._end = 0
             self._file = self._partial(len(self._headers)).open("wb")
@@ -193,7 +193,7 @@ class Writer:
 
     def finish(self) -> None:
         """Rename the partial files to their final names, and write an index if there are several."""
-        self._close()
+        self._finish_file()
         count = len(self._headers)
         if count == 1:
             files.retrying(os.replace, self._partial(1), self._folder / WEIGHTS)
@@ -206,18 +206,16 @@ class Writer:
         index = {"metadata": {"total_size": self.dtype_bytes.total()}, "weight_map": dict(sorted(names.items()))}
         (self._folder / INDEX).write_bytes(json.dumps(index, indent=2).encode())
 
-    def discard(self) -> None:
-        """Delete the partial safetensors files of a failed export."""
+    def close(self) -> None:
+        """Close the partial file of a failed export, so that it can be deleted."""
         if self._file is not None:
-            self._file.close()
-        for number in range(1, len(self._headers) + 1):
-            with suppress(OSError):
-                self._partial(number).unlink()
+            with suppress(OSError):  # On a full disk, flushing fails again.
+                self._file.close()
 
     def _partial(self, number: int) -> Path:
         return self._folder / f"{WEIGHTS}.{number}.partial"
 
-    def _close(self) -> None:
+    def _finish_file(self) -> None:
         if self._file is None:
             return
         header = encode_header(self._headers[-1], {"format": "pt"}, 8 + self._header_bytes)

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import math
+import os
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
 from dataclasses import fields
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
-from dcnr.errors import ComputeError, UsageError
-from dcnr.huggingface.adapters import write_adapter
+from dcnr.errors import AdapterNotSaved, ComputeError, UsageError
+from dcnr.huggingface.adapters import adapter_bytes, write_adapter
 from dcnr.huggingface.exporting import prepare_folder
 from dcnr.huggingface.model_card import Provenance
 from dcnr.ids import VNodeId
@@ -26,6 +29,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.model.lora import FLOAT32, INT8, LoRA, check_continued, implied_lora
 from dcnr.oracle import Trainer
 from dcnr.platform.available_memory import available_bytes
+from dcnr.platform.durable import PIECE_BYTES
 from dcnr.platform.progress_bar import Update
 from dcnr.qlora.engines import int8_engines
 from dcnr.training.dataset import IGNORED_TARGET
@@ -38,6 +42,8 @@ _ONLY_IN_SESSIONS = {"checkpoint_every", "eval_every", "eval_batches", "eval_top
 """The hyperparameters that have no meaning in one process."""
 _ACTIVATIONS_SHARE = 0.25
 """Share of the free memory in which activations are kept for the backward pass, instead of being computed again."""
+_SMALL_FILES_BYTES = 2 << 20
+"""Disk space for an adapter's configs, model card and safetensors header."""
 
 
 def chosen_hyperparameters(files: ModelFiles, lora: LoRA | None, options: Mapping[str, Any]) -> Hyperparameters:
@@ -69,13 +75,25 @@ def finetune(
     """Trains an adapter, or that of ``files`` further, and writes it into ``folder`` for ``peft``."""
     recipe = fitted(chosen.recipe(DataSize.of(data.manifest, 0)), data.manifest)
     context_of(files.network, data.manifest, recipe)
-    _check_writable(folder)
-    update(0, recipe.steps, "loading the weights")
-    trainer = Trainer(files.network, recipe, ChatRows(data, "train"), engines=int8_engines(threads))
-    trainer.load_weights(_StateObjects(files))
-    trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
-    losses = _train(trainer, update)
-    _save(trainer, files, data, folder)
+    assert recipe.lora is not None
+    needed_bytes = (
+        adapter_bytes(files.network, recipe.lora, files, files.tokenizer) + len(files.tokenizer) + _SMALL_FILES_BYTES
+    )
+    with _reserved_space(folder, needed_bytes):
+        update(0, recipe.steps, "loading the weights")
+        trainer = Trainer(files.network, recipe, ChatRows(data, "train"), engines=int8_engines(threads))
+        trainer.load_weights(_StateObjects(files))
+        trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
+        losses = _train(trainer, update)
+    try:
+        _save(trainer, files, data, folder)
+    except (OSError, UsageError) as error:
+        unsaved = AdapterNotSaved(
+            f"the adapter is trained, but cannot be saved in {folder} ({error}). This exception still has it: call its "
+            "save(FOLDER), in a notebook as sys.last_value.save(FOLDER)"
+        )
+        unsaved.save = partial(_save, trainer, files, data)
+        raise unsaved from error
     summary = f"step {recipe.steps} of {recipe.steps}  loss {losses[-1]:.4f}"
     update(recipe.steps, recipe.steps, f"{summary}  validating")
     validation_loss = _mean_loss(trainer, ChatRows(data, "validation"))
@@ -99,15 +117,26 @@ class _StateObjects(Mapping[VNodeId, bytes]):
         return len(self._vnodes)
 
 
-def _check_writable(folder: Path) -> None:
-    """Raises :class:`UsageError` now, instead of after the training, if the adapter cannot be saved."""
+def _reserved_space(folder: Path, size_bytes: int) -> ExitStack:
+    """Occupies disk space for the adapter until the result is closed, so that other programs cannot take it during the training.
+    Raises :class:`UsageError` now, instead of afterwards, if the adapter cannot be saved."""
     try:
-        prepare_folder(folder)
-        tempfile.TemporaryFile(dir=folder).close()
+        with ExitStack() as stack:
+            prepare_folder(folder)
+            placeholder = stack.enter_context(tempfile.TemporaryFile(dir=folder))
+            for _ in range(0, size_bytes, PIECE_BYTES):
+                placeholder.write(os.urandom(PIECE_BYTES))  # A file system may compress zeros.
+            placeholder.flush()
+            os.fsync(placeholder.fileno())  # NFS reports a full disk only now.
+            return stack.pop_all()
     except UsageError as error:
         raise UsageError(f"{error}: choose another output_dir, or delete it", argument="output_dir") from error
     except OSError as error:
-        raise UsageError(f"output_dir: {folder} cannot be written: {error.strerror}", argument="output_dir") from error
+        raise UsageError(
+            f"output_dir: {folder} cannot be written: {error.strerror}. Choose a folder with room for "
+            f"{math.ceil(size_bytes / 2**20):,} MiB",
+            argument="output_dir",
+        ) from error
 
 
 def _train(trainer: Trainer, update: Update) -> list[float]:
@@ -134,7 +163,8 @@ def _mean_loss(trainer: Trainer, rows: ChatRows) -> float | None:
     return total / answer_tokens if answer_tokens else None
 
 
-def _save(trainer: Trainer, files: ModelFiles, data: ChatData, folder: Path) -> None:
+def _save(trainer: Trainer, files: ModelFiles, data: ChatData, output_dir: str | Path) -> None:
+    folder = Path(output_dir).expanduser().absolute()
     recipe, weights = trainer.recipe, trainer.state_dict()
 
     def parameters_of(vnode: VNodeId) -> dict[str, NDArray]:
