@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from pathlib import Path
@@ -56,14 +56,14 @@ class ChatRows:
 
 
 def read_chat_data(
-    source: str | Path | Sequence[Any],
+    source: str | Path | Iterable[Any],
     model: ModelFiles,
     columns: Mapping[str, str],
     context: int,
     split: float | None,
     progress: Progress,
 ) -> ChatData:
-    """Tokenizes files or records, and logs how they were read. Raises :class:`~dcnr.errors.InvalidData` with the place of a fault."""
+    """Tokenizes files, records or tables, and logs how they were read. Raises :class:`~dcnr.errors.InvalidData` with the place of a fault."""
     network, notes = sized(model.network, context), dict[str, str]()
     read = partial(read_conversations, columns=columns, notes=notes)
     with as_paths(source) as given, open_sources(()).as_files(given, progress) as paths:

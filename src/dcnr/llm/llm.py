@@ -143,9 +143,10 @@ class LLM:
     ) -> list[RequestOutput] | Generator[RequestOutput]:
         """Continue one prompt or many, with continuous batching. Returns one output for each prompt, in their order.
 
-        ``prompts``: texts or token ids. ``sampling_params``: one for all prompts, or one for each. ``use_tqdm``: show a progress bar for
-        several prompts, in a terminal or notebook. ``lora_request``: a ``peft`` folder, its name on the hub, or a ``LoRARequest``. With
-        ``stream``, the result yields outputs with only the new text and tokens; closing it aborts the requests.
+        ``prompts``: texts or token ids, or a table with one column or with a column ``prompt``. ``sampling_params``: one for all prompts,
+        or one for each. ``use_tqdm``: show a progress bar for several prompts, in a terminal or notebook. ``lora_request``: a ``peft``
+        folder, its name on the hub, or a ``LoRARequest``. With ``stream``, the result yields outputs with only the new text and tokens;
+        closing it aborts the requests.
 
         Raises :class:`UsageError` for an invalid request, before any is computed.
         """
@@ -155,7 +156,7 @@ class LLM:
     @overload
     def chat(
         self,
-        messages: Conversation | Sequence[Conversation],
+        messages: Conversation | Iterable[Conversation],
         sampling_params: Params = None,
         *,
         stream: Literal[False] = False,
@@ -165,7 +166,7 @@ class LLM:
     @overload
     def chat(
         self,
-        messages: Conversation | Sequence[Conversation],
+        messages: Conversation | Iterable[Conversation],
         sampling_params: Params = None,
         *,
         stream: Literal[True],
@@ -174,7 +175,7 @@ class LLM:
 
     def chat(
         self,
-        messages: Conversation | Sequence[Conversation],
+        messages: Conversation | Iterable[Conversation],
         sampling_params: Params = None,
         *,
         use_tqdm: bool = True,
@@ -187,7 +188,8 @@ class LLM:
     ) -> list[RequestOutput] | Generator[RequestOutput]:
         """Write the next message of one conversation or of many, through the model's chat template.
 
-        ``messages`` and the last four arguments are the fields of ``/v1/chat/completions``. The rest is as in :meth:`generate`.
+        ``messages`` and the last four arguments are the fields of ``/v1/chat/completions``. A table has the conversations in its only
+        column, or in ``messages``. The rest is as in :meth:`generate`.
         """
         shared = {
             "add_generation_prompt": add_generation_prompt,
@@ -201,7 +203,7 @@ class LLM:
 
     def finetune(
         self,
-        data: str | Path | Sequence[Any],
+        data: str | Path | Iterable[Any],
         output_dir: str | Path,
         *,
         lora: LoRA | None = None,
@@ -212,11 +214,13 @@ class LLM:
     ) -> FinetuneOutput:
         """Train a LoRA adapter on the int8 or GGUF weights, and save it in ``output_dir`` for ``peft``. This model stays as it is.
 
-        ``data``: chat examples, as files or a list of dicts. ``columns`` names their parts, and ``split`` is the share that is held out, as
-        in ``Client.add_data``. ``lora`` and ``hyperparameters`` (``steps``, ``epochs``, ``batch_size``, ``optimizer``, ``schedule``,
-        ``context``, ``seed`` and others) are those of ``Client.train``, with its defaults. A model that is an adapter is trained further.
+        ``data``: chat examples, as files, a list of dicts, a table, or a ``DatasetDict``. ``columns`` names their parts, and ``split`` is
+        the share that is held out, as in ``Client.add_data``. ``lora`` and ``hyperparameters`` (``steps``, ``epochs``, ``batch_size``,
+        ``optimizer``, ``schedule``, ``context``, ``seed`` and others) are those of ``Client.train``, with its defaults. A model that is
+        an adapter is trained further.
 
-        Raises :class:`UsageError`, also if the folder has an adapter already, and :class:`~dcnr.errors.InvalidData`.
+        Raises :class:`UsageError`, also if the folder has an adapter already or no room for one, :class:`~dcnr.errors.InvalidData`, and
+        :class:`~dcnr.errors.AdapterNotSaved`.
         """
         from dcnr.llm.chat_data import read_chat_data  # Inference starts sooner without these.
         from dcnr.llm.finetuning import chosen_hyperparameters, finetune

@@ -17,6 +17,7 @@ from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.completions.structured import read_structure
 from dcnr.completions.text_stream import CompletionParams
 from dcnr.config import LIMITS
+from dcnr.data.in_memory import is_column, is_table, rows_of
 from dcnr.errors import UsageError
 from dcnr.inference.detokenizer import decoded
 from dcnr.llm.params import SamplingParams, request_body
@@ -25,6 +26,9 @@ Prompt = str | Sequence[int] | Mapping[str, Any]
 """A text, its token ids, or a dict with ``prompt`` or ``prompt_token_ids``."""
 Conversation = Sequence[Mapping[str, Any]]
 """Messages as in OpenAI's API."""
+_PROMPT_KEYS = ("prompt_token_ids", "prompt")
+_MESSAGE_KEYS = {"role", "content", "call_id"}
+"""The keys that tell a message from the row of a table of conversations."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,32 +41,72 @@ class Request:
 
 
 def prompt_bodies(prompts: Prompt | Iterable[Prompt]) -> list[dict[str, Any]]:
-    """Returns the field ``prompt`` of each request, for one prompt or many. Raises :class:`UsageError`."""
-    several: list[Any] = [prompts]
-    if isinstance(prompts, Iterable) and not isinstance(prompts, str | bytes | Mapping):
-        several = list(prompts)
-        if several and hasattr(several[0], "__int__") and not isinstance(several[0], Iterable):  # A token id.
-            several = [several]
+    """Returns the field ``prompt`` of each request, for one prompt, many, or a table. Raises :class:`UsageError`."""
+    rows = [prompts] if _is_single(prompts) else rows_of(prompts, "prompts")
+    if _are_token_ids(rows):
+        rows = [rows]
     bodies = []
-    for given in several:
-        prompt = given.get("prompt_token_ids", given.get("prompt")) if isinstance(given, Mapping) else given
-        if prompt is None:
+    for row in rows:
+        prompt = row
+        if isinstance(row, Mapping):
+            is_chat = "role" in row or list(row) == ["messages"]
+            prompt = row.get("prompt") if is_chat else _cell(row, _PROMPT_KEYS, "prompts")
+        if not isinstance(prompt, Iterable):
             raise UsageError(
-                f"prompts: found {given!r:.60}, expected a text or token ids. For messages, use chat()",
+                f"prompts: found {row!r:.60}, expected a text or token ids. For messages, use chat()",
                 argument="prompts",
             )
         bodies.append({"prompt": [prompt]})
     return bodies
 
 
-def conversations_in(messages: Conversation | Sequence[Conversation]) -> Sequence[Any]:
-    """Returns a list of conversations, for one or many. Raises :class:`UsageError`."""
-    if not isinstance(messages, list | tuple):
+def _is_single(prompts: object) -> bool:
+    """Whether the argument of ``generate`` or ``chat`` is no table and no other collection."""
+    if not isinstance(prompts, Mapping):
+        return isinstance(prompts, str | bytes) or not (isinstance(prompts, Iterable) or is_table(prompts))
+    if any(_are_token_ids(prompts.get(key)) for key in _PROMPT_KEYS):
+        return True
+    return not prompts or not all(is_column(value) or is_table(value) for value in prompts.values())
+
+
+def _are_token_ids(values: Any) -> bool:
+    """Whether a value is a list or an array that begins with a number."""
+    first = next(iter(values), None) if is_column(values) else None
+    return hasattr(first, "__int__") and not getattr(first, "ndim", 0) and not isinstance(first, str)
+
+
+def _cell(row: Mapping[str, Any], names: Sequence[str], argument: str) -> Any:
+    """Returns the value in the first of the columns ``names`` that a row has, or in its only column. Raises :class:`UsageError`."""
+    for name in names:
+        if name in row:
+            return row[name]
+    if len(row) != 1:
         raise UsageError(
-            f'messages: found {messages!r:.60}, expected a list such as [{{"role": "user", "content": "Hello"}}]',
-            argument="messages",
+            f"{argument}: found the columns {list(row)}, expected a single one, or one named {names[-1]!r}",
+            argument=argument,
         )
-    return messages if all(isinstance(one, list | tuple) for one in messages) else [messages]
+    return next(iter(row.values()))
+
+
+def conversations_in(messages: Conversation | Iterable[Conversation]) -> Sequence[Any]:
+    """Returns a list of conversations, for one, many, or a table. Raises :class:`UsageError`."""
+    if _is_single(messages):
+        raise _no_conversation(messages)
+    rows = rows_of(messages, "messages")
+    if any(isinstance(row, Mapping) and row.keys() & _MESSAGE_KEYS for row in rows):
+        return [rows]
+    conversations = [_cell(row, ("messages",), "messages") if isinstance(row, Mapping) else row for row in rows]
+    for conversation in conversations:
+        if not is_column(conversation):
+            raise _no_conversation(conversation)
+    return conversations
+
+
+def _no_conversation(found: object) -> UsageError:
+    return UsageError(
+        f'messages: found {found!r:.60}, expected a list such as [{{"role": "user", "content": "Hello"}}]',
+        argument="messages",
+    )
 
 
 def request_fields(

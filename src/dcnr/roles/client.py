@@ -18,6 +18,7 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.local import LocalClient
 from dcnr.client.ports import ChatSplits, ChooseColumns, DataSource, Prepared, Progress, ReadOptions, Tokenizer, Toolkit
 from dcnr.config import LIMITS
+from dcnr.data.in_memory import columns_of, is_text
 from dcnr.data.preparation import PreparedDataset, shared_rows, with_validation
 from dcnr.errors import InvalidData, UsageError
 from dcnr.ids import PeerId
@@ -137,10 +138,11 @@ def _prepare(
     if isinstance(source, ChatSplits):
         return _prepare_splits(source, reading, progress)
     choice = _table_options(reading)
-    if isinstance(source, Mapping):
+    columns = columns_of(source, "data")
+    if columns is not None and not _means_text(columns, reading):
         if reading.dtypes:
             raise UsageError("dtypes apply to files only: convert arrays with astype()")
-        table = table_of(source, replace(choice, named=reading.named, labels=reading.labels))
+        table = table_of(columns, replace(choice, named=reading.named, labels=reading.labels))
         return prepare_columns(
             table.arrays,
             name=reading.name or "columns",
@@ -164,6 +166,14 @@ def _prepare(
         except InvalidData as error:
             raise InvalidData(f"{str(error).removesuffix(f'. {ADVICE}')}. {ADVICE}") from error
         return replace(prepared, understood={**prepared.understood, "looks like": f"chat data. {ADVICE}"})
+
+
+def _means_text(columns: Mapping[str, Any], reading: ReadOptions) -> bool:
+    """Whether a table in memory has chat examples or documents, and not numbers with their labels."""
+    if reading.classes or reading.only or reading.without:
+        return False
+    texts = [is_text(column) for column in columns.values()]
+    return any(texts) and bool(all(texts) or reading.tokenizer_data or reading.text_field)
 
 
 def _prepare_plain(

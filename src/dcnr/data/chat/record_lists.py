@@ -1,7 +1,8 @@
-"""Lets a list of records stand where files are expected."""
+"""Lets a list of records or a table in memory stand where files are expected."""
 
 from __future__ import annotations
 
+import glob
 import json
 import os
 import tempfile
@@ -11,24 +12,52 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.data.chat.json_values import as_json
+from dcnr.data.in_memory import has_splits, rows_of, split_needed
 from dcnr.errors import InvalidData, UsageError
+
+_SPLITS = ("train", "validation", "test")
 
 
 @contextmanager
-def as_paths(source: str | Path | Sequence[Any]) -> Iterator[list[str | Path]]:
-    """Yields the user's paths. A list of records is written to a temporary JSON Lines file, so that it is read like one."""
-    given = [source] if isinstance(source, str | Path) else list(source)
-    if not given:
-        raise UsageError("data: found an empty list, expected files or records")
-    if all(isinstance(one, str | os.PathLike) for one in given):
-        yield given
-        return
+def as_paths(source: Any) -> Iterator[list[str | Path]]:
+    """Yields the user's paths. A list of records, a table, or each split of a ``DatasetDict`` is written to a temporary JSON Lines file,
+    so that it is read like one. Raises :class:`UsageError` and :class:`InvalidData`."""
+    if has_splits(source):
+        if len(source) > 1 and not ("train" in source and set(source).issubset(_SPLITS)):
+            raise split_needed(source, "data")
+        splits = {name: rows_of(table, "data") for name, table in source.items()}
+    else:
+        given = [source] if isinstance(source, str | Path) else rows_of(source, "data")
+        if not given:
+            raise UsageError("data: found an empty list or table, expected files or records")
+        if all(isinstance(item, str | os.PathLike) for item in given):
+            if _is_column_of_texts(source, given[0]):
+                raise UsageError(f"data: found one column, with texts such as {given[0]!r:.60}, expected a table")
+            yield given
+            return
+        splits = {"train": given}
     with tempfile.TemporaryDirectory(prefix="dcnr-data-", ignore_cleanup_errors=True) as folder:
-        path = Path(folder) / "records.jsonl"
-        with path.open("w", encoding="utf-8", newline="\n") as file:
-            for number, record in enumerate(given):
-                try:
-                    file.write(f"{json.dumps(record, default=as_json)}\n")
-                except (TypeError, ValueError) as error:
-                    raise InvalidData(f"data[{number}]: {error}; expected a dict of texts and lists") from error
-        yield [path]
+        paths: list[str | Path] = []
+        for name, records in splits.items():
+            # The readers recognize splits by the names of their files.
+            path = Path(folder, f"{name}.jsonl" if len(splits) > 1 else "records.jsonl")
+            _write_records(path, records)
+            paths.append(path)
+        yield paths
+
+
+def _is_column_of_texts(source: object, first: str | Path) -> bool:
+    """Whether a series or an array begins with words that name no files."""
+    if isinstance(source, str | Path | list | tuple):
+        return False
+    path = os.path.expanduser(first)
+    return " " in path and "://" not in path and not (os.path.exists(path) or glob.glob(path, recursive=True))
+
+
+def _write_records(path: Path, records: Sequence[Any]) -> None:
+    with path.open("w", encoding="utf-8", newline="\n") as file:
+        for number, record in enumerate(records):
+            try:
+                file.write(f"{json.dumps(record, default=as_json)}\n")
+            except (TypeError, ValueError) as error:
+                raise InvalidData(f"data[{number}]: {error}; expected a dict of texts and lists") from error
