@@ -13,6 +13,7 @@ import pytest
 from dcnr.cli.connection import up_note
 from dcnr.cli.doctor.doctor import (
     MAX_CLOCK_SKEW_S,
+    check_cache,
     check_clock,
     check_int8_training,
     check_kernels,
@@ -215,3 +216,15 @@ def test_addresses() -> None:
     for wrong in ("host", "host:", "host:70000", ""):
         with pytest.raises(UsageError):
             parse_listen(wrong)
+
+
+def test_the_cache_is_shown_with_the_command_that_frees_it(tmp_path: Path) -> None:
+    environment, cache = {"XDG_CACHE_HOME": str(tmp_path / "my cache")}, tmp_path / "my cache" / "dcnr"
+    assert check_cache(environment).found == f"nothing in {cache}"
+    for part in ("kernels", "packed/model/version"):
+        (cache / part).mkdir(parents=True)
+        (cache / part / "file").write_bytes(bytes(3 << 18))
+    check = check_cache(environment)
+    assert check.found.startswith("1.5 MiB")
+    assert check.found.endswith(f"rm -r '{cache}'")
+    assert not check.fix

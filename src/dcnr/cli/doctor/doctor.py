@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from json import dumps, loads
 from pathlib import Path
@@ -22,6 +23,7 @@ from dcnr.errors import ComputeError, DCNRError, StoreError, UsageError
 from dcnr.installation import TORCH, has_torch, pip_command, torch_command
 from dcnr.model.weight_formats import DEFAULT_FORMAT
 from dcnr.platform import files, machine
+from dcnr.platform.shell import quote
 from dcnr.roles.pnode_options import REACHABILITY
 from dcnr.roles.state import state_folder
 from dcnr.system.home_lock import user_of
@@ -134,6 +136,20 @@ def check_disk() -> Check:
     if not os.access(folder, os.W_OK):
         fix = f"give another folder with --home, because {folder} cannot be written"
     return Check(name="disk", found=f"{size(free)} free at {folder}", fix=fix)
+
+
+def check_cache(environment: Mapping[str, str]) -> Check:
+    """Reports the size of the user's cache of packed weights and compiled kernels, and the command that frees it."""
+    folder, size_bytes = machine.cache_folder(environment), 0
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            with suppress(OSError):  # A running program may have deleted the file.
+                size_bytes += Path(parent, name).lstat().st_size
+    if not size_bytes:
+        return Check(name="cache", found=f"nothing in {folder}")
+    remove = "Remove-Item -Recurse" if sys.platform == "win32" else "rm -r"
+    content = f"{size(size_bytes)} of packed weights and kernels, which are made again when needed"
+    return Check(name="cache", found=f"{content}. To free it: {remove} {quote(str(folder))}")
 
 
 def check_system(home: Path | None) -> Iterator[Check]:
@@ -300,6 +316,7 @@ def checks(store: str | None, network: str | None, home: Path | None = None) -> 
     yield check_port("pnode port", PNODE_PORT)
     yield check_proxy(os.environ)
     yield check_disk()
+    yield check_cache(os.environ)
     yield check_machine()
     yield from check_system(home)
     yield from check_gpu(home)
