@@ -67,6 +67,13 @@ def test_a_prompt_may_be_text_or_tokens(llm):
         assert llm.generate(prompt, SEEDED) == expected
 
 
+def test_max_tokens_none_fills_the_context_and_an_omitted_one_does_not(folder):
+    with dcnr.LLM(folder, max_model_len=40) as llm:
+        omitted = SamplingParams(ignore_eos=True)
+        outputs = llm.generate([[1, 2], [1, 2]], [omitted, replace(omitted, max_tokens=None)])
+    assert [len(output.outputs[0].token_ids) for output in outputs] == [16, 38]
+
+
 def test_each_conversation_may_have_its_own_parameters(llm):
     one, two = llm.chat([talk("a"), talk("b")], [SEEDED, replace(SEEDED, n=2, max_tokens=5)])
     assert one.prompt == "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n"

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from dcnr.completions.fields import parsed_json
+from dcnr.config import LIMITS
 from dcnr.errors import UsageError
 
 
@@ -28,7 +29,7 @@ class StructuredOutputsParams:
 @dataclass(slots=True, kw_only=True)
 class SamplingParams:
     """How completions are sampled and where they end. Values and defaults are those of the HTTP API, so ``None`` means the model's own
-    sampling defaults, a random ``seed``, and a ``max_tokens`` of 16 for ``generate`` and 2,048 for ``chat``."""
+    sampling defaults and a random ``seed``."""
 
     n: int = 1
     temperature: float | None = None
@@ -39,7 +40,8 @@ class SamplingParams:
     presence_penalty: float = 0.0
     frequency_penalty: float = 0.0
     seed: int | None = None
-    max_tokens: int | None = None
+    max_tokens: int | Literal["auto"] | None = "auto"
+    """The most tokens of a completion; ``None`` = until the context is full, ``auto`` = 16 for ``generate`` and 2,048 for ``chat``."""
     min_tokens: int = 0
     stop: str | Sequence[str] | None = None
     stop_token_ids: Sequence[int] | None = None
@@ -64,6 +66,10 @@ class LoRARequest:
 def request_body(params: SamplingParams) -> dict[str, Any]:
     """Returns the fields of the HTTP request with these sampling parameters. Raises :class:`UsageError`."""
     body = {field.name: getattr(params, field.name) for field in fields(params)}
+    if params.max_tokens is None:
+        body["max_tokens"] = LIMITS.integer_most  # The parser reduces it to what the prompt leaves of the context.
+    elif params.max_tokens == "auto":
+        del body["max_tokens"]
     structured = body.pop("structured_outputs")
     if structured is not None:
         body["response_format"] = _response_format(structured)
