@@ -17,7 +17,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 import dcnr
-from dcnr.cli.chat import DEFAULT
+from dcnr.cli.default_model import OFFERED
 from dcnr.cli.main import app
 from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
@@ -28,6 +28,8 @@ NAME = "small/talker"
 PLAIN = "small/plain"
 SETTINGS = ["--temperature", "0", "--top-p", "1", "--top-k", "0"]
 """The most probable tokens, so that an answer depends on the prompt alone."""
+PROPOSED = re.compile(r"SmolLM2-(1\.7B|360M)-Instruct, revision")
+"""The summary of the default model, which depends on this machine's free memory."""
 SPEED = re.compile(r"^\d+ tokens?(, [\d.]+ tokens/s)?", re.MULTILINE)
 
 
@@ -69,25 +71,31 @@ def test_an_unknown_model_is_named(local: LocalNetwork) -> None:
     assert "nobody" in result.stderr
 
 
+def offer_models(hub: hub_server.Hub, folder: Path) -> None:
+    small_qwen3.write(folder)
+    for name in OFFERED:
+        hub.add(name, folder)
+
+
 def test_nothing_is_downloaded_without_a_question(
     local: LocalNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
-        hub.add(DEFAULT, small_qwen3.write(tmp_path / "model"))
+        offer_models(hub, tmp_path / "model")
         refused = CliRunner().invoke(app, ["chat"], input="Who is there?\n", env={"DCNR_NETWORK": local.address})
     assert (refused.exit_code, refused.stdout) == (2, "")
-    assert DEFAULT in refused.stderr
+    assert PROPOSED.search(refused.stderr)
     assert "--yes" in refused.stderr
 
 
 def test_without_a_network_and_a_model_both_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     with hub_server.running(tmp_path / "cache", monkeypatch) as hub:
-        hub.add(DEFAULT, small_qwen3.write(tmp_path / "model"))
+        offer_models(hub, tmp_path / "model")
         command = ["chat", *SETTINGS, "--max-tokens", "4"]
         result = CliRunner().invoke(app, [*command, "--yes"], input="Who is there?\n")
         assert result.exit_code == 0, result.output
-        assert f"{DEFAULT}, revision" in result.stderr
+        assert PROPOSED.search(result.stderr)
         assert SPEED.search(result.stderr)
         hub.status = 500
         again = CliRunner().invoke(app, command, input="Who is there?\n")

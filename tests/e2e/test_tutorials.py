@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from huggingface_hub import constants, hf_hub_download
 
+from dcnr.cli.default_model import DEFAULT
 from dcnr.planning.recommended import FOR_COMMUNITIES
 from tests import hub_server, small_qwen3
 from tests.e2e.asking import ask_every_replica, wait_for_a_step, wait_for_routes
@@ -25,7 +26,6 @@ from tests.sources import ROOT
 
 REAL = "TUTORIAL_TRIAL" in os.environ
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-DEFAULT_MODEL = "Qwen/Qwen3-0.6B"
 TUTORIALS = {
     name: f"docs/tutorials/{name}.md"
     for name in (
@@ -74,7 +74,7 @@ class World:
         with machine.host.entered():
             hub = self._stack.enter_context(hub_server.running(self._folder / "unused", self._patch))
         hub.add(MODEL, folder)
-        for name in (DEFAULT_MODEL, *FOR_COMMUNITIES):
+        for name in FOR_COMMUNITIES:
             hub.models[name] = hub.models[MODEL]
         machine.variables["HF_ENDPOINT"] = constants.ENDPOINT
         return hub
@@ -149,8 +149,8 @@ def test_the_readme_and_teach_a_chat_model(world):
         Page(TUTORIALS["teach-a-chat-model"], {} if REAL else both | {"more.csv": "more.csv --steps 2"}) as tutorial,
     ):
         first_chat = readme.start(laptop, "dcnr chat")
-        first_chat.shows(f"Download {DEFAULT_MODEL}? [y/N]").type("y\n")
-        chat(first_chat, DEFAULT_MODEL)
+        first_chat.shows("Download which one?").type("1\n")
+        chat(first_chat, DEFAULT)
 
         serve = readme.start(laptop, "dcnr serve").shows("http://127.0.0.1:8000/v1")
         tutorial_network = tutorial.take(laptop, "dcnr up")

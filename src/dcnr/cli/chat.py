@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import find_network, up_note
+from dcnr.cli.default_model import CONTEXT, default_model
 from dcnr.cli.flags import adding, headings, parameter
 from dcnr.cli.generate import SAMPLING, sampling_option
 from dcnr.cli.hub import with_hub
@@ -22,13 +23,8 @@ from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.cli.conversation import ChatSettings, Conversation
-    from dcnr.client.blocking import Client
     from dcnr.platform.loop_thread import LoopThread
 
-DEFAULT = "Qwen/Qwen3-0.6B"
-"""Default chat model: Apache 2.0, not gated, more than 100 languages, and small enough for a CPU with 8 GB of memory."""
-CONTEXT = 2048
-"""Declared input length, and so least context, of a model that is downloaded for a chat. With it the default model needs 2.7 GB."""
 MEMORY_SHARE = 0.75
 """Share of the available memory that is offered by a network started only for a chat."""
 
@@ -41,7 +37,7 @@ def chat(
         typer.Argument(
             metavar="[MODEL]",
             help="A release, a model or a session, OWNER/NAME of the Hugging Face Hub, or a GGUF model as for `dcnr model import-gguf`. "
-            f"Default: the release that was promoted last, or else {DEFAULT}.",
+            "Default: the release that was promoted last, or else one from a short list.",
         ),
     ] = "",
     system: Annotated[str, typer.Option(help="System prompt: instructions for the model.")] = "",
@@ -77,7 +73,7 @@ def chat(
         from dcnr.roles.client import connect
 
         with connect(address) as net:
-            target = with_hub(net, name or default_model(net), yes, CONTEXT)
+            target = with_hub(net, name or default_model(net, yes), yes, CONTEXT)
             names = Names(net.nodes())
         settings = ChatSettings(
             system=system,
@@ -117,13 +113,6 @@ def running_network(given: str | None, purpose: str) -> Iterator[str]:
     local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()))
     with up_note("", home), local, up_note(local.address, home):
         yield local.address
-
-
-def default_model(net: Client) -> str:
-    """Returns the model for ``dcnr chat`` if none is named: the release promoted last if it has a tokenizer, else :data:`DEFAULT`."""
-    from dcnr.session.release import CURRENT
-
-    return CURRENT if any(known.current and known.release.reads for known in net.releases()) else DEFAULT
 
 
 @contextmanager

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dcnr.cli.chat import CONTEXT, default_model, running_network
+from dcnr.cli.chat import running_network
+from dcnr.cli.default_model import CONTEXT, default_model
 from dcnr.cli.gateway import (
     KEYS,
     ApiKeyFileOption,
@@ -88,7 +89,7 @@ def serve(
             target = (
                 _imported(net, Path(name), yes)
                 if is_folder
-                else with_hub(net, name or default_model(net), yes, CONTEXT)
+                else with_hub(net, name or default_model(net, yes), yes, CONTEXT)
             )
         warn(f"loading {target} on the network at {address}")
         run_gateway(

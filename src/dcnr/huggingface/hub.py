@@ -255,6 +255,16 @@ def _file(model: str, commit: str, name: str) -> File:
     return File(name=name, size_bytes=known.size or 0, etag=_checked(model, f"ETag for {name}", known.etag, _ETAG))
 
 
+def is_downloaded(name: str) -> bool:
+    """Whether the local cache has weights of a model. The hub is not asked."""
+    try:
+        with _errors(name, ""):
+            _in_cache(name, "", "")
+    except (Unavailable, UsageError):
+        return False
+    return True
+
+
 def _in_cache(name: str, revision: str, tag: str) -> OnHub:
     """Find a model in the local cache, without the hub. Raises :class:`Unavailable` and :class:`UnknownName`."""
     exact = _repository(name)

@@ -82,11 +82,11 @@ def _has_wider_matrices(block: int, blocks: int) -> bool:
     return block not in middle or (block - middle.start) % 3 == 2
 
 
-def unquantized(config: Mapping[str, Any]) -> Network:
+def unquantized(config: Mapping[str, Any], context_most: int = CONTEXT) -> Network:
     """Returns the model of a ``config.json`` as it is imported from the Hub."""
     family = family_of(config)
     spec = family.read(family.fields(config))
-    return analyse(build(spec, family.model_type, min(spec.positions, CONTEXT)).definition())
+    return analyse(build(spec, family.model_type, min(spec.positions, context_most)).definition())
 
 
 def in_q4_k_m(config: Mapping[str, Any]) -> Network:
