@@ -138,10 +138,13 @@ class Answered(Message):
     receipt: tuple[Signed, ...] = ()
     """The PNode's signed :class:`dcnr.trust.responses.ResponseReceipt`, in the last message and only in a community."""
     drafted: int = 0
-    """Number of draft tokens that speculative decoding has tried since the previous count. Older PNodes only count in the last message."""
+    """Number of draft tokens that speculative decoding has tried for the whole request, in the last message."""
     accepted: int = 0
-    """Number of draft tokens that have matched the sampled ones since the previous count."""
+    """Number of the ``drafted`` tokens that matched the sampled ones."""
     signature: TokenSignature | None = None
     """The signature that each message with tokens has if :attr:`Ask.signed` is set."""
     queue_place: int = 0
     """In a keepalive, the request's place among those that wait for a slot or for prefill, from 1; 0 = none is known."""
+    newly_drafted: int = 0
+    newly_accepted: int = 0
+    """The growth of ``drafted`` and ``accepted`` since the previous message, for a response that ends before its last one."""

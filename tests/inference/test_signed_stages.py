@@ -105,8 +105,7 @@ def test_chains_do_not_depend_on_batches_chunks_drafts_or_cached_prefixes(family
         for text, streamed, chunks in zip(right, receipts, responses, strict=True):
             assert streamed[-1].question.prompt == text
             assert [culprit(family, each) for each in (draw.choice(streamed), streamed[-1])] == [None, None], seed
-            cached += chunks[0].cached
-            rejected += sum(chunk.drafted - chunk.accepted for chunk in chunks)
+            cached, rejected = cached + chunks[0].cached, rejected + chunks[-1].drafted - chunks[-1].accepted
     assert min(cached, rejected) > 0
 
 

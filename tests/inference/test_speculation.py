@@ -181,8 +181,8 @@ def test_tokens_and_logprobs_are_equal_for_any_drafts_and_chunks(family, stages)
             fields = "tokens", "logprobs", "finish", "prompt_logprobs"
             assert joined(chunks, *fields) == joined(plain, *fields), seed
             kind = "grammar" if ask.constraint else ask.sampling.temperature
-            accepted[kind] += sum(chunk.accepted for chunk in chunks)
-            rejected[kind] += sum(chunk.drafted - chunk.accepted for chunk in chunks)
+            accepted[kind] += chunks[-1].accepted
+            rejected[kind] += chunks[-1].drafted - chunks[-1].accepted
     assert all(accepted.values())
     assert all(rejected.values())
 

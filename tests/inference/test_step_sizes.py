@@ -106,7 +106,7 @@ def test_drafts_are_reported_with_their_tokens_so_that_a_response_that_ends_earl
     pipeline.run(PROMPT, QUOTING)
     chunks = [chunk for _, chunk in pipeline.outputs[:-1]]
     received = _joined(chunks)
-    assert received.drafted >= received.accepted == len(received.tokens) - len(chunks) > 0
+    assert received.newly_drafted >= received.newly_accepted == len(received.tokens) - len(chunks) > 0
     assert pipeline.drafted() == sum(pipeline.rows) - len(PROMPT) - len(chunks)
 
 

@@ -114,7 +114,7 @@ def started(settings, *releases):
 def test_version_0_4_gives_continues_and_audits_a_response_with_drafts_and_is_a_stage_of_it(settings):
     with started(settings, NEW, OLD) as pipelined:
         chunks = pipelined.respond(ASK)
-    assert 0 < sum(chunk.accepted for chunk in chunks) < sum(chunk.drafted for chunk in chunks)
+    assert 0 < chunks[-1].accepted < chunks[-1].drafted
     assert len(pipelined.serving_classes) == 1
     tokens, logprobs = joined(chunks, "tokens"), joined(chunks, "logprobs")
     with started(settings, OLD, NEW) as unpipelined:

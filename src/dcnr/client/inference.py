@@ -508,14 +508,19 @@ class _Completion:
         scores = part.prompt_logprobs[max(first, 0) : max(last, 0)]
         self._scored_by_replica += len(part.prompt_logprobs)
         self.scored += len(scores)
-        chunk = replace(
+        return replace(
             self.origin,
             tokens=part.tokens,
             logprobs=part.logprobs,
             prompt_logprobs=scores,
             queue_place=part.queue_place,
+            finish=part.finish,
+            cached=part.cached,
+            drafted=part.drafted,
+            accepted=part.accepted,
+            newly_drafted=part.newly_drafted,
+            newly_accepted=part.newly_accepted,
         )
-        return replace(chunk, finish=part.finish, cached=part.cached, drafted=part.drafted, accepted=part.accepted)
 
 
 class _FailoverQueue:

@@ -188,8 +188,10 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
         end_detector=lambda: _CompletionText(model.tokenizer, stop_tokens, params).stops_at,
     )
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
+    has_increments = False  # An older PNode only reports the totals of its drafts, in the last chunk.
     async with aclosing(chunks):
         async for chunk in chunks:
+            has_increments = has_increments or chunk.newly_drafted > 0
             parts, count, reasoning_tokens = list[Parsed](), 0, 0
             for count, token in enumerate(chunk.tokens, 1):
                 if chunk.logprobs:
@@ -214,8 +216,8 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 token_ids=chunk.tokens[:count],
                 reasoning_tokens=reasoning_tokens,
                 cached=chunk.cached,
-                drafted=chunk.drafted,
-                accepted=chunk.accepted,
+                drafted=chunk.newly_drafted if has_increments else chunk.drafted,
+                accepted=chunk.newly_accepted if has_increments else chunk.accepted,
                 fingerprint=chunk.fingerprint,
                 untrusted=frozenset((chunk.untrusted_peer, *chunk.later_stages) if chunk.untrusted_peer else ()),
                 checks=frozenset([chunk.check] if chunk.check else ()),

@@ -272,8 +272,10 @@ class Engine:
             finish=chunk.finish,
             cached=0 if request.has_output else seq.num_cached_tokens,
             prompt_logprobs=tuple(chunk.prompt_logprobs),
-            drafted=seq.num_drafted_tokens - request.reported_drafted,
-            accepted=seq.num_accepted_tokens - request.reported_accepted,
+            drafted=seq.num_drafted_tokens if chunk.finish else 0,
+            accepted=seq.num_accepted_tokens if chunk.finish else 0,
+            newly_drafted=seq.num_drafted_tokens - request.reported_drafted,
+            newly_accepted=seq.num_accepted_tokens - request.reported_accepted,
         )
         request.has_output = True
         request.reported_drafted, request.reported_accepted = seq.num_drafted_tokens, seq.num_accepted_tokens

@@ -136,9 +136,7 @@ async def respond(model: TextModel, prompt: Sequence[int], max_tokens: int, **se
             response.tokens += chunk.tokens
             response.arrivals_s += [time.perf_counter() - begun] * len(chunk.tokens)
             response.cached = max(response.cached, chunk.cached)
-            response.peer = chunk.peer
-            response.drafted += chunk.drafted
-            response.accepted += chunk.accepted
+            response.peer, response.drafted, response.accepted = chunk.peer, chunk.drafted, chunk.accepted
     return response
 
 

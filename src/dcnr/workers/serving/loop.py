@@ -77,6 +77,8 @@ def _joined(chunks: list[Answered]) -> Answered:
         logprobs=tuple(scores for chunk in chunks for scores in chunk.logprobs),
         drafted=sum(chunk.drafted for chunk in chunks),
         accepted=sum(chunk.accepted for chunk in chunks),
+        newly_drafted=sum(chunk.newly_drafted for chunk in chunks),
+        newly_accepted=sum(chunk.newly_accepted for chunk in chunks),
     )
 
 

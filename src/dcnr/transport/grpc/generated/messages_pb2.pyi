@@ -1976,7 +1976,7 @@ class TokenLogprobs(_message.Message):
     def __init__(self, token: _Optional[int] = ..., logprob: _Optional[float] = ..., top_tokens: _Optional[_Iterable[int]] = ..., top_logprobs: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class Answered(_message.Message):
-    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted", "signature", "queue_place")
+    __slots__ = ("tokens", "logprobs", "finish", "cached", "prompt_logprobs", "receipt", "drafted", "accepted", "signature", "queue_place", "newly_drafted", "newly_accepted")
     TOKENS_FIELD_NUMBER: _ClassVar[int]
     LOGPROBS_FIELD_NUMBER: _ClassVar[int]
     FINISH_FIELD_NUMBER: _ClassVar[int]
@@ -1987,6 +1987,8 @@ class Answered(_message.Message):
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     QUEUE_PLACE_FIELD_NUMBER: _ClassVar[int]
+    NEWLY_DRAFTED_FIELD_NUMBER: _ClassVar[int]
+    NEWLY_ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     tokens: _containers.RepeatedScalarFieldContainer[int]
     logprobs: _containers.RepeatedCompositeFieldContainer[TokenLogprobs]
     finish: str
@@ -1997,7 +1999,9 @@ class Answered(_message.Message):
     accepted: int
     signature: TokenSignature
     queue_place: int
-    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ..., signature: _Optional[_Union[TokenSignature, _Mapping]] = ..., queue_place: _Optional[int] = ...) -> None: ...
+    newly_drafted: int
+    newly_accepted: int
+    def __init__(self, tokens: _Optional[_Iterable[int]] = ..., logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., finish: _Optional[str] = ..., cached: _Optional[int] = ..., prompt_logprobs: _Optional[_Iterable[_Union[TokenLogprobs, _Mapping]]] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., drafted: _Optional[int] = ..., accepted: _Optional[int] = ..., signature: _Optional[_Union[TokenSignature, _Mapping]] = ..., queue_place: _Optional[int] = ..., newly_drafted: _Optional[int] = ..., newly_accepted: _Optional[int] = ...) -> None: ...
 
 class TokenSignature(_message.Message):
     __slots__ = ("key", "signature", "vocabulary", "nonce", "sample", "statements")
