@@ -101,8 +101,8 @@ class AddressInUse(Unavailable):
     """The address to listen on is in use."""
 
 
-class AdapterNotSaved(Unavailable):
-    """``LLM.finetune`` has trained an adapter, but could not write it."""
+class AdapterNotSaved(Unavailable, OSError):
+    """``LLM.finetune`` has trained an adapter, but could not write it into ``output_dir``. The message says where it is instead."""
 
     save: Callable[..., None]
     """Writes the adapter into the folder that it is given. Raises ``OSError``."""

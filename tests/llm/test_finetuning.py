@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import sys
+import tempfile
 
 import pytest
 
@@ -98,12 +99,40 @@ def test_room_for_the_adapter_is_taken_before_the_training(llm, tmp_path, monkey
     assert sum(file.stat().st_size for file in tmp_path.iterdir()) <= reserved_bytes[0]
 
 
-def test_an_adapter_that_cannot_be_written_leaves_no_file_and_can_be_saved_later(llm, tmp_path, monkeypatch):
+@pytest.fixture
+def disks(tmp_path_factory, monkeypatch):
+    """The parent of the folders ``home`` and ``temporary``, which replace the user's."""
+    parent = tmp_path_factory.mktemp("disks")
+    for name in ("home", "temporary"):
+        (parent / name).mkdir()
+    for variable in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(variable, str(parent / "home"))
+    monkeypatch.setattr(tempfile, "tempdir", str(parent / "temporary"))
+    return parent
+
+
+@pytest.mark.parametrize("with_room", ["home", "temporary"])
+def test_an_adapter_outlasts_a_script_that_ends_on_a_full_disk(llm, disks, with_room, tmp_path, monkeypatch):
+    def write_tokenizer(folder, *_):
+        if not folder.is_relative_to(disks / with_room):
+            full_disk()
+
+    monkeypatch.setattr(adapters, "write_tokenizer", write_tokenizer)
+    with pytest.raises(OSError, match="No space left") as failed:
+        llm.finetune(EXAMPLES, tmp_path, steps=1)
+    (rescued,) = disks.glob("*/dcnr-adapter-*")
+    assert failed.value.errno == errno.ENOSPC
+    assert f"It is in {rescued} instead" in str(failed.value)
+    adapters.read_adapter(rescued)
+
+
+def test_an_adapter_that_cannot_be_written_leaves_no_file_and_can_be_saved_later(llm, disks, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(adapters, "write_tokenizer", full_disk)
         with pytest.raises(AdapterNotSaved, match="No space left") as failed:
             llm.finetune(EXAMPLES, tmp_path, steps=1)
     assert not list(tmp_path.iterdir())
+    assert not list(disks.glob("*/dcnr-adapter-*"))
     failed.value.save(str(tmp_path))
     trained = llm.finetune(EXAMPLES, tmp_path / "direct", steps=1)
     weights = "adapter_model.safetensors"

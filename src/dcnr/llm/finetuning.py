@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import os
+import shutil
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, suppress
 from dataclasses import fields
 from datetime import timedelta
 from functools import partial
@@ -85,15 +87,7 @@ def finetune(
         trainer.load_weights(_StateObjects(files))
         trainer.spare_bytes = int(_ACTIVATIONS_SHARE * available_bytes())
         losses = _train(trainer, update)
-    try:
-        _save(trainer, files, data, folder)
-    except (OSError, UsageError) as error:
-        unsaved = AdapterNotSaved(
-            f"the adapter is trained, but cannot be saved in {folder} ({error}). This exception still has it: call its "
-            "save(FOLDER), in a notebook as sys.last_value.save(FOLDER)"
-        )
-        unsaved.save = partial(_save, trainer, files, data)
-        raise unsaved from error
+    _save_or_rescue(partial(_save, trainer, files, data), folder)
     summary = f"step {recipe.steps} of {recipe.steps}  loss {losses[-1]:.4f}"
     update(recipe.steps, recipe.steps, f"{summary}  validating")
     validation_loss = _mean_loss(trainer, ChatRows(data, "validation"))
@@ -161,6 +155,33 @@ def _mean_loss(trainer: Trainer, rows: ChatRows) -> float | None:
         total += count * trainer.loss(example)
         answer_tokens += count
     return total / answer_tokens if answer_tokens else None
+
+
+def _save_or_rescue(save: Callable[[Path], None], folder: Path) -> None:
+    """Saves an adapter in ``folder``. Raises :class:`AdapterNotSaved`, after trying other disks, because the error may end the program."""
+    try:
+        save(folder)
+    except (OSError, UsageError) as error:
+        remedy = "This exception still has it: call its save(FOLDER), in a notebook as sys.last_value.save(FOLDER)"
+        if rescued := _save_elsewhere(save):
+            remedy = f"It is in {rescued} instead: move that folder"
+        unsaved = AdapterNotSaved(f"the adapter is trained, but cannot be saved in {folder} ({error}). {remedy}")
+        unsaved.save = save
+        unsaved.errno = error.errno if isinstance(error, OSError) else errno.EEXIST
+        raise unsaved from error
+
+
+def _save_elsewhere(save: Callable[[Path], None]) -> Path | None:
+    """Saves an adapter in a new folder in the user's home, or else among the temporary files. Returns it; ``None`` = neither has room."""
+    for parent in (os.path.expanduser("~"), None):
+        with suppress(OSError):
+            folder = Path(tempfile.mkdtemp(prefix="dcnr-adapter-", dir=parent))
+            try:
+                save(folder)
+                return folder
+            except OSError:
+                shutil.rmtree(folder)
+    return None
 
 
 def _save(trainer: Trainer, files: ModelFiles, data: ChatData, output_dir: str | Path) -> None:
