@@ -79,6 +79,7 @@ def test_other_data_are_refused_with_the_cause(llm, tmp_path):
         ({"question": QUESTIONS, "answer": ["Monday"]}, "columns of equal length"),
         (RECORDS[0], "a list of dicts"),
         (iter(QUESTIONS), "found one column"),
+        (iter(["今天几号"]), "found one column"),
     ):
         with pytest.raises(UsageError, match=cause):
             llm.finetune(data, tmp_path)
@@ -97,3 +98,9 @@ def test_a_client_reads_a_table_of_texts_like_its_records(table):
 def test_a_client_reads_a_table_of_numbers_like_its_arrays(table):
     arrays = {"x": [0.5, 1.5], "label": ["cat", "dog"]}
     assert manifest(table(arrays), classes=("label",)) == manifest(arrays, classes=("label",))
+
+
+@pytest.mark.parametrize("table", ["pandas", "pyarrow"], indirect=True)
+def test_a_data_frame_in_a_dict_of_arrays_is_a_matrix_and_no_split(table):
+    frames = {"x": table({"a": [0.5, 1.5], "b": [2.5, 3.5]}), "y": table({"c": [0.0, 1.0]})}
+    assert manifest(frames) == manifest({"x": [[0.5, 2.5], [1.5, 3.5]], "y": [[0.0], [1.0]]})

@@ -10,6 +10,8 @@ from typing import Any
 
 from dcnr.errors import UsageError
 
+SPLITS = frozenset(("train", "validation", "test"))
+
 
 def is_column(value: object) -> bool:
     """Whether a value is a list, an array or a series."""
@@ -18,7 +20,10 @@ def is_column(value: object) -> bool:
 
 def has_splits(value: object) -> bool:
     """Whether a value is a dict of tables or of lists of records, such as a ``DatasetDict``."""
-    return isinstance(value, Mapping) and bool(value) and "messages" not in value and all(map(is_table, value.values()))
+    if not isinstance(value, Mapping) or "messages" in value or not all(map(is_table, value.values())):
+        return False
+    # Under other names, data frames are the matrices of a dict of arrays.
+    return any(name in SPLITS or not hasattr(table, "__array__") for name, table in value.items())
 
 
 def is_table(value: object) -> bool:

@@ -42,7 +42,7 @@ class Request:
 
 def prompt_bodies(prompts: Prompt | Iterable[Prompt]) -> list[dict[str, Any]]:
     """Returns the field ``prompt`` of each request, for one prompt, many, or a table. Raises :class:`UsageError`."""
-    rows = [prompts] if _is_single(prompts) else rows_of(prompts, "prompts")
+    rows: list[Any] = [prompts] if _is_single(prompts) else rows_of(prompts, "prompts")
     if _are_token_ids(rows):
         rows = [rows]
     bodies = []

@@ -12,10 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.data.chat.json_values import as_json
-from dcnr.data.in_memory import has_splits, rows_of, split_needed
+from dcnr.data.in_memory import SPLITS, has_splits, rows_of, split_needed
 from dcnr.errors import InvalidData, UsageError
-
-_SPLITS = ("train", "validation", "test")
 
 
 @contextmanager
@@ -23,7 +21,7 @@ def as_paths(source: Any) -> Iterator[list[str | Path]]:
     """Yields the user's paths. A list of records, a table, or each split of a ``DatasetDict`` is written to a temporary JSON Lines file,
     so that it is read like one. Raises :class:`UsageError` and :class:`InvalidData`."""
     if has_splits(source):
-        if len(source) > 1 and not ("train" in source and set(source).issubset(_SPLITS)):
+        if len(source) > 1 and not ("train" in source and set(source).issubset(SPLITS)):
             raise split_needed(source, "data")
         splits = {name: rows_of(table, "data") for name, table in source.items()}
     else:
@@ -32,7 +30,7 @@ def as_paths(source: Any) -> Iterator[list[str | Path]]:
             raise UsageError("data: found an empty list or table, expected files or records")
         if all(isinstance(item, str | os.PathLike) for item in given):
             if _is_column_of_texts(source, given[0]):
-                raise UsageError(f"data: found one column, with texts such as {given[0]!r:.60}, expected a table")
+                raise UsageError(f"data: found one column, whose {given[0]!r:.60} is no file, expected a table")
             yield given
             return
         splits = {"train": given}
@@ -47,11 +45,11 @@ def as_paths(source: Any) -> Iterator[list[str | Path]]:
 
 
 def _is_column_of_texts(source: object, first: str | Path) -> bool:
-    """Whether a series or an array begins with words that name no files."""
+    """Whether a series or an array begins with a text that names no file."""
     if isinstance(source, str | Path | list | tuple):
         return False
     path = os.path.expanduser(first)
-    return " " in path and "://" not in path and not (os.path.exists(path) or glob.glob(path, recursive=True))
+    return "://" not in path and not (os.path.exists(path) or glob.glob(path, recursive=True))
 
 
 def _write_records(path: Path, records: Sequence[Any]) -> None:
