@@ -232,7 +232,13 @@ def test_an_agent_has_the_priority_of_its_pnode(options, nice, tmp_path: Path, t
 
 @pytest.mark.parametrize(
     ("command", "kind"),
-    [("join", "Standard"), ("join --no-low-priority", "Interactive"), ("gateway", "Interactive")],
+    [
+        ("join", "Standard"),
+        ("join --no-low-priority", "Interactive"),
+        ("pnode", "Standard"),
+        ("pnode --no-low-priority", "Interactive"),
+        ("gateway", "Interactive"),
+    ],
 )
 def test_launchd_only_throttles_a_pnode_with_low_priority(command: str, kind: str, tmp_path: Path) -> None:
     lifecycle.MANAGERS["launchd"].start(defined(*command.split()))

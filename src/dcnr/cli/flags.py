@@ -31,7 +31,7 @@ def pnode_flags(
     """Adds the PNode options of ``dcnr COMMAND`` to its function, which gets their unparsed values as ``**flags``.
 
     ``remembered``: a flag that is not given is ``None``, and switches can be negated. ``changes``: other arguments of ``typer.Option``
-    for some flags, such as a help text.
+    for some flags, such as a help text, or ``negatable`` for a single switch.
     """
     names = (name for name, one in PNODE.items() if command in one.metadata["commands"])
     return adding([_pnode_flag(name, remembered, changes.get(name, {})) for name in names])
@@ -84,7 +84,7 @@ def _pnode_flag(name: str, remembered: bool, changes: Mapping[str, Any]) -> insp
     declared, shown = PNODE[name], {**PNODE[name].metadata["flag"], **changes}
     kind = str if declared.metadata["parse"] or declared.default is None else type(declared.default)
     default = shown.pop("default", None if kind is str else declared.default)
-    negation = f"/{spelled(f'no_{name}')}" if remembered and kind is bool else ""
+    negation = f"/{spelled(f'no_{name}')}" if shown.pop("negatable", remembered) and kind is bool else ""
     return parameter(name, kind, None if remembered else default, typer.Option(spelled(name) + negation, **shown))
 
 

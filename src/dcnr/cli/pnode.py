@@ -29,7 +29,14 @@ from dcnr.system.addresses import parse_listen, parse_names, parse_ports
         "Monitoring": "metrics metrics_key_file",
     }
 )
-@pnode_flags("pnode")
+@pnode_flags(
+    "pnode",
+    low_priority={
+        "negatable": True,
+        "show_default": False,
+        "help": "Only use the time in which the machine has nothing else to compute. Default: only as a service.",
+    },
+)
 def pnode(
     bootstrap: Annotated[
         str,

@@ -178,14 +178,16 @@ def define(context: Any, manager: str, without: str = "") -> Service:
         writable=tuple(writable),
         manager=manager,
         program=program(),
-        low_priority=name != "join" or _joins_with_low_priority(arguments, home),
+        low_priority=_has_low_priority(name, arguments, home),
     )
 
 
-def _joins_with_low_priority(arguments: list[str], home: Path) -> bool:
-    """Whether ``dcnr join`` has low priority with these arguments. Its home remembers the choice of an earlier start."""
+def _has_low_priority(command: str, arguments: list[str], home: Path) -> bool:
+    """Whether a PNode's service has low priority with these arguments. The home of ``dcnr join`` remembers an earlier choice."""
     from dcnr.system import settings
 
     if "--no-low-priority" in arguments:
         return False
-    return "--low-priority" in arguments or "--defaults" in arguments or "no_low_priority" not in settings.load(home)
+    if command != "join" or "--low-priority" in arguments or "--defaults" in arguments:
+        return True
+    return "no_low_priority" not in settings.load(home)
