@@ -92,6 +92,15 @@ async def test_the_first_status_of_an_idle_pnode_has_the_refusal(system, tmp_pat
     assert Totals.load(tmp_path).warning == "--keep-serving has no effect, because it is forbidden"
 
 
+async def test_each_start_tells_of_the_refusal_once(system, tmp_path, caplog):
+    system.refusal = "it is forbidden"
+    for starts in (1, 2):
+        limiter = limiter_of(tmp_path, IDLE)
+        await limiter.update()
+        await limiter.update()
+        assert caplog.text.count("it is forbidden") == starts
+
+
 async def test_a_later_permission_applies_without_a_restart(system):
     keeper, system.refusal = AwakeKeeper(), "it is forbidden"
     await keeper.update(SERVING, HOSTING, 0, on_battery=False)

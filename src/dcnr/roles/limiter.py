@@ -81,7 +81,7 @@ class Limiter:
         self.limits = settings.parse_limits(self.settings)
         self.totals = Totals.load(self._home)
         self.totals.first_unix_s = self.totals.first_unix_s or sensors.unix_s()
-        self.totals.doing = ""  # The status of the previous start has ended.
+        self.totals.doing = self.totals.warning = ""  # The status of the previous start has ended.
         self._policy = RestPolicy(yields=options.yields, rests=self.totals.rests)
         self._load, self._awake = sensors.ProcessorLoad(), AwakeKeeper()
         self._offered: tuple[VolunteerLimits, bool, bool] | None = None
