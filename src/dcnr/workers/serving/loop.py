@@ -75,8 +75,6 @@ def _joined(chunks: list[Answered]) -> Answered:
         chunks[-1],
         tokens=tuple(token for chunk in chunks for token in chunk.tokens),
         logprobs=tuple(scores for chunk in chunks for scores in chunk.logprobs),
-        drafted=sum(chunk.drafted for chunk in chunks),
-        accepted=sum(chunk.accepted for chunk in chunks),
         newly_drafted=sum(chunk.newly_drafted for chunk in chunks),
         newly_accepted=sum(chunk.newly_accepted for chunk in chunks),
     )
