@@ -76,7 +76,8 @@ class Club:
 
 
 @pytest.fixture
-def club(tmp_path):
+def club(tmp_path, monkeypatch):
+    monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.greedy_ballots")
     with (
         LocalNetwork(tmp_path / "network", 1, community=True, gateway=("--listen", "127.0.0.1:0")) as local,
         dcnr.connect(local.address) as net,
@@ -128,7 +129,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     for number in range(20):
         pair = club.call("api/v1/vote/pair", question=f"Is {number}0 there?")
         assert {"receipt", "prompt", "a", "b"} <= pair.keys() <= {"receipt", "prompt", "a", "b", "sources"}
-        # Ballots are sampled with secret seeds. The candidate often misses "yes", but it stops early, unlike the untrained model.
+        # The candidate stops early, while the untrained model goes on to the limit.
         pick = min("ab", key=lambda side: len(pair[side]["text"]))
         tally = club.call("api/v1/vote/ballot", receipt=pair["receipt"], pick=pick)
         if tally["outcome"] != "open":
