@@ -1,5 +1,7 @@
 # The two commands of a fresh machine are `make demo` and `make test`; .venv is made on the way.
 .PHONY: demo test trials lint format
+# Further options of pytest for `make test`.
+OPTIONS =
 # Containers often set this. Then pytest and its plugins would be compiled again in each process.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -11,7 +13,7 @@ test:
 	@tools/bootstrap test
 	@# Three for two cores, because many tests wait for slow lines, deadlines or the disk. Each file is run by one worker, so that its tests
 	@# share their networks of real processes.
-	.venv/bin/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
+	.venv/bin/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder $(OPTIONS)
 
 trials:
 	@tools/bootstrap test
