@@ -13,15 +13,15 @@ from functools import cache
 import pytest
 import typer.main
 import typer.testing
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from dcnr.kernels.target import cache_in
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE
-from tests import durations, passes, portable
+from tests import durations, fork_server, passes, portable
 from tests.coroutines import pytest_pyfunc_call
 from tests.passes import pytest_addoption
 from tests.s3_server import _server, s3, s3_alone
-from tests.sources import ROOT, STARTUP
+from tests.sources import KERNEL_CACHE, ROOT, STARTUP
 
 __all__ = ["_server", "pytest_addoption", "pytest_pyfunc_call", "s3", "s3_alone"]
 
@@ -47,11 +47,17 @@ os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.environ.get("PYTHONP
 # Containers often set this. Then each of the many processes that the tests start would compile all modules again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+os.environ["DCNR_KERNEL_CACHE"] = str(KERNEL_CACHE)
+cache_in(KERNEL_CACHE)
+fork_server.install()
 
 # A shell lets its background jobs ignore Ctrl-C, and they pass that on. Tests that send it would wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-settings.register_profile("dcnr", deadline=None, print_blob=True)
+# Every machine draws the same examples, however slow it is. `--hypothesis-profile default` draws others.
+settings.register_profile(
+    "dcnr", deadline=None, print_blob=True, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("dcnr")
 
 # Making the parser takes most of the time of a short command, and the tests run hundreds of them in this process.
@@ -118,13 +124,13 @@ def pytest_collection_modifyitems(items):
             item.add_marker(pytest.mark.skip(**windows.kwargs))
 
 
-@pytest.fixture(scope="session", autouse=True)
-def _kernel_cache(tmp_path_factory, worker_id):
-    """The processes of a run compile each kernel once."""
-    base = tmp_path_factory.getbasetemp()
-    folder = (base if worker_id == "master" else base.parent) / "kernels"
-    os.environ["DCNR_KERNEL_CACHE"] = str(folder)
-    cache_in(folder)
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    """Applies the marker ``plain_processes``, before any fixture starts a process."""
+    if item.get_closest_marker("plain_processes"):
+        os.environ[fork_server.PLAIN] = "1"
+    else:
+        os.environ.pop(fork_server.PLAIN, None)
 
 
 @pytest.fixture(scope="session", autouse=True)

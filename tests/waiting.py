@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable
 
 PAUSE_S = 0.05
+LONGEST_PAUSE_S = 0.5
+BACKOFF = 0.1
+"""A pause as a share of the wait so far."""
 
 
 def until(condition: Callable[[], object]) -> None:
     """Ask until ``condition`` is true. The test's own time limit ends it otherwise.
 
-    Without pauses, whoever asks would take the cores from whoever is waited for.
+    Without pauses that grow, whoever asks would take the cores from whoever is waited for.
     """
-    pause = threading.Event()
+    pause, begun = threading.Event(), time.monotonic()
     while not condition():
-        pause.wait(PAUSE_S)
+        waited_s = time.monotonic() - begun
+        pause.wait(min(max(BACKOFF * waited_s, PAUSE_S), LONGEST_PAUSE_S))

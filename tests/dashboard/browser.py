@@ -29,6 +29,8 @@ async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **
     """A page. Afterwards, no script has failed, and only ``host`` was asked. ``launcher`` maps Chromium's path to the program to start.
     ``profile``: a folder that keeps the browser's storage for its next start. ``arguments``: further ones for Chromium."""
     program = shutil.which("chromium") or shutil.which("chromium-browser")
+    if not profile:  # The shell starts in a third of the time, but cannot install apps.
+        program = shutil.which("chromium-headless-shell") or program
     if program is None or importlib.util.find_spec("playwright") is None:
         pytest.skip("needs chromium, and pip install -e '.[clients]'")
     from playwright.async_api import async_playwright

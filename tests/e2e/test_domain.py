@@ -192,6 +192,7 @@ def test_a_service_is_only_installed_with_its_certificate(world, tmp_path):
     assert world.serial(server.host.ipv4)
 
 
+@pytest.mark.plain_processes
 @pytest.mark.trial
 def test_failed_renewals_are_reported_and_retried_also_at_a_standby_and_an_answer_streams_on(world):
     world.start_authority(lifetime_s=SHORT_S)

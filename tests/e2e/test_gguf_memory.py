@@ -14,6 +14,9 @@ from dcnr.devtools.bench import serve_load
 from dcnr.system.sizes import size
 from tests.random_gguf import LLAMA_8B, SMALL, write_random
 
+pytestmark = pytest.mark.plain_processes
+
+
 TOKENS = 512
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 
 import pytest
@@ -25,7 +24,6 @@ __all__ = ["processes"]
 def community(processes: Processes) -> tuple[str, str, str]:
     """Returns the address of an orchestrator that draws no audits, and invites for untrusted and for trusted PNodes."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
         patch.setattr(processes._spawner, "main", "tests.e2e.never_drawn")
         address, invite = found_community(processes, "--test")
     trusted = json.loads(CliRunner().invoke(app, ["invite", "--trusted", "--json", "--network", address]).stdout)

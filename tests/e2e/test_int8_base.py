@@ -98,6 +98,7 @@ def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of
         assert_bits_of_the_oracle(client, run)
 
 
+@pytest.mark.plain_processes
 @pytest.mark.trial
 @pytest.mark.timeout(100)
 def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_ends_only_the_worker(
@@ -130,6 +131,7 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         assert_bits_of_the_oracle(client, run)
 
 
+@pytest.mark.plain_processes
 @pytest.mark.trial
 @pytest.mark.timeout(100)
 def test_a_model_that_fits_no_machine_trains_as_a_pipeline_whose_crash_ends_no_pnode(
@@ -178,6 +180,7 @@ def test_a_split_model_warns_until_a_pnode_of_the_same_size_joins_and_catches_th
         )
 
 
+@pytest.mark.plain_processes
 @pytest.mark.trial
 @pytest.mark.timeout(100)
 def test_a_model_that_fits_no_machine_trains_in_a_group(

@@ -37,7 +37,11 @@ from tests.random_gguf import SMALL_MOE, write_random
 from tests.sources import ROOT
 from tests.waiting import until
 
-pytestmark = [pytest.mark.trial, pytest.mark.timeout(1800 if "POOL_GGUF" in os.environ else 150)]
+pytestmark = [
+    pytest.mark.plain_processes,
+    pytest.mark.trial,
+    pytest.mark.timeout(1800 if "POOL_GGUF" in os.environ else 150),
+]
 
 GIVEN = os.environ.get("POOL_GGUF")
 THREADS, PORT, STAGES = 2 if GIVEN else 1, 50050, 3

@@ -22,6 +22,9 @@ from tests.e2e.test_releases import Half
 from tests.huggingface.tiny_models import spec_of
 from tests.random_gguf import SHAPES, write_random
 
+pytestmark = pytest.mark.plain_processes
+
+
 QWEN = analyse(build(spec_of("qwen3.5", max_position_embeddings=50_000), "qwen", 4096).definition())
 NEEDS = memory(rewritten(QWEN, SERVING), "int8", LIMITS)
 TURNS, QUESTION, ANSWER = 10, 100, 100

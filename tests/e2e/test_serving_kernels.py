@@ -13,6 +13,8 @@ from tests.inference.test_equal_bits import KNOWN_ANSWERS
 from tests.kernels.running import RUNNABLE
 from tests.waiting import until
 
+pytestmark = pytest.mark.plain_processes
+
 
 def serving_process(pnode):
     (process,) = children_running("dcnr.roles.serving", pnode.pid)

@@ -33,7 +33,7 @@ GIVEN = os.environ.get("UNTRUSTED_MODEL")
 PATIENCE_S, PERIOD = 3600 if GIVEN else 300, 20
 TEMPLATE = "{% for m in messages %}{{ m.role }}: {{ m.content }}\n{% endfor %}assistant: "
 
-pytestmark = [pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
+pytestmark = [pytest.mark.plain_processes, pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
 
 
 def add_model(folder):

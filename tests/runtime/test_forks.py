@@ -18,7 +18,10 @@ from dcnr.platform.forks import NUMBER
 from dcnr.runtime.forks import ORCHESTRATOR, PNODE, ForkServers, _key, can_fork
 from dcnr.runtime.supervisor import LocalNetwork
 
-pytestmark = pytest.mark.skipif(not can_fork(), reason="this system has no descriptors of processes")
+pytestmark = [
+    pytest.mark.plain_processes,
+    pytest.mark.skipif(not can_fork(), reason="this system has no descriptors of processes"),
+]
 
 # A module that is run in the forked processes. `show` prints what it sees, `end` ends as it is told, `wait` waits for its input to close.
 MODULE = """

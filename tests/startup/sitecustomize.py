@@ -4,9 +4,11 @@ Python compiles these methods again in every process, which is a third of the st
 file that maps source texts to their code, so no entry is ever stale. It also starts the stand-in for the file rules of Windows.
 """
 
+import atexit
 import contextlib
 import dataclasses
 import functools
+import gc
 import marshal  # noqa: TID251 - It is the format of byte code.
 import os
 import sys
@@ -34,6 +36,7 @@ def execute(source, module_globals, namespace):
 
 
 dataclasses.exec = execute
+atexit.register(gc.freeze)  # Collecting the objects of all modules takes up to a fifth of a short process's time.
 
 if root := os.environ.get("WINDOWS_FILE_RULES"):
     from tests.platform.windows_rules import enforced

@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -148,8 +149,13 @@ class Option:
     parameter: Command
 
 
-def options(root: Command) -> Iterator[Option]:
-    """Every option of every command, those of ``dcnr`` itself with an empty path."""
+@cache
+def options(root: Command) -> tuple[Option, ...]:
+    """Every option of every command, those of ``dcnr`` itself with an empty path. Each start needs them several times."""
+    return tuple(_walk_options(root))
+
+
+def _walk_options(root: Command) -> Iterator[Option]:
     stack: list[tuple[tuple[str, ...], Command]] = [((), root)]
     while stack:
         path, node = stack.pop()
@@ -180,7 +186,7 @@ class Contexts:
     """Cache of a parser context for each command, created without parsing. Typer needs one to convert an option's value."""
 
     def __init__(self, top: Any) -> None:
-        self.options = tuple(options(top.command))
+        self.options = options(top.command)
         self._known: dict[tuple[str, ...], Any] = {(): top}
 
     def of(self, path: tuple[str, ...]) -> Any:

@@ -1,0 +1,138 @@
+"""The fork server of the tests: it preloads more than DCNR's own, and its PNodes also fork the workers that run native kernels.
+
+Such a worker normally is a new program without torch, whose imports and kernels take a second or two. Here it runs the same code in a process
+of its own, but it is a child of the server, and has torch in its memory. Tests of either have the marker ``plain_processes``.
+"""
+
+import asyncio
+import gc
+import importlib
+import os
+import sys
+from asyncio.base_subprocess import BaseSubprocessTransport
+from asyncio.subprocess import PIPE, Process, SubprocessStreamProtocol
+
+from dcnr.platform import children
+from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR, PNODE, SERVER
+from tests.sources import KERNEL_CACHE
+
+PLAIN = "PLAIN_PROCESSES"
+"""Environment variable with which processes come from DCNR's own fork server."""
+READ_BUFFER_BYTES = 1 << 16
+SERVICES = (
+    "dcnr.client.blocking",
+    "dcnr.client.dashboard.watch",
+    "dcnr.data.documents.reader",
+    "dcnr.gateway.application",
+    "dcnr.roles.client",
+    "dcnr.roles.gateway",
+    "dcnr.roles.metrics.endpoint",
+    "dcnr.roles.standby",
+    "dcnr.roles.text_models",
+    "dcnr.roles.web",
+)
+COMMANDS = (
+    "async_upnp_client.exceptions",
+    "dcnr.client.fitting",
+    "dcnr.huggingface",
+    "dcnr.oracle",
+    "pytest",
+    "rich.console",
+)
+"""What the commands in network namespaces load, which the server of PNodes forks too."""
+WORKERS = ("dcnr.inference.streamed_model", "dcnr.workers.serving.audit_loop", "dcnr.workers.serving.loop")
+
+start_program, start_program_async = children.start, children.start_async
+
+
+def install():
+    """Lets this process use this server, except for the processes of other versions or environments."""
+    own_code = sys.executable, os.environ["PYTHONPATH"]
+
+    def start(module, arguments, environment=None, **options):
+        if (
+            module == SERVER
+            and PLAIN not in environment
+            and (sys.executable, environment.get("PYTHONPATH")) == own_code
+        ):
+            module = __name__
+        return start_program(module, arguments, environment, **options)
+
+    children.start = start
+
+
+def fork(module, arguments, environment):
+    return FORK_SERVERS._own.fork(module, list(map(str, arguments)), environment, sys.stderr)
+
+
+def start_worker(module, arguments, environment=None, **options):
+    """Replaces ``children.start`` in forked processes."""
+    if module == "dcnr.roles.kernel_process" or (module == "dcnr.roles.contributing" and arguments[1] == "int8"):
+        return fork(module, arguments, environment)
+    return start_program(module, arguments, environment, **options)
+
+
+async def start_worker_async(module, arguments, environment=None, **options):
+    """Replaces ``children.start_async`` in forked processes."""
+    if module != "dcnr.roles.serving":
+        return await start_program_async(module, arguments, environment, **options)
+    loop = asyncio.get_running_loop()
+    protocol, connected = SubprocessStreamProtocol(READ_BUFFER_BYTES, loop), loop.create_future()
+    streams = {"stdin": PIPE, "stdout": PIPE, "stderr": None, "bufsize": 0}
+    transport = ForkedTransport(loop, protocol, (module, arguments, environment), False, **streams, waiter=connected)
+    try:
+        await connected
+    except asyncio.CancelledError:
+        transport.close()
+        raise
+    return Process(transport, protocol, loop)
+
+
+class ForkedTransport(BaseSubprocessTransport):
+    """asyncio's side of a forked process."""
+
+    def _start(self, args, **_options):
+        self._proc = fork(*args)
+        self._proc.stderr = None
+        self._loop.add_reader(self._proc._handle, self._reap)
+
+    def _reap(self):
+        self._loop.remove_reader(self._proc._handle)
+        self._process_exited(self._proc.wait())
+
+
+def load_kernels():
+    from dcnr.inference.serving_class import find_backend
+    from dcnr.kernels.target import cache_in
+    from dcnr.qlora.engines import int8_engines
+
+    cache_in(KERNEL_CACHE)
+    find_backend("int8", 1)
+    int8_engines(1)()
+
+
+def main():
+    gc.disable()
+    server = importlib.import_module(SERVER)
+    load_orchestrator, load_pnode = server.load_orchestrator, server.load_pnode
+
+    def load_services():
+        load_orchestrator()
+        server._load(*SERVICES)
+
+    def load_everything(portable):
+        load_pnode(portable=portable)
+        load_services()
+        server._load(*COMMANDS, *WORKERS)
+        load_kernels()
+        children.start, children.start_async = start_worker, start_worker_async
+
+    if sys.argv[1] == ORCHESTRATOR:
+        server.load_orchestrator = load_services
+    elif sys.argv[1] == PNODE:
+        server.load_pnode = load_everything
+    server.main()
+
+
+if __name__ == "__main__":
+    main()
