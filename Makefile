@@ -17,7 +17,7 @@ test:
 
 trials:
 	@tools/bootstrap test
-	TRIALS=all .venv/bin/python -m pytest -m trial -n 3 --dist load
+	TRIALS=all .venv/bin/python -m pytest -m trial -n 3 --dist loadfile --no-loadscope-reorder
 
 lint:
 	@tools/bootstrap test

@@ -118,6 +118,8 @@ def pytest_collection_modifyitems(items):
     trials = os.environ.get("TRIALS")
     durations.longest_first(items, durations.recorded(ROOT), trials=trials is not None)
     for item in items:
+        if "_server" in item.fixturenames:  # Ceph starts slowly.
+            item.add_marker(pytest.mark.trial)
         if item.get_closest_marker("trial") and (trials is None or (passes.is_long_trial(item) and trials != "all")):
             item.add_marker(pytest.mark.skip(reason="a trial, which `make trials` runs"))
         if (windows := item.get_closest_marker("windows")) and sys.platform != "win32":

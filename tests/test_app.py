@@ -67,6 +67,7 @@ def test_the_first_free_candidate_is_taken(tmp_path: Path) -> None:
     home.close()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("verbosity", [None, "ERROR"])
 def test_a_taken_port_is_told_once(tmp_path: Path, verbosity: str | None) -> None:
     """gRPC would write a line of its own beside ours."""

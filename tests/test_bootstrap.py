@@ -129,6 +129,7 @@ def publish(index, name, version, needs=(), metadata_file=True):
     (folder / "index.html").write_text(f'<!DOCTYPE html><a href="{wheel}"{attribute}>{wheel}</a>')
 
 
+@pytest.mark.trial
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems get the default build")
 def test_the_pip_of_the_distribution_gets_the_cpu_build_and_its_dependencies(tmp_path):
     """That of Debian 12 refuses ``typing_extensions`` from an index with metadata files."""

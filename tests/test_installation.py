@@ -65,6 +65,7 @@ def test_the_requirements_are_those_of_the_package():
     assert extras["pnode"] == [TORCH, *extras["light"]]
 
 
+@pytest.mark.trial
 def test_the_printed_command_installs_into_an_environment_that_is_not_active(tmp_path):
     environment = tmp_path / "an environment"
     venv.create(environment, symlinks=True)

@@ -220,6 +220,7 @@ def test_gradients_lines_compare_losses_of_the_same_seed(monkeypatch: pytest.Mon
     assert lines[1]["samples"]["float32"] < lines[0]["samples"]["float32"], "it learns"
 
 
+@pytest.mark.trial
 def test_mirrors_lines_compare_two_networks_that_train_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     model = {"layers": 1, "dim": 16, "heads": 2, "vocab": 64, "context": CONTEXT}
     for name, value in {"MODEL": model, "THREADS": (1,), "DROPPED": 2, "STEPS": 6, "CHECKPOINT_EVERY": 4}.items():
@@ -247,6 +248,7 @@ def test_placements_line_is_of_a_problem_that_is_solved(monkeypatch: pytest.Monk
         placement.measure(1)
 
 
+@pytest.mark.trial
 def test_membership_lines_are_of_peers_that_were_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "SIZES_S", {20: 300.0})
     monkeypatch.setattr(membership, "CHURN_PER_HOUR", 10.0)
@@ -259,6 +261,7 @@ def test_membership_lines_are_of_peers_that_were_lost(monkeypatch: pytest.Monkey
     assert lines["sent_most"]["holds"]
 
 
+@pytest.mark.trial
 def test_csv_lines_compare_with_pyarrow_in_time_and_memory() -> None:
     found = {line["figure"]: line for line in data.tables(1, rows=50_000)}
     assert list(found) == ["csv_time", "csv_time_without_pyarrow", "csv_memory", "csv_memory_without_pyarrow"]

@@ -11,6 +11,9 @@ from dcnr.devtools.bench import scale, scale_laptops, scale_lora, scale_simulate
 from dcnr.runtime.supervisor import PROCESSES
 from tests.cli.test_usage import dcnr
 
+pytestmark = pytest.mark.trial
+
+
 FLEETS = "exact", "mixed", "exact_audited", "mixed_audited"
 
 

@@ -101,6 +101,7 @@ def test_streams_that_are_not_whole_count_as_errors(status, events, failure):
     assert serve_load.stream_failure(status, "".join(f": alive\n\ndata: {event}\n\n" for event in events)) == failure
 
 
+@pytest.mark.trial
 def test_streams_arrive_from_real_pnodes():
     (line,) = serve_load.streams(serve_load.tiny(), 40, tokens=3)
     assert (line["value"], line["samples"]) == (0, [])
@@ -130,6 +131,7 @@ def test_speeds_are_compared_round_by_round():
     assert [line["goal"] for line in serve.figures("smollm2-135m", 2048, 1, speeds)] == [None, None]
 
 
+@pytest.mark.trial
 def test_memory_is_measured_in_every_process():
     (line,) = serve_load.growth(serve_load.tiny(), 20)
     assert set(line["samples"]) == {"orchestrator", "pnode-0", "gateway", "answers-0"}

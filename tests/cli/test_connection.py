@@ -77,6 +77,7 @@ def running(address: str) -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("killed", [False, True], ids=["ended", "killed"])
 def test_the_first_network_is_found_again_after_the_second(killed: bool) -> None:
     with running("127.0.0.1:1"):
@@ -120,12 +121,14 @@ def test_a_running_network_is_used_while_another_one_starts() -> None:
         assert find_network(None) == "127.0.0.1:1"
 
 
+@pytest.mark.trial
 def test_the_second_network_stays_when_the_first_ends() -> None:
     with running("127.0.0.1:1") as first, running("127.0.0.1:2"):
         first.communicate()
         assert [note.address for note in running_networks()] == ["127.0.0.1:2"]
 
 
+@pytest.mark.trial
 def test_the_newest_of_several_networks_is_used_and_all_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     with running("127.0.0.1:1") as first:
         find_network(None)

@@ -65,6 +65,7 @@ main()
 """Its work is only told to stop by the interruption, and deletes a file while the program already ends."""
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("program", "line"), [(READING, "reading"), (ENDLESS, "training")], ids=["reading", "training"]
 )

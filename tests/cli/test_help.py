@@ -73,6 +73,7 @@ def test_every_summary_is_a_whole_sentence_on_one_line(path: tuple[str, ...]) ->
     assert [line for line in lines if not re.fullmatch(r"  [a-z-]+  +[A-Z].*[^.]\.", line) or len(line) > 80] == []
 
 
+@pytest.mark.trial
 def test_every_option_is_shown_once_and_long_lists_have_headings() -> None:
     for path, command in visible(parser()):
         shown = sections(help_of(*path))
@@ -89,6 +90,7 @@ def test_headings_of_options_are_in_the_order_of_their_first_use() -> None:
     assert shown["Text"][0].startswith("  --tokenizer")
 
 
+@pytest.mark.trial
 def test_all_defaults_are_shown_in_one_form() -> None:
     for path, _ in visible(parser()):
         assert not re.search(r"Default:|\]\s+\[(x|\d|default)", help_of(*path)), path
@@ -115,6 +117,7 @@ def bash_completion(environment: dict[str, str]) -> str:
     return done.stdout
 
 
+@pytest.mark.trial
 @pytest.mark.skipif(shutil.which("bash") is None, reason="needs bash")
 @pytest.mark.parametrize(
     ("line", "expected"),
@@ -148,6 +151,7 @@ def test_bash_completes(line: str, expected: list[str], environment: dict[str, s
     assert (done.stdout.split(), done.stderr) == (expected, "")
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
 def test_the_request_of_another_shell_is_answered(shell: str, environment: dict[str, str]) -> None:
     assert f"_DCNR_COMPLETE=complete_{shell}" in CliRunner().invoke(app, ["completion", shell]).stdout

@@ -61,6 +61,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.trial
 def test_a_machine_leaves_only_when_its_process_has_ended(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(join, "_END_S", 0.1)
     leave = ["leave"]

@@ -229,6 +229,7 @@ def _allowed(parameter: Any) -> int | str:
     return max(min(20, most or 20), least or 0)
 
 
+@pytest.mark.trial
 def test_every_variable_that_is_known_is_read() -> None:
     """No name is promised that the parser ignores."""
     from typer.main import get_command
@@ -254,6 +255,7 @@ def test_every_variable_that_is_known_is_read() -> None:
                 assert rows[name][1] == f"variable {variable}"
 
 
+@pytest.mark.trial
 def test_a_file_named_in_another_encoding_is_shown_escaped(tmp_path: Path) -> None:
     file = tmp_path / os.fsdecode(b"caf\xe9.toml")
     file.write_text("[nodes]\nnetwork = 'x'\n")

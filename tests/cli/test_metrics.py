@@ -95,6 +95,7 @@ def test_wrong_options_end_the_start(role, tmp_path):
             assert message in result.stderr
 
 
+@pytest.mark.trial
 def test_without_the_option_nothing_of_it_is_loaded():
     code = "import sys, dcnr.cli.main, dcnr.roles.orchestrator, dcnr.roles.orchestrator_process, dcnr.roles.pnode; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()

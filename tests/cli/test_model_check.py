@@ -30,6 +30,7 @@ def checked(folder, *options):
     return result.exit_code, json.loads(result.stdout) if "--json" in options else " ".join(result.output.split())
 
 
+@pytest.mark.trial
 def test_a_correct_import_passes_and_the_report_has_no_path(transformers, tmp_path):  # noqa: F811
     folder = text_folders.write(transformers, text_folders.CASES["llama3"], tmp_path / "secret", random=True)
     code, report = checked(folder)
@@ -40,6 +41,7 @@ def test_a_correct_import_passes_and_the_report_has_no_path(transformers, tmp_pa
     assert "secret" not in report
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "name", [pytest.param(n, marks=() if n in IN_CI else pytest.mark.trial(long=True)) for n in TINY]
 )
@@ -52,6 +54,7 @@ def test_the_newer_families_pass_in_their_published_layouts(name, transformers, 
     assert report["float32"]["max_logit_error"] < 1e-4
 
 
+@pytest.mark.trial
 def test_another_tokenizer_or_template_fails(transformers, tmp_path, monkeypatch):  # noqa: F811
     folder = text_folders.write(transformers, text_folders.CASES["llama3"], tmp_path / "model", random=True)
     read = dcnr.huggingface.read_pretrained(folder)
@@ -80,6 +83,7 @@ def test_a_mapping_fault_is_located(vnode, where, make, monkeypatch):  # noqa: F
     assert report["float32"]["relative_errors"]["block 0"] < 1e-5
 
 
+@pytest.mark.trial
 def test_a_fault_of_the_quantized_weights_alone_fails(make, monkeypatch):  # noqa: F811
     store = GroupedMatrix.store
     # The known-answer test has other widths, so the kernels are still used.

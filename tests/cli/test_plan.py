@@ -83,6 +83,7 @@ def test_rewrites_show_the_network_as_it_is_trained() -> None:
     assert run["training"]["activations_bytes"] < written["training"]["activations_bytes"]
 
 
+@pytest.mark.trial
 def test_analysing_loads_neither_grpc_nor_torch() -> None:
     script = (
         "import sys; from dcnr.cli.main import app; "

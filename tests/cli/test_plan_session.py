@@ -92,6 +92,7 @@ def test_a_plan_has_the_memory_for_serving_with_int8_weights(hub: hub_server.Hub
     assert "MiB; a PNode has that" in dcnr(*planned).output
 
 
+@pytest.mark.trial
 def test_chats_take_time_by_their_mean_length_and_memory_by_the_longest(hub: hub_server.Hub) -> None:
     def planned(*lengths: int) -> dict[str, Any]:
         records = ({"prompt": f"{n} " + "~" * length, "completion": "Yes"} for n, length in enumerate(lengths))

@@ -315,6 +315,7 @@ def test_a_detached_service_survives_a_failed_replacement_and_a_crash() -> None:
     assert (installed(), Path(service.home, "key").exists()) == ([], True)
 
 
+@pytest.mark.trial
 @pytest.mark.usefixtures("_no_service_stays")
 def test_a_service_that_has_left_its_community_is_not_restarted() -> None:
     service = replace(defined("join"), proven=True)
@@ -362,6 +363,7 @@ def test_an_invite_names_the_installer_of_the_installed_version(tmp_path: Path) 
     assert f"the file {packaged} " in volunteer_lines(str(INVITE), tmp_path / "env.1")[0]
 
 
+@pytest.mark.trial
 @pytest.mark.usefixtures("_no_service_stays")
 def test_a_service_with_a_loopback_invite_of_another_machine_is_refused() -> None:
     with socket.socket() as closed:

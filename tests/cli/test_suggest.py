@@ -29,6 +29,7 @@ def model():
     return in_q4_k_m(SHALLOW)
 
 
+@pytest.mark.trial
 def test_the_sizes_are_those_of_the_published_files():
     gigabytes = [stored_bytes(in_q4_k_m(config)) / 1e9 for config in RECOMMENDED.values()]
     plain, hybrid_or_gemma = [gigabytes[at] for at in (0, 1, 3, 4, 6, 8, 9)], [gigabytes[at] for at in (2, 5, 7)]
@@ -71,6 +72,7 @@ def test_decoding_is_bound_by_the_memory_bandwidth_unless_the_cores_are_slow(mod
     assert 30e9 < speed(gflops=4000.0, threads=64) * stored_bytes(model) < 40e9, "the rest is the KV cache"
 
 
+@pytest.mark.trial
 def test_fine_tuning_is_data_parallel_in_a_group_split_or_impossible(model):
     nowhere = fine_tuning_forecast(model, [])
     need = nowhere["memory_bytes"]
@@ -86,6 +88,7 @@ def test_fine_tuning_is_data_parallel_in_a_group_split_or_impossible(model):
     assert fine_tuning_forecast(model, pnodes(0.6 * need))["placement"] is None
 
 
+@pytest.mark.trial
 def test_the_command_agrees_with_dcnr_plan(tmp_path, monkeypatch, model):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(recommended, "RECOMMENDED", {"small": SHALLOW, "wide": SHALLOW | {"hidden_size": 16_384}})

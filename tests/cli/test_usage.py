@@ -30,6 +30,7 @@ def no_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DCNR_NETWORK", raising=False)
 
 
+@pytest.mark.trial
 def test_help_loads_only_what_it_shows() -> None:
     heavy = {"grpc", "torch", "numpy", "asyncio", "tokenizers", "dcnr.protocol.messages", "dcnr.session.record"}
     script = (

@@ -123,6 +123,7 @@ def test_a_recomputing_process_that_is_killed_is_an_error(tmp_path: Path, monkey
         list(run_child("", [tmp_path], 1, portable=False))
 
 
+@pytest.mark.trial
 def test_another_class_is_no_difference() -> None:
     """What another processor or torch would compute says nothing about the steps: nothing is compared."""
     empty = {"base_step": 0, "base_objects": {}, "states": {1: {}}, "losses": {}}

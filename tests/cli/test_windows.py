@@ -223,6 +223,7 @@ $result = @{
 WORDS = ["a,b", "@a", "O'Neil’s $x", 'a\\"b" c\\', "C:\\Zoë\\1.txt", "1kb", "-x:y", ""]
 
 
+@pytest.mark.trial
 def test_powershell_parses_the_installer_and_passes_odd_words_unchanged(tmp_path: Path) -> None:
     # Windows has version 5.1. Wine's program of that name does nothing.
     if not (shell := which("pwsh" if sys.platform != "win32" or "WINEPREFIX" in os.environ else "powershell")):

@@ -110,6 +110,7 @@ def test_an_iterator_that_is_collected_on_the_loops_thread_does_not_wait_for_its
     loop.stop()
 
 
+@pytest.mark.trial
 def test_a_program_that_ends_with_a_half_read_iterator_ends() -> None:
     script = (
         "from tests.client.test_blocking import numbers\n"
@@ -150,6 +151,7 @@ ask("after the end:", LoopThread)
 """
 
 
+@pytest.mark.trial
 def test_a_forked_process_is_told_why_no_client_works() -> None:
     done = subprocess.run([sys.executable, "-c", FORKED], capture_output=True, text=True, timeout=60)
     inherited, new, after = done.stdout.splitlines()

@@ -162,6 +162,7 @@ class Process:
         return {vnode: sha256 for vnode, sha256, _ in self.run(t.WriteStates(vnodes=vnodes)).states}
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("definition", "rows", "recipe"),
     [
@@ -241,6 +242,7 @@ def test_with_a_delay_a_step_has_the_gradient_of_the_weights_from_before_the_pre
         np.testing.assert_allclose(trainer.state_dict()["line.weight"], weights[-1], atol=1e-3)
 
 
+@pytest.mark.trial
 def test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(monkeypatch):
     session = Session(gpt(), replace(RECIPE, delay=1), token_rows())
     updater, other = session.open(updates=True), session.open()
@@ -262,6 +264,7 @@ def test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(monke
         other.compute(6, 0)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("delay", [0, 1])
 def test_a_state_continues(delay):
     """That of a checkpoint, in an updater and in a contributor."""

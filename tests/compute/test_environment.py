@@ -45,10 +45,12 @@ def _prepared() -> list[str]:
     ).splitlines()
 
 
+@pytest.mark.trial
 def test_threads_are_fixed_before_torch_is_imported() -> None:
     assert _prepared()[0].split() == ["1", "1", "FALSE", "1", "1", "True", "False"]
 
 
+@pytest.mark.trial
 def test_the_same_machine_is_the_same_class_in_every_process() -> None:
     assert _prepared()[1] == numeric_class.measure(1)[0]
 
@@ -84,6 +86,7 @@ def _prepared_as_portable() -> list[str]:
     ).splitlines()
 
 
+@pytest.mark.trial
 @portable_machine
 def test_portable_settings_stand_before_numpy_and_torch_are_imported() -> None:
     assert sorted(_prepared_as_portable()[:-1]) == ["2", "False", "numpy avx2 Haswell", "torch avx2 Haswell"]

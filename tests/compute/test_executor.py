@@ -209,6 +209,7 @@ CASES = {
 }
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("way", "clip_norm", "clip_scope"),
     [("whole", 0.0, "network"), ("halves", 0.5, "network"), ("halves", 0.1, "vnode"), ("turns", 0.5, "network")],
@@ -230,6 +231,7 @@ def test_tasks_compute_the_oracles_bits(name: str, way: str, clip_norm: float, c
     assert sorted(hosts.table.entries) == sorted(hosts.states.values())
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("way", "bits", "clip_scope"), [("whole", 16, "vnode"), ("turns", 8, "network")])
 @pytest.mark.parametrize("name", CASES)
 def test_whole_numbers_have_the_oracles_bits(name: str, way: str, bits: int, clip_scope: str) -> None:

@@ -36,6 +36,7 @@ def step(number, updater, contributor):
     return updated
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("delay", [0, 1])
 def test_a_group_that_joins_gets_only_the_adapters_and_computes_the_bits_of_the_oracle(delay):
     session, base = lora_session(delay)

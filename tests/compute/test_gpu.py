@@ -102,6 +102,7 @@ def distance(session, gpu, threads=1):
     return auditor.run(task).distance, done
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("graph", [templates.gpt(**SHAPE, dropout=0.1), templates.llama(**SHAPE)], ids=["gpt", "llama"])
 def test_a_gpu_that_rounds_otherwise_computes_all_but_the_first_microbatch(gpu, graph):
     gpu.faults = "order"
@@ -110,6 +111,7 @@ def test_a_gpu_that_rounds_otherwise_computes_all_but_the_first_microbatch(gpu, 
     assert apart < 0.5
 
 
+@pytest.mark.trial
 def test_lora_microbatches_are_batched(gpu, monkeypatch):
     gpu.faults = "order"
     monkeypatch.setattr(offload, "contributor_bytes", lambda network, rows, threads: threads << 30)
@@ -145,6 +147,7 @@ def test_after_a_fault_the_cpu_takes_over_and_the_sum_is_right(gpu, faults, reas
     assert apart < 0.5
 
 
+@pytest.mark.trial
 def test_a_silent_fault_is_found_by_the_next_comparison_with_the_cpu(gpu, monkeypatch):
     gpu.faults = "wrong@4"
     monkeypatch.setattr(offload, "RECHECK_FACTOR", 0)
@@ -158,6 +161,7 @@ def test_the_gpu_is_ended_when_the_owner_has_found_it_wrong(gpu):
     assert contributor.compute(1, 0).gpu_failure == gpu.failure == "beyond the tolerance"
 
 
+@pytest.mark.trial
 def test_the_report_says_what_to_install_if_torch_finds_no_gpu():
     shown = CliRunner().invoke(app, ["doctor", "--device", "cuda:99"])
     report = json.loads(shown.output)

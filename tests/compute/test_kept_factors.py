@@ -91,6 +91,7 @@ def _network(*kinds: str) -> Network:
     )
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("kinds", [("added_positions",), ("queries",), ("added_positions", "added_positions")])
 @pytest.mark.parametrize(("weight_gradients", "gradient_bits"), [("step", 0), ("microbatch", 0), ("step", 8)])
 @pytest.mark.parametrize("clip_scope", ["network", "vnode"])

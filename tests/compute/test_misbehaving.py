@@ -78,6 +78,7 @@ def right_states() -> dict[VNodeId, bytes]:
     return honest.snapshot()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("kind", COMPUTING)
 def test_a_session_goes_on_with_wrong_values(kind: str) -> None:
     lying = Recorded(kind, "turns")

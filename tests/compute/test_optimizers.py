@@ -27,6 +27,7 @@ print(*sorted({name for name in sys.modules if name in ("torch._dynamo", "torch.
 """
 
 
+@pytest.mark.trial
 def test_training_imports_no_compiler() -> None:
     done = subprocess.run([sys.executable, "-c", TRAIN], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr

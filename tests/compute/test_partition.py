@@ -62,6 +62,7 @@ def group(session, cuts, addresses=("", "a", "b"), machines=None, **options):
     return process
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("definition", "rows", "recipe"),
     [
@@ -103,6 +104,7 @@ def test_groups_contribute_and_update_with_the_bits_of_one_process(definition, r
             assert other.opened.version == updater.opened.version == updated[0].version
 
 
+@pytest.mark.trial
 def test_every_cut_gives_the_same_sum():
     session = Session(gpt(layers=1, dropout=0.1), SMALL, token_rows())
     count = len(units(session))

@@ -11,6 +11,8 @@ from dcnr.compute.state import VNodeState
 from tests.compute import test_contributing as tests
 from tests.numerics.networks import mlp, mlp_rows
 
+pytestmark = pytest.mark.trial
+
 
 def grouping():
     tests.test_every_grouping_gives_the_bits_of_one_process(mlp(), mlp_rows(), tests.RECIPE)

@@ -11,6 +11,8 @@ import pytest
 from dcnr.model.types import CATALOGUE
 from tests.compute.test_environment import portable_machine
 
+pytestmark = pytest.mark.trial
+
 
 @portable_machine
 def test_portable_kernels_are_those_of_torch_up_to_rounding() -> None:

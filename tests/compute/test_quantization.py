@@ -60,6 +60,7 @@ def error(total: Tensor, found: Sequence[Tensor]) -> float:
     return float(((total - exact).square().sum(1) / each.square().sum((0, 2))).sqrt().max())
 
 
+@pytest.mark.trial
 @settings(deadline=None, max_examples=25)
 @given(
     order=st.permutations([(m, use) for m in range(MICROBATCHES) for use in (ME, HEAD)]),

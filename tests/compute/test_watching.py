@@ -21,6 +21,9 @@ from dcnr.workers.misbehaving import MisbehavingExecutor
 from tests.compute.test_executor import Hosts
 from tests.numerics.networks import Columns, gpt, mlp, placements, token_rows
 
+pytestmark = pytest.mark.trial
+
+
 STEPS, RESTART, MICROBATCHES = 150, 75, 2
 LIAR = "b"
 
@@ -84,7 +87,6 @@ class Watched(Hosts):
         return found
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize("name", ["gpt", "mlp"])
 def test_honest_training_is_never_unusual(name: str) -> None:
     hosts = Watched(name)

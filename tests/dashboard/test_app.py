@@ -25,6 +25,9 @@ from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
 from tests.released import python_path
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 STANDBY = "https://standby.example.org"
 OFF = "This address does not answer."
 CACHED = """async () => {
@@ -187,7 +190,6 @@ async def test_under_a_proxys_path_the_app_is_installable_and_reopens_with_its_k
             assert set(await page.evaluate(CACHED)) == expected
 
 
-@pytest.mark.trial
 async def test_the_page_opens_while_its_gateway_is_off_and_follows_an_upgrade_and_a_rollback(tmp_path, static):
     site = Site(tmp_path)
     async with site.phone() as page:

@@ -83,6 +83,7 @@ def test_each_text_has_every_language_with_the_same_placeholders_and_no_jargon()
             assert all(form and not JARGON.search(form.replace("{", "")) for form in forms(text)), key
 
 
+@pytest.mark.trial
 def test_the_sources_use_exactly_the_keys_of_the_catalog():
     scripts = "".join(SCRIPTS.values())
     groups = "|".join({key.partition(".")[0] for key in CATALOG})

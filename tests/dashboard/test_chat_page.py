@@ -12,6 +12,9 @@ from tests.gateway.scripted import Scripted
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
 
+pytestmark = pytest.mark.trial
+
+
 ANSWER = (
     "**bold** [link](https://example.org) [bad](javascript:alert(1)) ![picture](https://example.org/a.png) a<script>b<img src=x>\n\n"
     "<style>p{}</style><img src=x onerror=alert(1)>\n\n```python\nprint('<b>' * 1000000000000000000000000000000000000000000000000)\n```"
@@ -156,7 +159,6 @@ async def test_a_page_without_its_gateway_offers_only_links_to_other_web_address
         assert await offered() == [f"https://b.example.org/chat/#key={ANA}"]
 
 
-@pytest.mark.trial
 async def test_an_untrusted_answer_is_unchecked_and_later_checked_or_wrong_with_a_retry():
     advice = "no trusted PNode has the memory to audit it: certify one with 700 MiB"
     model = Model(context=4096, untrusted_peer="p", check=Check("pending"), serving=ServingState(unaudited=advice))

@@ -4,9 +4,14 @@ import json
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from tests.dashboard.browser import browser, shows
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
+
+pytestmark = pytest.mark.trial
+
 
 RELEASED = {
     "id": "1700000000000-abc",

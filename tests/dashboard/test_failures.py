@@ -13,6 +13,9 @@ from tests.dashboard.catalog import CATALOG, JARGON, LANGUAGES, server_reasons
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator, Watched
 
+pytestmark = pytest.mark.trial
+
+
 TECHNICAL = "no replica serves 'current': 1 PNode is <b>paused</b>: run `dcnr model promote --force`"
 CLASSES = [name for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, errors.DCNRError)]
 PROXY_PAGE = "<html><h1>Bad Gateway</h1>nginx</html>"
@@ -92,7 +95,6 @@ async def errors_on_the_way(page):
     assert await reason_for() == "offline"
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize("language", LANGUAGES)
 async def test_every_failure_is_explained_and_its_message_is_one_tap_away(language):
     model = Failing(context=4096, piece_tokens=20)

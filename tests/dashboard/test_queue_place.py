@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import dataclass, field
 
 import aiohttp
+import pytest
 
 from dcnr.completions.outputs import DECODING
 from dcnr.gateway.ports import ServingState
@@ -11,6 +12,9 @@ from tests.dashboard.browser import browser, shows
 from tests.dashboard.test_vote_page import Voting
 from tests.gateway.serving import Model, Piece, served
 from tests.gateway.test_people import ANA, BEN, CHAT, KEYED, Watched
+
+pytestmark = pytest.mark.trial
+
 
 DONE = Piece(tokens=tuple(b"Done."), finish="stop")
 

@@ -4,6 +4,8 @@ import asyncio
 import json
 from dataclasses import dataclass, field
 
+import pytest
+
 from dcnr.people.documents import Passage
 from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
 from dcnr.protocol import messages as m
@@ -12,6 +14,9 @@ from tests.dashboard.test_conversations import chat_page
 from tests.gateway.serving import Model
 from tests.gateway.test_people import Orchestrator
 from tests.retrieval.store import CLUB, Store
+
+pytestmark = pytest.mark.trial
+
 
 SAUNA = "The 🧖🧖 sauna <img src=x onerror=alert(1)> **opens** at 9."
 RELEASED_SOURCE = "id", "document", "name", "title", "heading", "page", "text", "number"

@@ -92,6 +92,7 @@ def test_a_template_reads_one_time_for_all_examples():
     assert len({prompt[:6] for prompt, _ in parts(dataset)}) == 1
 
 
+@pytest.mark.trial
 def test_what_is_too_long_or_has_no_answer_is_left_out_and_named():
     fitting = talk("hello", "Yes")
     limit = Manifest.from_bytes(prepared([fitting]).manifest).chat_length
@@ -145,6 +146,7 @@ def test_turns_and_duplicates_stay_in_one_split_whatever_the_order():
     assert sides[1] == sides[0]
 
 
+@pytest.mark.trial
 def test_memory_does_not_grow_with_the_padded_dataset(monkeypatch):
     monkeypatch.setattr(examples, "BATCH_CHARACTERS", 20_000)
     monkeypatch.setattr(prepare, "SHARD_BYTES", 100_000)

@@ -110,6 +110,7 @@ def test_each_form_is_the_same_in_each_kind_of_file(tmp_path: Path, form: str) -
         assert read(saved(tmp_path / name, content(records))) == EXPECTED, name
 
 
+@pytest.mark.trial
 def test_each_form_gives_the_same_dataset(tmp_path: Path) -> None:
     reading = ReadOptions(name="club", tokenizer_data=byte_tokenizer().to_json(), context=512, split=0.3)
     ids = set()
@@ -125,6 +126,7 @@ def test_each_form_gives_the_same_dataset(tmp_path: Path) -> None:
     assert len(ids) == 1
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("separator", ",;\t|")
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "cp1252"])
 def test_tables_as_spreadsheets_save_them(tmp_path: Path, separator: str, encoding: str) -> None:
@@ -376,6 +378,7 @@ def test_the_reader_of_numbers_names_the_way_for_examples(tmp_path: Path, name: 
         read_table([path])
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", ["a.jsonl", "a.json", "a.csv"])
 def test_memory_does_not_grow_with_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     path = saved(tmp_path / name, KINDS[name]([{"prompt": "Hi", "completion": "word " * 2000}] * 1500))

@@ -173,6 +173,7 @@ def conversations(draw, template, count):
         yield {"messages": messages} | ({"tools": TOOLS} if call_format(template) else {}), answers
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("form", FORMS)
 def test_serving_returns_each_trained_answer_and_no_marked_one(form):
     template, draw = FORMS[form], random.Random(form)
@@ -241,6 +242,7 @@ def as_datasets_writes(records, folder):
     yield from (folder / "datasets.parquet", folder / "datasets.jsonl", folder / "saved", table)
 
 
+@pytest.mark.trial
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("writer", ["files", "datasets"])
 @pytest.mark.parametrize("form", FORMS)

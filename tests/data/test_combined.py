@@ -182,6 +182,7 @@ class TestNumberedNames:
         assert "`--classes x.1`" in told
 
 
+@pytest.mark.trial
 def test_no_message_lists_hundreds_of_columns(tmp_path: Path) -> None:
     names = ["label", *(f"pixel{number}" for number in range(784))]
     wide = tmp_path / "wide.csv"

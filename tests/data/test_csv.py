@@ -406,6 +406,7 @@ CELLS = st.one_of(
 class TestPyarrow:
     """Both ways to read a file give the same result, errors included."""
 
+    @pytest.mark.trial
     @settings(max_examples=150, deadline=None)
     @given(
         columns=st.lists(

@@ -14,6 +14,9 @@ import pytest
 from dcnr.data.text import prepare_text, workers
 from dcnr.errors import InvalidData, Unavailable, Unreachable
 
+pytestmark = pytest.mark.trial
+
+
 CLUSTER = """
 import sys
 from distributed import LocalCluster

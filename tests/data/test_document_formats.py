@@ -57,6 +57,7 @@ def without_pages(file):
     return [replace(one, page=0) for one in passages(file)]
 
 
+@pytest.mark.trial
 def test_markdown_html_and_docx_give_the_same_passages(folder):
     expected = passages(folder / "rules.md")
     assert len(expected) > 2 * len(TOPICS)

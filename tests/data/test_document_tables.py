@@ -98,6 +98,7 @@ def test_the_parts_of_a_wide_row_repeat_its_first_cell():
     assert "Ann | Notes: She" in passages[-1]
 
 
+@pytest.mark.trial
 def test_no_layout_loses_a_cell():
     for seed in range(300):
         choice = random.Random(seed).choice

@@ -172,6 +172,7 @@ class TestText:
         with pytest.raises(InvalidData, match=r"cannot be read.*too much memory"):
             read(with_window(28))
 
+    @pytest.mark.trial
     def test_the_memory_for_a_zst_file_does_not_depend_on_its_compression_ratio(self, tmp_path: Path) -> None:
         stream = zstandard.ZstdCompressor().compressobj()
         data = b"".join(stream.compress(b"a" * (1 << 20)) for _ in range(128)) + stream.flush()

@@ -35,6 +35,7 @@ def test_every_format_has_a_writer():
     assert {FORMATS[one] for one in WRITERS} == set(FORMATS.values())
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("extension", WRITERS)
 def test_passages_say_what_a_reader_sees(extension):
     for seed in SEEDS:

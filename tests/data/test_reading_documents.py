@@ -110,6 +110,7 @@ def test_a_pdf_has_headings_from_font_sizes_and_its_outline_and_no_running_foote
     assert extract("a.pdf", data)[0] == "1 of its 4 pages have no text"
 
 
+@pytest.mark.trial
 async def test_each_bad_file_is_refused_with_its_cause_and_the_next_one_is_read():
     refused = [
         ("scan.pdf", scan(), "no text, like a scan"),
@@ -130,6 +131,7 @@ async def test_each_bad_file_is_refused_with_its_cause_and_the_next_one_is_read(
         assert (await reader.read("a/b.txt", b"Fine."))[0].title == "b"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("limit", "cause"),
     [

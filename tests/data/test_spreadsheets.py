@@ -167,6 +167,7 @@ def test_what_is_left_out_is_named(name, write):
     assert note == f"{sheets.UNCOMPUTED}; left out: comments, hidden cells or sheets, struck text"
 
 
+@pytest.mark.trial
 async def test_a_huge_merge_and_a_far_cell_fit_the_sandbox():
     book = workbook(["Who", "Fee", "Key"], ["Ann", "free"])
     book.active.merge_cells("B2:C2")

@@ -72,6 +72,7 @@ class TestTokenizer:
         assert plain.vocab == 256
         assert len(plain.encode("häß 🙂")) == len("häß 🙂".encode())
 
+    @pytest.mark.trial
     @settings(max_examples=300, deadline=None)
     @given(st.text())
     def test_any_text_comes_back_exactly(self, text: str) -> None:
@@ -288,6 +289,7 @@ class TestText:
         assert hashes["glob"] == hashes["twice"] == hashlib.sha256(two.encode()).hexdigest()
         assert hashes["all"] == hashlib.sha256((two + "\n" + "cc" * 100).encode()).hexdigest()
 
+    @pytest.mark.trial
     def test_the_same_text_is_the_same_dataset_in_every_process(self, tmp_path: Path) -> None:
         path = write(tmp_path / "a.txt", SAMPLE)
         script = "import sys; from dcnr.data.text import *; print(prepare_text(sys.argv[1], tokenizer='bpe:400').id)"
@@ -337,6 +339,7 @@ class TestDirtyText:
         assert tokenizer_of(prepared).decode(tokens_of(prepared, "train")) == text
 
     # A merge that walked the line whole would take many minutes.
+    @pytest.mark.trial
     @pytest.mark.timeout(100)
     def test_a_line_of_1_mb_without_spaces(self, tmp_path: Path, kind: str) -> None:
         line = np.random.default_rng(0).integers(ord("a"), ord("z") + 1, 1_000_000, dtype=np.uint8).tobytes().decode()
@@ -577,6 +580,7 @@ class TestMemory:
         text = b"".join(path.read_bytes() for path in python_corpus())[:5_000_000]
         assert self.peak_bytes(write(tmp_path / "a.txt", text), "bpe:1024") < 25 * len(text)
 
+    @pytest.mark.trial
     def test_columns_take_a_few_times_their_size(self, tmp_path: Path) -> None:
         rng = np.random.default_rng(0)
         np.savez(tmp_path / "a.npz", x=rng.normal(size=(40_000, 64)).astype(np.float32))

@@ -16,6 +16,9 @@ from pyarrow import parquet
 from dcnr.data.text import python_corpus
 from dcnr.data.text.tokenizer import TRAINING_DISTINCT_CHARACTERS, _training_pieces
 
+pytestmark = pytest.mark.trial
+
+
 MEASURE = """
 import sys
 from dcnr.data.text import prepare_text

@@ -121,6 +121,7 @@ def of_the_library(document: dict[str, Any], texts: tuple[str, ...]) -> list[int
     return joined
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("kind", ["modern", "spaces", "byte fallback"])
 def test_whole_documents_have_the_tokens_of_the_library(tmp_path: Path, kind: str) -> None:
     texts = (*documents(), "<|endoftext|></s> é")

@@ -167,6 +167,7 @@ class TestTextRows:
         assert turned == [both[1], both[0]]
         assert await service.rows(rows_ref(dataset, [1], context=8, columns=["targets"])) == [both[1]]
 
+    @pytest.mark.trial
     @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
     @given(data=st.data())
     def test_any_stream_shards_context_and_cache(self, tmp_path: Path, data: st.DataObject) -> None:
@@ -235,6 +236,7 @@ class TestTextRows:
 
 
 class TestColumnRows:
+    @pytest.mark.trial
     async def test_named_arrays_come_back(self, service: DataService) -> None:
         rng = np.random.default_rng(0)
         # Rows of 400 kB make shards of 20 rows.

@@ -144,6 +144,7 @@ def test_a_key_that_is_no_states_is_refused(bench: Bench, key: str) -> None:
         bench.put(key, "secret", DATA)
 
 
+@pytest.mark.trial
 @given(key=st.text(max_size=200), token=st.text(max_size=20))
 def test_no_key_and_no_token_but_the_right_ones_reach_the_home(key: str, token: str) -> None:
     class Nobody:
@@ -157,6 +158,7 @@ def test_no_key_and_no_token_but_the_right_ones_reach_the_home(key: str, token: 
             asyncio.run(shelf.get_object(asked, token))
 
 
+@pytest.mark.trial
 @given(data=st.binary(max_size=1000))
 def test_bytes_come_back_as_they_were(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
     bench = Bench(tmp_path_factory.mktemp("home"))

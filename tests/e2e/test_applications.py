@@ -22,6 +22,9 @@ from tests.huggingface.conftest import _imported
 from tests.schemas import validate
 from tests.tool_templates import HERMES, WEATHER
 
+pytestmark = pytest.mark.trial
+
+
 CHAT = "/v1/chat/completions"
 HELLO = [{"role": "user", "content": "Hi"}]
 
@@ -97,7 +100,6 @@ def test_serve_downloads_nothing_without_a_question_and_reports_a_taken_port_fir
             assert (bool(result.exit_code), said in result.stderr) == (True, True), result.output
 
 
-@pytest.mark.trial
 def test_serve_starts_a_network_prints_its_address_and_ends_both(tmp_path):
     folder = small_qwen3.write(tmp_path / "talker", HERMES)
     environment = {name: value for name, value in os.environ.items() if name != "DCNR_NETWORK"}

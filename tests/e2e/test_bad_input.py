@@ -18,10 +18,12 @@ from tests.e2e.following import ENDLESS, Following, recorded
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 6
 
 
-@pytest.mark.trial
 def test_an_altered_checkpoint_is_passed_over_and_no_bit_changes(tmp_path: Path) -> None:
     """The newest whole one is used, with the reason; what is computed again equals the oracle all the same."""
     columns = text_like_columns()
@@ -107,7 +109,6 @@ def test_a_second_pnode_in_a_home_ends_with_the_firsts_process_id(tmp_path: Path
         assert local.pnodes[0].running
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_copied_home_is_refused_and_both_owners_are_told(tmp_path: Path) -> None:
     """The copy counts one start more than the original, as a restart would; but the original is at work."""

@@ -18,6 +18,9 @@ from tests.e2e.namespaces import Host, Internet, require_namespaces
 from tests.sources import ROOT
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 PORT = 50050
 MEMORY = "13M"
 """For VNodes on each PNode: less than the model needs, so that both take part."""
@@ -83,7 +86,6 @@ def reachability(home: Path) -> str:
     return state
 
 
-@pytest.mark.trial
 def test_training_goes_on_when_a_relay_dies(internet: Internet, tmp_path: Path) -> None:
     orchestrator, relay = internet.host("orchestrator"), internet.host("relay")
     at_orchestrator, at_relay = f"{orchestrator.ipv4}:{PORT}", f"{relay.ipv4}:50051"

@@ -24,6 +24,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_qwen3
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 NAME = "small/talker"
 PLAIN = "small/plain"
 SETTINGS = ["--temperature", "0", "--top-p", "1", "--top-k", "0"]

@@ -18,6 +18,9 @@ from dcnr.training.recipe import Recipe
 from tests import small_qwen3
 from tests.chats import talk
 
+pytestmark = pytest.mark.trial
+
+
 PAIRS = [(f"Twice {n}?", f"{2 * n}") for n in range(24)] + [("No answer", ""), ("Long", "x" * 100)]
 RECORDS = [{"messages": talk(*pair)} for pair in PAIRS]
 

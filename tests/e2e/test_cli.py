@@ -23,6 +23,9 @@ from dcnr.platform.terminal import strip_controls
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
 from tests.system.event_files import points
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 12
 TRAIN = ["--batch-size", "4", "--microbatches", "2", "--checkpoint-every", "4"]
 
@@ -410,7 +413,6 @@ def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(local: LocalNetw
     assert "dcnr up" in CliRunner().invoke(app, ["nodes"], env=environment).stderr
 
 
-@pytest.mark.trial
 def test_up_founds_a_community_with_a_charter_at_a_loopback_address(local: LocalNetwork, tmp_path: Path) -> None:
     environment = {"XDG_STATE_HOME": str(tmp_path / "state"), "DCNR_NETWORK": ""}
     home, charter = tmp_path / "home", str(tmp_path / "charter.json")
@@ -434,7 +436,6 @@ def test_up_founds_a_community_with_a_charter_at_a_loopback_address(local: Local
     assert f"PNode {node['name']} is ready at " in told
 
 
-@pytest.mark.trial
 def test_up_says_when_its_mirror_is_away_and_when_it_is_back(local: LocalNetwork, tmp_path: Path) -> None:
     mirror = tmp_path / "mirror"
     options = ("--pnodes", "1", "--listen", "127.0.0.1:0", "--home", str(tmp_path / "home"), "--mirror", str(mirror))

@@ -16,6 +16,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e import off_clock
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
 
+pytestmark = pytest.mark.trial
+
+
 MONTH_S = 30 * 86400
 STEPS = 16
 KILL_AT = 7
@@ -27,7 +30,6 @@ def doctor(address: str) -> dict[str, Any]:
     return next(check for check in map(json.loads, found.stdout.splitlines()) if check["check"] == "clock")
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_orchestrators_and_a_pnode_whose_clocks_are_a_month_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

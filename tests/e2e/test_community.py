@@ -29,6 +29,9 @@ from dcnr.trust.charter import Charter
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 30
 
 
@@ -62,7 +65,6 @@ def start_orchestrator(processes: Processes, name: str) -> Child:
     return processes.start(name, "orchestrator", "--listen", "127.0.0.1:0", "--store", store, "--charter", charter)
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_community_outlives_all_that_it_began_with(processes: Processes, tmp_path: Path) -> None:
     first = start_orchestrator(processes, "first")

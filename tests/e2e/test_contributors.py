@@ -21,6 +21,8 @@ from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture(scope="module")
 def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:

@@ -26,6 +26,9 @@ from dcnr.session.record import Record
 from dcnr.training.dataset import Manifest, shard_key, tokenizer_key
 from tests.e2e.following import ENDLESS, Following
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 6
 RNG = np.random.default_rng(0)
 X = RNG.normal(size=(120, 8)).astype(np.float32)

@@ -28,6 +28,9 @@ from tests.released import python_path
 from tests.retrieval import tiny_encoder
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 BY_KEYWORDS = "Search is by keywords. `dcnr documents encoder`"
 
 
@@ -98,7 +101,6 @@ def test_an_impossible_date_is_a_usage_error(address):
     assert "expected a date" in run(address, "documents", "date", 7, "2025-02-30", code=2)
 
 
-@pytest.mark.trial
 def test_a_standby_has_the_encoder_without_the_store(model, tmp_path):
     async def fetch():
         async with connect_async(standby.commands) as client:
@@ -117,7 +119,6 @@ def test_a_standby_has_the_encoder_without_the_store(model, tmp_path):
         assert asyncio.run(fetch()).read_bytes() == tiny_encoder.write_file(tmp_path / "packed").read_bytes()
 
 
-@pytest.mark.trial
 def test_a_correction_of_version_0_4_survives_reading_again_beside_it(model, fees, tmp_path, monkeypatch):
     def run_old(address, *words):
         command = [sys.executable, "-m", "dcnr.cli.main", "documents", *map(str, words), "--json", "--network", address]

@@ -21,6 +21,9 @@ from tests.chats import talk
 from tests.e2e.processes import wait_for_nodes
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 PAIRS = [(f"Is {n} even?\x1b[2J", "no" if n % 2 else "yes") for n in range(40)]
 RECORDS = [{"messages": talk(*pair)} for pair in PAIRS]
 TEXT = "".join(f"{n} and {n} are {2 * n}.\n" for n in range(200))
@@ -61,7 +64,6 @@ def trained(net, run):
     return run("train", "chat", "--data", "pairs", "--name", "club", *options).stdout
 
 
-@pytest.mark.trial
 def test_the_comparison_after_lora_on_an_int8_base_needs_no_float32_copy(net, run, trained):
     shown = run("train", "chat", "--data", "pairs", "--name", "adapted", "--lora", "--steps", 2).stdout
     quantized, exact = (net.evaluate("adapted", "pairs", precision=each)[0].loss for each in ("int8", "float32"))
@@ -131,7 +133,6 @@ def test_reasoning_is_not_scored(net, tmp_path):
     assert [(one.question, one.expected) for one in thinks.samples] == PAIRS[:1]
 
 
-@pytest.mark.trial
 def test_text_is_cut_into_the_rows_of_training_also_if_they_take_all_positions(net, run, tmp_path):
     (path := tmp_path / "sums.txt").write_text(TEXT)
     dataset = net.add_data(path, name="sums", tokenizer="bytes", split=0.2)
@@ -183,7 +184,6 @@ def test_all_pnodes_take_part_and_a_lost_one_changes_nothing(local, net):
     assert (disturbed.loss, disturbed.examples, disturbed.tokens) == (whole.loss, 160, whole.tokens)
 
 
-@pytest.mark.trial
 def test_models_take_turns_on_a_pnode_with_memory_for_one(tmp_path):
     read = read_pretrained(small_qwen3.write(tmp_path / "model", small_qwen3.TEMPLATE), context=48)
     needs = memory(analyse(read.definition), "float32", LIMITS)

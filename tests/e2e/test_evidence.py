@@ -26,7 +26,6 @@ __all__ = ["processes"]
 STEPS = 6
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("redundancy", [1, pytest.param(2, marks=pytest.mark.trial(long=True))])
 def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(

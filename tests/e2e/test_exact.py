@@ -124,6 +124,7 @@ def assert_equals_oracle(run: Run, columns: dict[str, np.ndarray], steps: int, m
     assert {vnode: state.sha256 for vnode, state in manifest.states.items()} == hashes
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("pnodes", [1, 2, 3])
 def test_any_number_of_pnodes_computes_the_same_bits(local: LocalNetwork, client: Client, pnodes: int) -> None:
     ensure_pnodes(local, pnodes)
@@ -153,6 +154,7 @@ def test_any_number_of_pnodes_computes_the_same_bits(local: LocalNetwork, client
     assert_equals_oracle(run, columns, FEW)
 
 
+@pytest.mark.trial
 def test_bf16_at_the_users_border_is_float32(local: LocalNetwork, client: Client) -> None:
     """Outputs and weights of a network of bfloat16, as arrays and as tensors, and the module that takes them."""
     ensure_pnodes(local, 2)
@@ -183,6 +185,7 @@ def test_bf16_at_the_users_border_is_float32(local: LocalNetwork, client: Client
     np.testing.assert_allclose(outputs["logits"], alone.float().numpy(), atol=0.05)
 
 
+@pytest.mark.trial
 def test_metrics_of_the_network_are_the_oracles(local: LocalNetwork, client: Client) -> None:
     """Every type, on both PNodes, at nodes with parameters and without; clipped by network and by VNode."""
     ensure_pnodes(local, 2)
@@ -216,6 +219,7 @@ def weights_of(run: Run, step: int) -> dict[VNodeId, bytes]:
     return {vnode: run.state_object(files, manifest, vnode) for vnode in manifest.states}
 
 
+@pytest.mark.trial
 def test_a_fork_begins_with_the_weights_of_a_commit(local: LocalNetwork, client: Client) -> None:
     """Another optimizer and seed; a PNode is killed before any commit; then stopped, resumed, verified."""
     ensure_pnodes(local, 3)
@@ -272,6 +276,7 @@ def test_a_fork_begins_with_the_weights_of_a_commit(local: LocalNetwork, client:
     assert recompute(client.address, collect(client, run)).equal
 
 
+@pytest.mark.trial
 def test_a_fork_of_another_network_names_every_difference(local: LocalNetwork, client: Client) -> None:
     ensure_pnodes(local, 1)
     columns = text_like_columns()
@@ -289,6 +294,7 @@ def test_a_fork_of_another_network_names_every_difference(local: LocalNetwork, c
             client.train(small_gpt(), data=columns, steps=1, batch_size=8, init_from=name)
 
 
+@pytest.mark.trial
 def test_muon_computes_the_same_bits(local: LocalNetwork, client: Client) -> None:
     ensure_pnodes(local, 2)
     columns = text_like_columns()
@@ -311,6 +317,7 @@ def test_a_killed_pnode_changes_no_bit(local: LocalNetwork, client: Client) -> N
     assert phases == ["detected", "decided", "logged", "ticketed", "loaded", "regained"]
 
 
+@pytest.mark.trial
 def test_whole_numbers_survive_a_kill_and_a_night_and_are_verified(local: LocalNetwork, client: Client) -> None:
     ensure_pnodes(local, 3)
     columns = text_like_columns()
@@ -338,6 +345,7 @@ def test_whole_numbers_survive_a_kill_and_a_night_and_are_verified(local: LocalN
     assert all((weights[name] == array).all() for name, array in oracle.state_dict().items())
 
 
+@pytest.mark.trial
 def test_a_killed_orchestrator_changes_no_bit(local: LocalNetwork, client: Client) -> None:
     """Started again, it acquires the session, rolls back to the newest commit and goes on; clients come back."""
     ensure_pnodes(local, 2)

@@ -27,6 +27,9 @@ from dcnr.session.record import Record
 from dcnr.training.recipe import Recipe
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 EXAMPLES = Path(__file__).parents[2] / "examples"
 Columns = dict[str, np.ndarray[Any, Any]]
 
@@ -183,7 +186,6 @@ def accuracy(printed: str) -> float:
     return float(found.group(1))
 
 
-@pytest.mark.trial
 def test_digits_are_told_apart() -> None:
     pytest.importorskip("sklearn")
     assert accuracy(printed_by("digits.py")) > 95

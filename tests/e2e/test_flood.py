@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import pytest
+
 import dcnr
 from dcnr.runtime.forks import FORK_SERVERS, PNODE
 from dcnr.runtime.supervisor import LocalNetwork
@@ -15,6 +17,9 @@ from dcnr.session.events import Finished
 from tests.e2e.flooding import JUNK_BYTES
 from tests.e2e.test_contributors import train
 from tests.waiting import until
+
+pytestmark = pytest.mark.trial
+
 
 LIMIT_BYTES = 12 << 20
 

@@ -17,6 +17,9 @@ from dcnr.errors import InvalidData
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Finished, StepDone
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 50
 ROWS = 4000
 """More than one batch holds: 576 bytes of inputs each."""

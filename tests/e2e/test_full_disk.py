@@ -22,6 +22,9 @@ from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
 from tests.metrics.scraping import free_address, scrape
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 STEPS, FEW = 15, 3
 SMALL = "24m"
 ROOM = 512 << 10
@@ -119,7 +122,6 @@ def test_a_pnode_that_cannot_keep_states_costs_checkpoints_and_no_step(
         assert "Traceback" not in stderr_of(full)
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_store_that_is_full_costs_time_and_nothing_else(tmp_path: Path, disk: Callable[[str], Path]) -> None:
     columns = text_like_columns()

@@ -23,6 +23,8 @@ from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server
 from tests.huggingface.gguf_files import add_to_ollama, exported, rewritten
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
@@ -129,7 +131,6 @@ def test_nothing_of_a_bad_file_is_stored(network, tmp_path):
     assert stored() == before
 
 
-@pytest.mark.trial
 def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, monkeypatch):
     net, _, file = network
     name, data = "somebody/tiny:q8_0", tmp_path / "chats.jsonl"
@@ -158,7 +159,6 @@ def test_a_model_of_the_hub_is_planned_trained_and_talked_to(network, tmp_path, 
     assert model_name not in asyncio.run(listed()), "it now means a model without a checkpoint"
 
 
-@pytest.mark.trial
 def test_the_api_answers_to_the_name_in_ollama_that_was_served(network, tmp_path, monkeypatch):
     net, _, file = network
     monkeypatch.setenv("OLLAMA_MODELS", str(tmp_path))

@@ -14,6 +14,9 @@ from dcnr.errors import UsageError
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.gateway.proxies import write_certificate
 
+pytestmark = pytest.mark.trial
+
+
 PUBLIC = "https://chat.example.org/club"
 
 

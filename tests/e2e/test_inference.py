@@ -26,6 +26,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone
 from tests.e2e.test_releases import Half
 
+pytestmark = pytest.mark.trial
+
+
 MODEL = analyse(dcnr.templates.gpt(layers=2, dim=32, heads=2, vocab=300, context=120).definition()).definition
 _LONG = analyse(dcnr.templates.llama(layers=2, dim=32, heads=2, vocab=300, context=50_000).definition())
 ENDLESS = with_context(_LONG, 32).definition
@@ -112,7 +115,6 @@ async def test_no_token_of_a_constrained_answer_changes_when_its_pnode_is_killed
     assert {item[3:] for item in items} == {"-7"}
 
 
-@pytest.mark.trial
 async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Path) -> None:
     model = with_context(analyse(MODEL), 80).definition  # The response is longer.
     whole = memory(rewritten(analyse(model), SERVING), "int8", LIMITS)
@@ -129,8 +131,6 @@ async def test_a_model_that_fits_on_no_pnode_gives_the_same_tokens(tmp_path: Pat
                 assert await tokens(answers) == split
 
 
-@pytest.mark.trial
-@pytest.mark.trial
 async def test_no_logprob_changes_when_a_stage_is_killed_with_prefill_chunks_in_flight(tmp_path: Path) -> None:
     model = dcnr.templates.llama(layers=2, dim=64, heads=2, vocab=300, context=2048).definition()
     whole = memory(rewritten(analyse(model), SERVING), "int8", LIMITS)

@@ -24,6 +24,9 @@ from dcnr.system.home_lock import lock_home
 from tests.sources import ROOT, SRC
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 PAGE = (ROOT / "docs" / "tutorials" / "install.md").read_text()
 INSTALL, JOIN, FIRST, SECOND, UPGRADE, UNINSTALL, SETUP, WHEEL = re.findall(
     r"^```sh\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL
@@ -172,7 +175,6 @@ def offered(lines: str) -> dict[Path, bytes]:
     return {Path(name): Path(name).read_bytes() for name in names}
 
 
-@pytest.mark.trial
 def test_the_wheel_has_every_file_of_the_package(wheel: Path) -> None:
     files = {str(path.relative_to(SRC)) for path in (SRC / "dcnr").rglob("*") if path.is_file()}
     with ZipFile(wheel) as archive:
@@ -181,7 +183,6 @@ def test_the_wheel_has_every_file_of_the_package(wheel: Path) -> None:
     assert packed == {name for name in files if "__pycache__" not in name}
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_the_page_leads_from_an_older_version_to_a_trained_model(place: Place, wheel: Path) -> None:
     install_older(place, wheel)

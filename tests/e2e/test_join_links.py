@@ -16,6 +16,8 @@ from tests.gateway.serving import post
 from tests.released import python_path
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
 
 async def join(link, name, at=""):
     url, secret = link["link"].split("/#join=")

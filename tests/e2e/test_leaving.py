@@ -21,6 +21,8 @@ from tests.e2e.processes import hosts, wait_for_nodes
 from tests.e2e.test_exact import assert_equals_oracle, small_gpt, text_like_columns
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture(scope="module")
 def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
@@ -109,7 +111,6 @@ def test_a_pnode_that_is_killed_between_commits_costs_the_steps_since_the_newest
     until(lambda: not any(folder.exists() for folder in others))
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_rolling_restart_of_everything_withdraws_no_step(local: LocalNetwork, client: Client) -> None:
     run = train(client)

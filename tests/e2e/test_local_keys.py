@@ -18,6 +18,9 @@ from dcnr.trust.charter import Charter
 from tests.gateway.proxies import BARE, free_port, nginx
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 PRIVATE = ("/v1/models", "/api/v1/releases", "/api/v1/datasets", "/metrics")
 
 
@@ -101,7 +104,6 @@ def test_a_community_of_an_earlier_version_needs_no_key_and_is_told_how_to_deman
             assert [get(address, "/v1/models", given)[0] for given in ("", key)] == [401, 200]
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize(
     "opted_in", [False, pytest.param(True, marks=pytest.mark.trial(long=True))], ids=["new community", "--api-key-file"]
 )

@@ -20,6 +20,9 @@ from dcnr.session.record import Record
 from tests.e2e.following import recorded
 from tests.e2e.processes import Processes, wait_for_nodes
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 6
 ROOM = "720000"
 """Bytes for VNodes on each PNode: less than the model needs, so that both take part."""
@@ -49,7 +52,6 @@ def found_community(processes: Processes, *options: str) -> tuple[str, str]:
 
 
 @pytest.mark.timeout(200)
-@pytest.mark.trial
 def test_verifying_finds_the_first_wrong_checkpoint_and_the_end_of_the_test_ends_the_liar(processes: Processes) -> None:
     address, invite = found_community(processes, "--test")
     joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite, "--memory", ROOM)

@@ -185,6 +185,7 @@ def test_a_group_follows_the_kernels_of_its_leader(club):
     assert offered.contributing_class == offered.portable_class
 
 
+@pytest.mark.trial(long=True)
 @pytest.mark.skipif("MIXED_DATES" not in os.environ, reason="fine-tunes SmolLM2 four times; set MIXED_DATES=1")
 @pytest.mark.timeout(3000)
 def test_mixed_machines_that_fail_learn_dates_as_well_as_an_exact_session(club, tmp_path, record_property):

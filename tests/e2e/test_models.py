@@ -23,6 +23,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_gpt2
 from tests.hub_server import Hub
 
+pytestmark = pytest.mark.trial
+
+
 NAME = "somebody/small-gpt2"
 Invoke = Callable[..., Result]
 

@@ -25,6 +25,9 @@ from tests.e2e.test_standby_pages import Standby
 from tests.released import python_path
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 MARKUP = "<img src=x onerror=alert(1)> \x1b[2J"
 PHONE = {"width": 360, "height": 740}
 RULES = DocumentText(
@@ -169,7 +172,6 @@ async def moderate(page, link):
     await shows(page, "These datasets still hold its text: community-v1")
 
 
-@pytest.mark.trial
 async def test_an_author_a_reviewer_and_a_producer_revise_their_decisions_on_the_pages(local, run, tmp_path):  # noqa: F811
     ana, ben = [await run("people", "add", name, "--json") for name in ("Ana", "Ben")]
     cited = [RULES.passages[0].id]

@@ -21,6 +21,9 @@ from tests.e2e.processes import hosts
 from tests.metrics.scraping import EXAMPLES, free_address, get, program, promtool, scrape
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 NAME = 'a"} 1 \\n <b>{x="ü'
 """A session's name, which must stay the value of one label."""
 BATCH, CONTEXT = 4, 16

@@ -12,6 +12,8 @@ from dcnr.roles.state import client_key
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
 
+pytestmark = pytest.mark.trial
+
 
 def test_the_founder_certifies_the_invite_of_the_pnodes_and_somebody_else_starts_the_network_without(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

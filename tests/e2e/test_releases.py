@@ -25,6 +25,9 @@ from dcnr.verification.session import collect, recompute
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import hosts
 
+pytestmark = pytest.mark.trial
+
+
 MODEL = dcnr.templates.gpt(layers=1, dim=32, heads=2, vocab=300, context=16)
 
 

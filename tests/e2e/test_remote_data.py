@@ -20,6 +20,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import StepDone, Suspended
 from tests.data.remote.web_server import WebServer, web_server
 
+pytestmark = pytest.mark.trial
+
+
 RNG = np.random.default_rng(0)
 X = RNG.normal(size=(300, 8)).astype(np.float32)
 Y = (X.sum(axis=1) > 0).astype(np.int64)

@@ -15,6 +15,9 @@ from typer.testing import CliRunner, Result
 from dcnr.cli.main import app
 from dcnr.runtime.supervisor import LocalNetwork
 
+pytestmark = pytest.mark.trial
+
+
 ROWS = 96
 BATCH = 8
 

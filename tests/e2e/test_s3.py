@@ -17,6 +17,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e.following import ENDLESS, Following
 from tests.s3_server import S3Server
 
+pytestmark = pytest.mark.trial
+
+
 KILL_AT = 4
 
 
@@ -31,7 +34,6 @@ def url(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> str:
     return f"s3://{s3.new_bucket()}/network"
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(400)
 def test_a_session_in_a_bucket_survives_its_orchestrator_and_verifies(url: str, tmp_path: Path) -> None:
     book = tmp_path / "book.txt"

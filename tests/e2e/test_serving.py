@@ -18,6 +18,9 @@ from dcnr.session.events import CheckpointCommitted, Evaluated, StepDone
 from dcnr.session.record import Record
 from dcnr.training.dataset import Manifest, tokenizer_key
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 60
 
 

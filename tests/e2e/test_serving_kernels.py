@@ -13,7 +13,7 @@ from tests.inference.test_equal_bits import KNOWN_ANSWERS
 from tests.kernels.running import RUNNABLE
 from tests.waiting import until
 
-pytestmark = pytest.mark.plain_processes
+pytestmark = [pytest.mark.trial, pytest.mark.plain_processes]
 
 
 def serving_process(pnode):
@@ -21,7 +21,6 @@ def serving_process(pnode):
     return process
 
 
-@pytest.mark.trial
 async def test_a_response_survives_a_crash_and_continues_on_a_pnode_with_other_code(tmp_path, monkeypatch):
     monkeypatch.setenv("DCNR_KERNELS", "sse2" if "sse2" in RUNNABLE else "generic")
     with LocalNetwork(tmp_path / "network", 1, 1) as local:

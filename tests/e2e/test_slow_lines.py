@@ -13,6 +13,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import PNodeLost, RecoveryPhase, StepDone
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 4
 
 

@@ -164,6 +164,7 @@ def test_a_chat_model_learns_dates_on_machines_that_fail(tmp_path, transformers,
     assert distance <= 1e-4
 
 
+@pytest.mark.trial(long=True)
 @pytest.mark.skipif("GGUF_TRIAL" not in os.environ, reason="takes minutes: set GGUF_TRIAL=1")
 @pytest.mark.timeout(1800)
 def test_a_tuned_model_answers_the_same_in_llama_cpp_and_ollama(tmp_path):
@@ -211,6 +212,7 @@ def answer(ask, messages, model="club-v1"):
     return choice["message"]["content"], choice["finish_reason"]
 
 
+@pytest.mark.trial(long=True)
 @pytest.mark.skipif("GGUF_TRIAL" not in os.environ, reason="takes minutes: set GGUF_TRIAL=1")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("size", ["135M", "360M"])

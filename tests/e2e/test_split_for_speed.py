@@ -19,6 +19,9 @@ from tests.e2e.processes import Processes
 from tests.e2e.test_inference import MODEL, PROMPT, SAMPLING
 from tests.e2e.test_releases import Half
 
+pytestmark = pytest.mark.trial
+
+
 EAGER_ORCHESTRATOR = """
 import sys
 from pathlib import Path
@@ -34,7 +37,6 @@ run_orchestrator(listen="127.0.0.1:0", home=Path(sys.argv[1]), ready=lambda addr
 """An orchestrator that splits even a tiny model on one busy machine."""
 
 
-@pytest.mark.trial
 async def test_stages_beside_the_spare_give_its_tokens_from_its_files(tmp_path: Path) -> None:
     with ExitStack() as stack:
         command = [sys.executable, "-c", EAGER_ORCHESTRATOR, tmp_path / "orchestrator"]

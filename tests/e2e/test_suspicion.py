@@ -14,6 +14,8 @@ from tests.e2e.test_misbehaving import ROOM, found_community, processes
 
 __all__ = ["processes"]
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.mark.timeout(200)
 def test_zeros_of_a_liar_raise_suspicion(processes: Processes) -> None:

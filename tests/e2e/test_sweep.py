@@ -19,6 +19,9 @@ from dcnr.training.recipe import Recipe
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import text_like_columns, train
 
+pytestmark = pytest.mark.trial
+
+
 RATES = (0.001, 0.01, 0.1)
 STEPS = 10
 ROOM = 5 << 20

@@ -20,6 +20,9 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.record import Record
 from dcnr.training.dataset import Manifest
 
+pytestmark = pytest.mark.trial
+
+
 ONE_STEP = ["--steps", 1, "--batch-size", 2, "--microbatches", 1, "--detach"]
 
 

@@ -14,6 +14,9 @@ from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 SHORT = 2
 ROOM = 5 << 20
 """On each of two PNodes: both hold one session (6.5 MiB) and not two."""

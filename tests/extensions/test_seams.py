@@ -88,6 +88,7 @@ def assert_logits_of_training(runner, definition, slot=0):
     np.testing.assert_allclose(logits, expected, rtol=1e-4, atol=1e-4)
 
 
+@pytest.mark.trial
 def test_a_kernel_family_changes_the_class_of_no_other_model(later, tmp_path):
     assert {name: served(LLAMA, tmp_path, name).serving_class for name in RELEASED_CLASSES} == RELEASED_CLASSES
     runner = served(model_with("softsign"), tmp_path)

@@ -90,6 +90,7 @@ async def test_litellm():
             await litellm.acompletion(messages=[{"role": "user", "content": "Hello, world! " * 40}], **settings)
 
 
+@pytest.mark.trial
 async def test_llm():
     from llm.default_plugins.openai_models import Chat
 

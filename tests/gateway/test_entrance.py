@@ -111,6 +111,7 @@ async def test_the_work_ends_when_the_client_goes(stream):
         await model.computes(0)
 
 
+@pytest.mark.trial
 async def test_many_streams_at_once():
     model = Model(go_on=asyncio.Event())
     async with (

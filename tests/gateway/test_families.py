@@ -9,6 +9,9 @@ from tests.gateway.scripted import Scripted
 from tests.gateway.serving import asked, events, post
 from tests.gateway.test_structured import CHAT, HELLO, RESPONSES
 
+pytestmark = pytest.mark.trial
+
+
 SCHEMA = {"type": "object", "properties": {"days": {"type": "integer"}, "zip": {"type": "string"}}, "required": ["zip"]}
 TOOL = {"type": "function", "name": "weather", "parameters": SCHEMA}
 ARGUMENTS = '{"days": 2, "zip": "150"}'

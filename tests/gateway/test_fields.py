@@ -134,6 +134,7 @@ async def test_long_texts_are_tokenized_one_after_another_and_keep_no_short_one_
     assert set(await asyncio.gather(*long)) == {(97, 97)}
 
 
+@pytest.mark.trial
 async def test_the_event_loop_runs_while_a_text_is_tokenized():
     text, turns = "the harbour was " * 20_000, 0
     await tokenizer().tokenize("", begins=True)

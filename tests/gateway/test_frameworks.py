@@ -15,7 +15,7 @@ from tests.huggingface.conftest import _imported
 from tests.tool_templates import TOOLS
 
 # What other projects warn about is not ours.
-pytestmark = pytest.mark.filterwarnings("ignore")
+pytestmark = [pytest.mark.trial, pytest.mark.filterwarnings("ignore")]
 
 
 @pytest.fixture

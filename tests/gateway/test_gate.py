@@ -113,6 +113,7 @@ def test_the_sampler_replies_yes_exactly_above_the_threshold(threshold):
     assert [penalized(row, query).argmax() for row in rows] == [1, 2]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("score", "kind", "text"), [(-1.9, "documents", f"{ANSWER} [1]"), (-2.1, "declined", DECLINED)]
 )

@@ -27,6 +27,7 @@ def client(port, certificate):
     return aiohttp.ClientSession(f"https://localhost:{port}", connector=connector)
 
 
+@pytest.mark.trial
 @PROXIES
 async def test_a_recipe_passes_on_keys_streams_and_uploads(proxy, language, tmp_path):
     port, (certificate, _), model = free_port(), write_certificate(tmp_path), Model(go_on=asyncio.Event())

@@ -28,6 +28,7 @@ def system(reply):
     return f"system: {with_setting([], Setting(**reply['setting']))[0]['content']}\n" if "setting" in reply else ""
 
 
+@pytest.mark.trial
 async def test_a_field_or_a_model_name_gives_the_sources_in_every_form_of_response():
     model, opted = Model(context=1000), {"model": "current", "extra_body": {"search_documents": True}}
     async with member(model) as person, person.official() as client:
@@ -59,6 +60,7 @@ async def test_the_names_are_listed_last_and_only_while_there_are_documents():
         assert [model["id"] for model in (await client.call("/v1/models"))["data"]] == ["current"]
 
 
+@pytest.mark.trial
 async def test_a_small_context_gets_fewer_passages():
     model, counts = Model(), []
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
@@ -72,6 +74,7 @@ async def test_a_small_context_gets_fewer_passages():
     assert set(counts) >= {3, 2, 1, 0}
 
 
+@pytest.mark.trial
 async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversation_alone():
     model, store, messages, replies = Model(context=1600), Store(**CLUB), [], []
     store.add("tennis", "The tennis court is behind the church. " + "It has red sand. " * 15)

@@ -297,6 +297,7 @@ async def test_ballots_use_no_drafts():
     assert model.asked == [{"drafts": False}] * 2
 
 
+@pytest.mark.trial
 async def test_a_pair_does_not_say_which_answer_is_whose():
     model, orchestrator = (
         Model(says="<think>I am new</think> Hello, world!\n", chat_template="<think>"),

@@ -56,6 +56,7 @@ async def test_reasoning_content_and_calls_are_apart_whole_and_streamed():
     assert model.constraints == [None] * 5
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("more", "valid", "invalid"),
     [

@@ -38,6 +38,7 @@ async def allowed(tools, *answers, **more):
     return [status == 200 for status, _ in replies]
 
 
+@pytest.mark.trial
 async def test_what_cannot_be_enforced_is_left_out_of_a_tool_that_is_not_strict():
     schemas, valid, invalid = ({name: row[column] for name, row in UNENFORCEABLE.items()} for column in range(3))
     parameters = {"type": "object", "properties": schemas, "required": list(schemas)}
@@ -47,6 +48,7 @@ async def test_what_cannot_be_enforced_is_left_out_of_a_tool_that_is_not_strict(
     assert found == [True] + [False] * (len(values) - 1)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "properties",
     [
@@ -62,6 +64,7 @@ async def test_a_tool_that_is_not_strict_is_never_refused_for_its_schema(propert
         assert (await post(session, CHAT, messages=HELLO, tools=tools, tool_choice="required"))[0] == 200
 
 
+@pytest.mark.trial
 async def test_empty_properties_mean_no_arguments_but_any_members_below():
     empty = {"type": "object", "properties": {}}
     tools = [
@@ -97,6 +100,7 @@ async def test_calls_of_a_namespace_and_of_custom_tools_come_back_as_the_model_w
     assert (answer in model.prompts[1], model.prompts[1].count("fine")) == (True, 2)
 
 
+@pytest.mark.trial
 async def test_a_custom_tool_in_chat_completions():
     grammar = {"type": "grammar", "grammar": {"syntax": "regex", "definition": "a|b+"}}
     tools = [{"type": "custom", "custom": {"name": "run", "format": grammar}}]

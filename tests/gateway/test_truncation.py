@@ -22,6 +22,7 @@ def conversation(turns):
     return [SYSTEM, *({"role": role, "content": f"{n} " + "x" * draw.randrange(25)} for n, role in enumerate(roles))]
 
 
+@pytest.mark.trial
 async def test_the_beginning_moves_in_large_steps_and_never_back():
     model, messages, prompts, omitted = Model(context=800), conversation(300), [], []
     for end in range(2, len(messages), 2):  # This crosses a block of 12,800 characters.

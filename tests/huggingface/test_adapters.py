@@ -95,6 +95,7 @@ def test_every_family_is_tested():
     assert {CASES[case][0] for case in BY_FAMILY} | newer == FAMILIES.keys()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", BY_FAMILY)
 def test_there_and_back(case, make, peft, transformers, tmp_path):  # noqa: F811
     model, folder = make(*CASES[case], dtype="bfloat16")
@@ -148,6 +149,7 @@ VARIANTS = {
 }
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_variants_of_the_configuration(variant, make, peft, transformers, tmp_path):  # noqa: F811
     case, config, lora = VARIANTS[variant]

@@ -14,7 +14,10 @@ from dcnr.huggingface import read_pretrained
 from tests.chats import examples_of, prepared, release_with
 from tests.huggingface.text_folders import CASES, byte_level, write
 
-pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::UserWarning")
+pytestmark = [
+    pytest.mark.trial,
+    pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning", "ignore::UserWarning"),
+]
 
 
 def each(user, answer, *, before="", after="", first="", last="", system=None):

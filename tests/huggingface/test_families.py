@@ -43,6 +43,7 @@ def expected(model, tokens=TOKENS):
         return model(torch.from_numpy(tokens), use_cache=False).logits.numpy()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", TINY)
 def test_import_and_export_keep_the_logits(transformers, tmp_path, name):
     theirs = expected(saved(transformers, name, tmp_path / "theirs"))
@@ -63,6 +64,7 @@ def test_import_and_export_keep_the_logits(transformers, tmp_path, name):
     assert read_pretrained(tmp_path / "ours", name=read.definition.name, context=CONTEXT).definition == read.definition
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", ["granite", "smollm3", "qwen3-moe", "qwen3.5-moe", "gemma4-e2b", "gemma4-26b"])
 def test_a_step_of_full_training_changes_each_weight_as_in_transformers(transformers, tmp_path, name):
     model = saved(transformers, name, tmp_path / "before")
@@ -180,6 +182,7 @@ def definition_of(folder, config, **options):
     return read_definition(folder, **options)
 
 
+@pytest.mark.trial
 def test_gemma_3_4b_leaves_the_defaults_of_transformers_out(transformers, tmp_path):
     text = {"hidden_size": 2560, "intermediate_size": 10240, "num_hidden_layers": 34, "sliding_window": 1024}
     network = analyse(definition_of(tmp_path, {"model_type": "gemma3", "text_config": text}))

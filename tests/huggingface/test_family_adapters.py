@@ -38,6 +38,7 @@ def loaded(peft, base, folder):
         return peft.PeftModel.from_pretrained(base, folder).eval()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", NAMES)
 def test_all_linear_there_and_back(name, peft, transformers, tmp_path):
     model, folder = saved(transformers, name, tmp_path / "base"), tmp_path / "base"
@@ -68,6 +69,7 @@ def test_all_linear_there_and_back(name, peft, transformers, tmp_path):
             peft.PeftModel.from_pretrained(merged, tmp_path / "ours")
 
 
+@pytest.mark.trial
 def test_a_vision_tower_is_skipped_by_name_and_layers_are_counted_in_the_wrapper(peft, transformers, tmp_path):
     model = saved(transformers, "gemma3", tmp_path / "base")
     adapted = save_with_peft(peft, model, tmp_path / "adapter", target_modules=["q_proj"], layers_to_transform=[0, 2])

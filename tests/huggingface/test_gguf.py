@@ -123,6 +123,7 @@ MODELS = {
 }
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", MODELS)
 def test_llama_cpp_gives_the_same_logits(case, tmp_path, record_property):
     weights = Weights(MODELS[case][0], **MODELS[case][1])
@@ -248,6 +249,7 @@ def prompts(weights):
             yield talk, text, ours.tokenizer.encode_prompt(text, begins=ours.adds_prefix)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", READERS)
 def test_llama_cpp_makes_the_same_prompts_and_stops(case, tmp_path):
     weights = READERS[case]()
@@ -280,6 +282,7 @@ def ollama(tmp_path_factory):
         yield server
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", ["trained here", "smollm2", "digits, three ends", "tekken", "zephyr", "gemma"])
 def test_ollama_makes_the_same_prompts(case, ollama, tmp_path):
     weights = READERS[case]()
@@ -379,6 +382,7 @@ def test_a_failed_write_leaves_the_old_files(limit_bytes, tmp_path):
     assert {path: path.read_bytes() for path in tmp_path.iterdir()} == old
 
 
+@pytest.mark.trial
 def test_the_command(tmp_path, monkeypatch):
     weights = Weights()
     monkeypatch.setattr(export, "open_client", lambda _: nullcontext(SimpleNamespace(weights=lambda _: weights)))

@@ -30,7 +30,7 @@ from tests.huggingface.objects import object_of
 from tests.huggingface.test_gguf import FULL, LOCAL, PROMPT, YARN, Weights, changed, header, reading, split
 from tests.huggingface.tiny_models import TINY
 
-pytestmark = pytest.mark.filterwarnings("ignore")
+pytestmark = [pytest.mark.trial, pytest.mark.filterwarnings("ignore")]
 
 CASES = {
     "gpt2": ("gpt2", {"scale_attn_by_inverse_layer_idx": True}, ()),
@@ -171,7 +171,6 @@ def test_a_template_that_cannot_be_exported_only_costs_an_adapter_its_modelfile(
     assert "statement raw" in told["warnings"][-1]
 
 
-@pytest.mark.trial
 def test_ollama_applies_the_adapter(command, tmp_path):
     weights = changed(Weights(), chat_template="{% for m in messages %}{{ m.content }}.{% endfor %}")
     weights.arrays["head"]["weight"][128:] = 0  # Ollama reports no log probability for a token that is not text.

@@ -79,6 +79,7 @@ def imported(file):
     return model.definition, list(model.weights())
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", MODELS)
 def test_llama_cpp_gives_the_logits_of_an_export(name, exported, tmp_path, record_property):
     weights, file = exported(name)
@@ -89,6 +90,7 @@ def test_llama_cpp_gives_the_logits_of_an_export(name, exported, tmp_path, recor
     assert found <= 2e-2
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", MODELS)
 def test_an_export_is_imported_with_its_graph_and_weights(name, exported, monkeypatch):
     monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 3000)
@@ -106,6 +108,7 @@ def test_an_export_is_imported_with_its_graph_and_weights(name, exported, monkey
             np.testing.assert_allclose(objects[vnode][parameter], array, rtol=1e-3, atol=1e-6)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "name",
     [
@@ -150,6 +153,7 @@ def test_the_kernels_serve_a_quantized_file_as_llama_cpp_computes_it(name, expor
     assert found <= 2e-2
 
 
+@pytest.mark.trial
 def test_an_adapter_that_llama_cpp_would_ignore_is_refused(exported, tmp_path):
     tuned = Imported(exported("gemma4-e2b")[1], dcnr.LoRA(4, 1, ["per_layer"]))
     with pytest.raises(InvalidNetwork, match="an adapter for per_layer_model_proj"):
@@ -279,6 +283,7 @@ def test_what_cannot_be_imported_is_refused_by_name(message, exported, tmp_path)
         dcnr.pretrained(rewritten(exported(name)[1], tmp_path / "a.gguf", *changes))
 
 
+@pytest.mark.trial
 def test_a_table_whose_blocks_span_several_layers_is_refused(tmp_path):
     file = tiny("gemma4-e2b", hidden_size_per_layer_input=16).save(tmp_path, "q8_0")
     assert imported(file)  # The export keeps the table in F16.
@@ -305,6 +310,7 @@ def test_what_llama_cpp_would_compute_differently_is_not_exported(message, tmp_p
         tiny(name, **changes).save(tmp_path)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", ["qwen3.5-moe", "gemma4-e2b", "ministral3"])
 def test_any_value_of_any_key_gives_a_model_or_a_refusal(name, exported, monkeypatch):
     _, file = exported(name)
@@ -327,6 +333,7 @@ def test_any_value_of_any_key_gives_a_model_or_a_refusal(name, exported, monkeyp
     assert 0 < refused < count
 
 
+@pytest.mark.trial
 def test_the_table_of_all_layers_is_never_in_memory(exported, tmp_path, monkeypatch):
     monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 1 << 16)
     vocab = 50_000

@@ -68,6 +68,7 @@ def distance(file, reference):
     return float(np.abs(ours - theirs).max() / theirs.std())
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", ROUND_TRIPS)
 def test_a_tiny_model_survives_export_quantization_and_import(case, tmp_path, monkeypatch, record_property):
     monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 20_000)
@@ -109,6 +110,7 @@ def test_floating_point_matrices_keep_their_type(variant, llama, tmp_path):
     assert distance(tmp_path / "a.gguf", tmp_path / "a.gguf") < 0.1
 
 
+@pytest.mark.trial
 def test_keys_that_converters_leave_out_have_the_defaults_of_llama_cpp(tmp_path):
     file = exported(tmp_path, "qwen2", "f16", num_key_value_heads=4)
     optional = "vocab_size attention.head_count_kv attention.key_length attention.value_length rope.dimension_count rope.freq_base"
@@ -134,6 +136,7 @@ def test_gemma_3_27b_scales_its_scores_by_the_size_of_the_embedding(tmp_path):
     assert {layer.scale for layer in spec_of(exported(tmp_path, "gemma3_text", **config)).layers} == {16**-0.5}
 
 
+@pytest.mark.trial
 def test_ollamas_gemma_3_is_the_same_model_without_its_vision_tensors(gemma3, tmp_path):
     lacking = "attention.layer_norm_rms_epsilon rope.freq_base rope.freq_base_swa rope.scaling.type rope.scaling.factor"
     keys = {f"gemma3.{key}": None for key in lacking.split()} | {"tokenizer.chat_template": None}
@@ -184,6 +187,7 @@ def test_what_cannot_be_imported_is_refused_before_any_weights_are_given_out(mes
         dcnr.pretrained(rewritten(llama, tmp_path / "a.gguf", *REFUSED[message]))
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("model", ["llama", "gemma3"])
 def test_any_value_of_any_key_gives_a_model_or_a_refusal(model, request, monkeypatch):
     file, draw = request.getfixturevalue(model), np.random.default_rng(0)
@@ -216,6 +220,7 @@ def test_the_weights_take_little_more_memory_than_the_largest_tensor(llama, tmp_
         tracemalloc.stop()
 
 
+@pytest.mark.trial
 def test_an_upload_reads_the_largest_tensors_in_ranges(llama, tmp_path, monkeypatch):
     monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 1 << 16)
     large = (np.random.default_rng(0).integers(64, size=(100_000, 68), dtype=np.uint8), "Q8_0")

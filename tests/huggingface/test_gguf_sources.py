@@ -102,6 +102,7 @@ def test_the_default_is_the_nearest_variant_that_can_be_imported():
     assert choose(REPO, ["m-UD-Q4_K_M.gguf", "Q4_K_M/m-Q4_K_M.gguf"]) == ["Q4_K_M/m-Q4_K_M.gguf"]
 
 
+@pytest.mark.trial
 def test_the_variant_that_is_taken_is_named(hub, file, tmp_path):
     files = {"Tiny-UD-Q4_K_XL.gguf": file.read_bytes(), "Tiny-Q8_0.gguf": b"other", "mtp-Tiny-Q4_K_M.gguf": b"draft"}
     hub.models[REPO] = files

@@ -63,6 +63,7 @@ def tokens_after_bos(file):
     return len(load_tokenizer(dcnr.pretrained(file).tokenizer).encode_prompt("<bos>b", begins=False)) - 1
 
 
+@pytest.mark.trial
 def test_only_gemma_gets_no_space_after_special_tokens_by_default(llama, tmp_path):
     gemma3 = exported(tmp_path, "gemma3_text", num_hidden_layers=6, sliding_window=5)
     assert tokens_after_bos(with_tokens(gemma3, tmp_path, GEMMA)) == 1
@@ -76,6 +77,7 @@ def test_a_qwen_without_a_pre_tokenizer_has_its_own(tmp_path):
     assert dcnr.pretrained(default).tokenizer == dcnr.pretrained(named).tokenizer
 
 
+@pytest.mark.trial
 def test_a_migrated_gemma_3_1b_is_the_same_model_as_before(tmp_path):
     file = exported(tmp_path, "gemma3_text", num_hidden_layers=26, sliding_window=5)
     cap = {"gemma3.final_logit_softcapping": 30.0}
@@ -206,6 +208,7 @@ def test_a_file_without_a_jinja_template_is_refused(found, tmp_path):
         given_template(str(tmp_path / "file"), NO_NETWORK)
 
 
+@pytest.mark.trial
 def test_a_template_comes_from_another_model_without_its_weights(llama, tmp_path, monkeypatch):
     donor = rewritten(llama, tmp_path / "donor.gguf", {"tokenizer.chat_template": CHATML})
     (folder := tmp_path / "folder").mkdir()
@@ -221,6 +224,7 @@ def test_a_template_comes_from_another_model_without_its_weights(llama, tmp_path
     assert (conversation(model)[0], model.remarks) == ("<bos>Grüße\nS", ())
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("stored", [None, "{{ raise_exception('System role not supported') }}"])
 def test_a_gguf_model_gives_the_template_of_its_import(stored, tmp_path):
     donor = with_tokens(tiny("gemma3").save(tmp_path), tmp_path, GEMMA, metadata={"tokenizer.chat_template": stored})

@@ -117,6 +117,7 @@ def check(metadata, folder, *, export):
         assert tokens == their_tokens(exported(parts, VOCAB), folder, WITH_TOKENS)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "names", dict.fromkeys(row.names for row in PRE_TOKENIZERS), ids=lambda names: names.split()[0]
 )
@@ -125,6 +126,7 @@ def test_byte_level_tokens_equal_llama_cpps(names, tmp_path):
         check(byte_level() | keys(pre=name), tmp_path, export=number == 0)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("gemma", [False, True])
 def test_sentencepiece_tokens_equal_llama_cpps(gemma, tmp_path):
     check(sentencepiece(gemma), tmp_path, export=True)
@@ -142,6 +144,7 @@ def gemma4():
     return vocabulary(words, model="gemma4", merges=merges, bos_token_id=1, eos_token_id=6, add_bos_token=False)
 
 
+@pytest.mark.trial
 def test_gemma_4s_tokens_equal_llama_cpps_and_its_html_tag_ends_nothing(tmp_path):
     check(metadata := gemma4(), tmp_path, export=True)
     parts, words = read_text(metadata, VOCAB), metadata["tokenizer.ggml.tokens"]
@@ -152,6 +155,7 @@ def test_gemma_4s_tokens_equal_llama_cpps_and_its_html_tag_ends_nothing(tmp_path
     assert written["tokenizer.ggml.token_type"][words.index("<|tool_call>")] == TokenType.USER_DEFINED
 
 
+@pytest.mark.trial
 def test_gemma_4_without_a_bos_in_its_tokenizer_needs_one_in_its_chats():
     parts = read_text(gemma4(), VOCAB)
     bare = json.dumps(json.loads(parts.tokenizer) | {"post_processor": None}).encode()
@@ -237,6 +241,7 @@ def test_more_end_tokens_than_keys_are_exported_by_their_names():
     assert exported(parts, VOCAB).items() >= keys(eos_token_id=2, eot_token_id=0).items()
 
 
+@pytest.mark.trial
 def test_ollamas_llama_3_needs_no_pre_tokenizer():
     words = list(byte_level()["tokenizer.ggml.tokens"])
     words += [*(f"<{number}>" for number in range(VOCAB, 128_009)), "<|eot_id|>"]
@@ -304,6 +309,7 @@ def test_the_limits(limit, named, monkeypatch):
             read_text(metadata, VOCAB)
 
 
+@pytest.mark.trial
 def test_damaged_metadata_is_refused_or_gives_a_working_tokenizer():
     odd = (
         None,

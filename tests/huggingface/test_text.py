@@ -103,6 +103,7 @@ class Reference:
         return len(prompt), len(whole) - len(prompt), text.removeprefix(before), "stop" if stopped else "length"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "name", [pytest.param(n, marks=pytest.mark.trial(long=True) if n in ALIKE else ()) for n in CASES]
 )
@@ -163,6 +164,7 @@ def test_control_tokens_in_a_message_stay_text(name, transformers, network, tmp_
     assert theirs.decode(found) == theirs.decode(plain).replace("Hi", typed)
 
 
+@pytest.mark.trial
 def test_generate_and_training_text_begin_with_the_bos_token(transformers, network, tmp_path):
     case = replace(CASES["gemma"], ends=("<end_of_turn>", "<eos>"))
     theirs = Reference(transformers, write(transformers, case, tmp_path / "random", random=True))
@@ -191,6 +193,7 @@ def test_generate_and_training_text_begin_with_the_bos_token(transformers, netwo
     ]
 
 
+@pytest.mark.trial
 def test_generate_follows_the_published_sampling_defaults_and_the_import_names_the_others(
     transformers, network, tmp_path
 ):
@@ -226,6 +229,7 @@ def test_documents_are_separated_by_the_eos_token_of_the_release(transformers, t
         )
 
 
+@pytest.mark.trial
 def test_the_tokenizer_file_of_the_folder_and_text_that_begins_with_a_space_fit_the_release(
     transformers, network, tmp_path
 ):
@@ -238,6 +242,7 @@ def test_the_tokenizer_file_of_the_folder_and_text_that_begins_with_a_space_fit_
         assert "".join(network.net.generate(run.id, "The", temperature=0)) == " Yesü ships"
 
 
+@pytest.mark.trial
 def test_releases_with_equal_weights_are_served_as_themselves(transformers, network, tmp_path):
     old = read_pretrained(write(transformers, CASES["smollm2"], tmp_path / "model"))
     separator = load_tokenizer(old.tokenizer).separator
@@ -258,6 +263,7 @@ def test_releases_with_equal_weights_are_served_as_themselves(transformers, netw
     assert network.complete(CHAT, "twin-old", messages=TALK) == before
 
 
+@pytest.mark.trial
 def test_reasoning_effort_sets_the_switch_of_the_template_or_is_refused(transformers, network, tmp_path):
     theirs = Reference(transformers, write(transformers, CASES["qwen3"], tmp_path / "model"))
     read = read_pretrained(tmp_path / "model")
@@ -273,6 +279,7 @@ def test_reasoning_effort_sets_the_switch_of_the_template_or_is_refused(transfor
             assert json.load(response)["error"]["param"] == "reasoning_effort"
 
 
+@pytest.mark.trial
 def test_a_release_of_an_earlier_version_works_and_says_when_to_import_it_again(transformers, network, tmp_path):
     for name, doubts in (("llama3-without-bos", "bos_token, eos_token, <|start_header_id|>"), ("smollm2", "")):
         folder = write(transformers, CASES[name], tmp_path / name)

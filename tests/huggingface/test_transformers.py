@@ -127,6 +127,7 @@ def write(folder, read, objects, **options):
     write_pretrained(folder, read.definition, arrays.__getitem__, generation=read.generation, **options)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", CASES)
 def test_there_and_back(case, make, transformers, tmp_path):
     model_type, config = CASES[case]

@@ -72,6 +72,7 @@ def test_an_adapter_computes_what_its_merged_weights_do(number):
     assert np.abs(logits[:9] - expected).max() > 0.1
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("target", RUNNABLE)
 def test_bits_do_not_depend_on_the_batch_the_threads_or_the_cpu(target):
     assert hashlib.sha256(np.stack([alone(number) for number in LORAS])).hexdigest()[:12] == DIGEST

@@ -152,6 +152,7 @@ def whole(model):
     return [replace(response, stages=None, serving=model.id) for response in model.responses()]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "name",
     # With recurrent state and experts; with shared KV and per-layer embeddings.
@@ -184,6 +185,7 @@ def test_an_audit_has_the_bits_of_real_stages(name, tmp_path):
         assert decoder.step(rows, range(37), clean)[0].tobytes() == expected
 
 
+@pytest.mark.trial
 def test_an_audit_names_the_wrong_stage(model):
     assert model.accused(*(model.responses([PLAIN], liar=liar)[0] for liar in range(3))) == list(HOSTS)
 
@@ -196,6 +198,7 @@ def test_another_layout_is_refused(model):
             model.auditor.accept(replace(response, stages=stages))
 
 
+@pytest.mark.trial
 def test_tokens_outside_the_vocabulary_or_the_grammar_are_contradicted(model, whole):
     lies = [replace(one, tokens=(token, *one.tokens[1:])) for one in whole[1:] for token in (-999, 120, 280, 10**30)]
     # The auditor samples "b". After the liar's "a", the only token that the grammar allows is a stop token.

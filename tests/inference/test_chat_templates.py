@@ -59,6 +59,7 @@ async def test_nothing_is_imported_from_the_current_folder(tmp_path, monkeypatch
         assert await templates.render("{{ messages | length }}", CHAT) == "2"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("template", "message"),
     [

@@ -85,6 +85,7 @@ def text_of(tokens):
     return b"".join(TOKENS[token] for token in tokens[:-1]).decode()
 
 
+@pytest.mark.trial
 def test_every_finished_answer_to_200_schemas_validates():
     schemas = varied(200)
     settings = [{}, {"top_k": 20, "top_p": 0.9}, {"temperature": 2.0, "min_p": 0.01}, {"frequency_penalty": 0.1}]
@@ -154,6 +155,7 @@ def test_the_installed_llguidance_is_the_one_that_clients_ask_for():
     assert constraints_feature() == CONSTRAINTS
 
 
+@pytest.mark.trial
 def test_an_answer_is_the_same_when_it_is_continued_or_preempted():
     asks = [asking(LIST, seed) for seed in range(6)]
     expected = run(asks)[0]

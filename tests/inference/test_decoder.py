@@ -143,6 +143,7 @@ def test_logits_are_those_of_training(name):
     assert np.array_equal(_in_busy_batches(small, text), logits)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("name", "precision"),
     [
@@ -240,6 +241,7 @@ def test_packed_weights_are_read_from_their_file_unless_it_is_damaged(tmp_path, 
     assert list(tmp_path.iterdir()) == [path]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("value", [np.nan, np.inf])
 def test_every_weight_that_is_not_finite_is_an_error(value):
     network, weights, _, _ = _model("gpt")

@@ -114,6 +114,7 @@ def test_an_answer_without_tokens_is_complete_at_once():
     assert not engine().add_request(1, replace(ASK, max_tokens=0))
 
 
+@pytest.mark.trial
 def test_when_the_pages_run_out_sequences_are_preempted_and_give_the_same_outputs(monkeypatch):
     asks = [
         replace(ASK, prompt=tuple(TEXT[start : start + 50]), max_tokens=140, prompt_logprobs=start % 2 == 1)

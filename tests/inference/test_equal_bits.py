@@ -118,9 +118,12 @@ def pytest_generate_tests(metafunc):
         "name": models(DIGESTS),
         "newer": models(TINY),
         "emulated": emulated,
+        "target": [pytest.param(name, marks=() if name == "native" else pytest.mark.trial) for name in RUNNABLE],
+        "precision": KNOWN_ANSWERS,
+        "most_rows": [pytest.param(128, marks=pytest.mark.trial)],
         "family": sorted(WITH_BACKWARD - {BASE_KERNELS}),
     }
-    for name, values in (cases | {"target": RUNNABLE, "precision": KNOWN_ANSWERS}).items():
+    for name, values in cases.items():
         if name in metafunc.fixturenames:
             metafunc.parametrize(name, values)
 
@@ -175,9 +178,9 @@ def test_aarch64_has_the_same_bits(emulated):
     assert printed.decode().split() == ["aarch64", *(DIGESTS[name] for name in emulated)]
 
 
-def test_every_number_of_rows_gives_the_digest():
+def test_every_number_of_rows_gives_the_digest(most_rows):
     network = network_of("template llama")
-    assert {digest(network, rows=rows) for rows in range(1, 129)} == {DIGESTS["template llama"]}
+    assert {digest(network, rows=rows) for rows in range(1, most_rows + 1)} == {DIGESTS["template llama"]}
 
 
 def test_the_known_answers_hold_with_all_code(precision, target):

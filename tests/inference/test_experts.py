@@ -121,6 +121,7 @@ def test_logits_that_are_not_numbers_still_give_valid_rows():
 DEFINITION, OBJECTS = quantized(one_mixture(96).definition(), ["Q4_K", "Q4_K", "Q4_K", "Q6_K", "Q4_K", "Q8_0"])
 
 
+@pytest.mark.trial
 def test_gguf_experts_give_the_same_bits_for_any_batch_and_threads():
     network, text = analyse(DEFINITION), [position**2 % VOCABULARY for position in range(LENGTH)]
 
@@ -136,6 +137,7 @@ def test_gguf_experts_give_the_same_bits_for_any_batch_and_threads():
         assert np.array_equal(logits("gguf", chunk, threads), found)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("base", ["int8", "gguf"])
 def test_gradients_pass_through_the_frozen_experts_and_the_routing_weights(base):
     graph = model(FAMILY.test_layers) if base == "int8" else SimpleNamespace(definition=lambda: DEFINITION)

@@ -15,7 +15,7 @@ from dcnr.inference.constraints.grammar import grammar_of
 from dcnr.inference.constraints.schemas import prepared
 from tests.portable import UNDER_WINE
 
-pytestmark = pytest.mark.portable
+pytestmark = [pytest.mark.trial, pytest.mark.portable]
 
 LIST = {"type": "array", "items": {"type": "string", "minLength": 9, "maxLength": 12}, "minItems": 8, "maxItems": 8}
 

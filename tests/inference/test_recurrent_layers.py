@@ -12,6 +12,9 @@ from dcnr.model.builder import Graph
 from tests.inference.texts import module_of, text_of, weights_of
 from tests.kernels.running import NATIVE
 
+pytestmark = pytest.mark.trial
+
+
 LENGTH = 70
 
 

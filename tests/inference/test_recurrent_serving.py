@@ -22,6 +22,9 @@ from dcnr.workers.serving.stage_messages import pack_batch, unpack_batch
 from tests.huggingface.tiny_models import spec_of
 from tests.inference.texts import text_of, weights_of
 
+pytestmark = pytest.mark.trial
+
+
 WRITTEN = analyse(build(spec_of("qwen3.5"), "qwen", 64).definition())
 NETWORK = rewritten(WRITTEN, SERVING)
 NEEDS, LAYOUT = memory(NETWORK, "int8", LIMITS), layout_of(NETWORK, "int8")

@@ -49,6 +49,7 @@ def test_without_temperature_the_most_probable_token_is_taken():
     assert set(_drawn(3, temperature=0.0)) == set(_drawn(3, top_k=1)) == {int(LOGITS.argmax())}
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("settings", [{}, {"top_k": 999}, {"top_p": 0.9999}, {"min_p": 1e-9}])
 def test_tokens_have_their_probability(settings):
     found = Counter(_drawn(4000, temperature=0.5, **settings))
@@ -58,12 +59,14 @@ def test_tokens_have_their_probability(settings):
         assert abs(found[token] / 4000 - share) < 5 * math.sqrt(share / 4000)
 
 
+@pytest.mark.trial
 def test_top_k_keeps_the_most_probable():
     order, _ = _ordered()
     assert set(_drawn(2000, temperature=5.0, top_k=5)) == set(order[:5])
     assert set(_drawn(2000, temperature=5.0, top_k=200)) <= set(order[:200])
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("share", [0.05, 0.3, 0.9])
 def test_top_p_keeps_the_smallest_set(share):
     order, sums = _ordered()
@@ -73,6 +76,7 @@ def test_top_p_keeps_the_smallest_set(share):
     assert len(found) > kept / 3
 
 
+@pytest.mark.trial
 def test_top_p_is_a_share_of_the_top_k():
     order, sums = _ordered()
     kept = next(index for index, total in enumerate(sums) if total >= 0.5 * sums[99]) + 1
@@ -111,6 +115,7 @@ def test_equal_logits_are_ranked_by_token_id():
     assert set(_drawn(200, logits, 5000, top_k=4)) == {70, 4000, 4999, 0}
 
 
+@pytest.mark.trial
 def test_every_token_of_a_flat_distribution_is_drawn_alike():
     counts = np.bincount(_drawn(6000, torch.zeros(150), 150))
     assert len(counts) == 150

@@ -2,6 +2,7 @@
 
 import hashlib
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -107,6 +108,7 @@ QUESTIONS = st.lists(
 """Begins with these tokens, which are repeated up to this length; tokens of the answer; scored; steps until the next one; cancelled then."""
 
 
+@pytest.mark.trial
 @settings(max_examples=150)
 @given(QUESTIONS, st.integers(13, 30))
 def test_every_answer_is_that_of_the_model_alone(questions, blocks):
@@ -272,6 +274,7 @@ def test_a_tenant_that_fills_the_kv_cache_makes_room_for_another_and_is_preempte
         assert other in model.scheduler.running
 
 
+@pytest.mark.trial
 @settings(max_examples=100)
 @given(QUESTIONS, st.integers(13, 30), st.sampled_from([0, 6]), st.randoms(use_true_random=False))
 def test_preemption_for_other_tenants_changes_no_token(questions, blocks, snapshots, random):

@@ -16,7 +16,7 @@ from tests.huggingface.tiny_models import TINY, VOCAB, saved
 from tests.inference.test_equal_bits import IN_CI
 from tests.qlora.microbatches import dequantized
 
-pytestmark = pytest.mark.filterwarnings("ignore")
+pytestmark = [pytest.mark.trial, pytest.mark.filterwarnings("ignore")]
 
 TOKENS = np.random.default_rng(0).integers(3, VOCAB, (1, 300))
 

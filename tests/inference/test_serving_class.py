@@ -20,6 +20,7 @@ pytestmark = pytest.mark.portable
 LLAMA = network_of("llama")
 
 
+@pytest.mark.trial
 def test_each_precision_has_one_class_for_all_threads():
     found = [
         {serving_class(LLAMA, precision, find_backend(precision, threads)) for threads in (1, 3)}
@@ -67,6 +68,7 @@ def test_torch_has_a_class_for_each_cpu():
     assert len(found - {KNOWN_ANSWERS["int8"]}) == 4
 
 
+@pytest.mark.trial
 def test_cached_machine_code_gives_the_known_answer_and_a_damaged_file_is_replaced(monkeypatch, tmp_path):
     optimized, optimize = [], target._optimize
     monkeypatch.setattr(target, "_cache_folder", tmp_path / "kernels")

@@ -78,6 +78,7 @@ def test_a_stage_counts_each_cache_that_its_layers_use_once():
     assert LAYOUT.cache(BLOCK_ENDS[1], BLOCK_ENDS[5]).position == SLIDING_BYTES + FULL_BYTES
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("blocks", [(0, 1, 2, 3, 4), (1, 3), (2,)])
 def test_served_stages_compute_the_bits_of_the_whole(blocks):
     (expected,) = Decoder(NETWORK, WEIGHTS).step(ROWS)
@@ -92,6 +93,7 @@ def test_served_stages_compute_the_bits_of_the_whole(blocks):
         assert np.array_equal(outputs[0], expected[end - 1 : end])
 
 
+@pytest.mark.trial
 def test_trained_stages_compute_the_bits_of_the_whole_and_pass_each_shared_tensor_once():
     network, batch = network_of(graph_of()), examples((LENGTH, 9), LENGTH, VOCAB)
     weights = random_weights(network)

@@ -92,6 +92,7 @@ def culprit(family, receipt):
     return HOSTS.index(host) if host else None
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("family", ["gpt", "qwen3.5"])
 def test_chains_do_not_depend_on_batches_chunks_drafts_or_cached_prefixes(family):
     cached = rejected = 0

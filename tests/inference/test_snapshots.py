@@ -144,6 +144,7 @@ def test_prompt_logprobs_neither_use_nor_displace_snapshots():
     assert (model.scheduler.snapshots.slots, model.computed - 399) == before
 
 
+@pytest.mark.trial
 def test_every_output_is_that_without_any_caching_whatever_is_evicted_preempted_or_aborted():
     cached = preempted = 0
     for seed in range(150):

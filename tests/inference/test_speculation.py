@@ -26,6 +26,9 @@ from tests.inference import test_constraints as constraints
 from tests.inference.test_scheduler import STOP, Model, alone, following
 from tests.inference.texts import weights_of
 
+pytestmark = pytest.mark.trial
+
+
 SLOTS, KV_TOKENS, TOKENS = 8, 5 * 64, 60
 SAMPLINGS = (
     Sampling(temperature=0.0),

@@ -37,6 +37,7 @@ def expected(q, k, v, scale, window):
     return np.einsum("hqk,khd->qhd", weights / weights.sum(-1, keepdims=True), v)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("dtype", "error"), [(np.int16, 2e-3), (np.float32, 2e-5)])
 @SEEDED
 @given(

@@ -42,6 +42,7 @@ def input_gradient(dy, matrix, target=NATIVE, threads=2):
     return run(matrix.MATMUL_BACKWARD, target, threads, **arrays, dx=poisoned(len(dy), matrix.width))["dx"]
 
 
+@pytest.mark.trial
 @SEEDED
 @given(SEEDS, TOKENS, WIDTHS | st.integers(250, 600), WIDTHS, MAGNITUDES, st.sampled_from([1e-6, 1.0, 1e6]))
 def test_the_input_gradient_of_a_linear_layer(seed, rows, outputs, width, size, weight_size):
@@ -116,6 +117,7 @@ def attention_inputs(seed, lengths, group, kv_heads, size):
     return 3 * q, k, v, dy, np.array([(length, position) for length in lengths for position in range(length)])
 
 
+@pytest.mark.trial
 @SEEDED
 @given(
     SEEDS,

@@ -77,6 +77,7 @@ def test_a_packed_matrix_is_hardly_larger_than_the_stored_one(name):
     assert GGUF_FORMAT.matrix_bytes(2048, 2048, name) < 1.04 * 2048 * TENSOR_TYPES[name].row_bytes(2048)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", TENSOR_TYPES)
 @settings(SEEDED, max_examples=12)
 @given(

@@ -15,7 +15,7 @@ from dcnr.huggingface import adapters
 from dcnr.llm import finetuning
 from tests.chats import talk
 
-pytestmark = pytest.mark.portable
+pytestmark = [pytest.mark.trial, pytest.mark.portable]
 
 EXAMPLES = [{"prompt": f"day {number}?", "completion": "Friday"} for number in range(24)]
 TRAINING = {"steps": 20, "batch_size": 4, "optimizer": dcnr.AdamW(lr=0.03)}

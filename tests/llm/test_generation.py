@@ -38,6 +38,7 @@ def batches(monkeypatch):
     return sizes
 
 
+@pytest.mark.trial
 def test_many_prompts_share_batches_and_get_the_outputs_of_single_ones(llm, batches):
     prompts = [f"{number} boats" for number in range(40)]
     together = llm.generate(prompts, SEEDED)

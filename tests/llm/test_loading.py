@@ -63,6 +63,7 @@ def sampled(model):
         return llm.generate("a", SEEDED)
 
 
+@pytest.mark.trial
 def test_generating_and_training_need_no_torch_no_grpc_no_network_and_no_home(folder, tmp_path):
     environment = {**os.environ, "HOME": str(tmp_path / "home"), "XDG_STATE_HOME": str(tmp_path / "state")}
     command = [sys.executable, "-W", "error", "-c", PROGRAM, folder, ROOT / "examples" / "club.csv"]
@@ -74,6 +75,7 @@ def test_generating_and_training_need_no_torch_no_grpc_no_network_and_no_home(fo
     assert os.listdir(tmp_path) == ["adapter"]
 
 
+@pytest.mark.trial
 def test_it_takes_the_names_of_the_hub_and_of_ollama(folder, gguf, tmp_path, monkeypatch):
     digest, ollama = hashlib.sha256(gguf.read_bytes()).hexdigest(), tmp_path / "ollama"
     manifest = ollama / "manifests/registry.ollama.ai/library/tiny/1b"
@@ -94,6 +96,7 @@ def test_it_takes_the_names_of_the_hub_and_of_ollama(folder, gguf, tmp_path, mon
         assert sampled("club/tiny-GGUF:Q4_K_M") == sampled("tiny:1b") == sampled(gguf)
 
 
+@pytest.mark.trial
 def test_the_cache_is_reused_repaired_and_replaced(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     model, other = small_gpt2.write(tmp_path / "model"), small_gpt2.write(tmp_path / "other", seed=1)
@@ -147,6 +150,7 @@ def test_it_works_without_a_cache(folder, llm, tmp_path, monkeypatch, caplog):
     assert "stay in memory" in caplog.text
 
 
+@pytest.mark.trial
 def test_a_forgotten_model_finishes_its_stream_and_then_ends_its_sandbox(folder):
     children, threads = set(psutil.Process().children()), set(threading.enumerate())
     stream = dcnr.LLM(folder).chat(talk("a"), SEEDED, stream=True)

@@ -185,6 +185,7 @@ def test_peers_spread_over_the_relays() -> None:
 HOSTS = st.ip_addresses().map(lambda ip: f"[{ip}]:{ip.packed[-1]}" if ip.version == 6 else f"{ip}:{ip.packed[-1]}")
 
 
+@pytest.mark.trial
 @given(HOSTS, st.text("0123456789abcdef", min_size=1, max_size=40))
 def test_composed_addresses_can_be_taken_apart(host: str, peer: str) -> None:
     assert parse_relayed(relayed_address(host, PeerId(peer))) == (host, peer)
@@ -192,6 +193,7 @@ def test_composed_addresses_can_be_taken_apart(host: str, peer: str) -> None:
     assert parse_relayed(host) is parse_near(host) is None
 
 
+@pytest.mark.trial
 @given(st.text(alphabet="relayn/:.[]1 ", max_size=30))
 def test_any_text_is_an_address_of_one_kind(text: str) -> None:
     assert parse_relayed(text) is None or parse_near(text) is None

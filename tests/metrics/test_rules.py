@@ -1,5 +1,6 @@
 """The files for Prometheus in examples/monitoring."""
 
+import pytest
 import yaml
 
 from tests.metrics.scraping import EXAMPLES, promtool
@@ -10,6 +11,7 @@ def test_promtool_accepts_the_configuration_and_the_rules():
     promtool("check", "rules", "--lint-fatal", EXAMPLES / "alerts.yml")
 
 
+@pytest.mark.trial
 def test_each_alert_fires_when_it_should_and_not_otherwise():
     promtool("test", "rules", EXAMPLES / "alerts_test.yml")
     [group] = yaml.safe_load((EXAMPLES / "alerts.yml").read_text())["groups"]

@@ -356,6 +356,7 @@ def test_canonical_form_round_trips():
     assert analyse(from_canonical_json(data)).id == analysed.id == network_id(analysed.definition)
 
 
+@pytest.mark.trial
 def test_ten_thousand_nodes():
     """A chain with a group every seven nodes; the file lists it backwards."""
     count = 10_000

@@ -287,6 +287,7 @@ def views() -> Graph:
     return g
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "make",
     [

@@ -87,6 +87,7 @@ def test_a_file_over_the_limit_is_not_read_to_its_end(tmp_path: Path) -> None:
     assert peak_bytes(load) < 3 * LIMITS.definition_bytes
 
 
+@pytest.mark.trial
 def test_a_file_of_values_alone_is_read_to_the_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     def load() -> None:
         (found,) = refused("a: [" + "x," * 50_000 + "]")
@@ -103,6 +104,7 @@ def chain(count: int, edges: str) -> str:
     return text + "".join(f"- {{id: n{i}, type: relu}}\n" for i in range(count)) + "edges:\n" + edges
 
 
+@pytest.mark.trial
 def test_as_many_nodes_as_allowed_and_not_one_more(monkeypatch: pytest.MonkeyPatch) -> None:
     # 100 MB for all of them. The next test reads as many.
     assert LIMITS.network_nodes == 10_000
@@ -114,6 +116,7 @@ def test_as_many_nodes_as_allowed_and_not_one_more(monkeypatch: pytest.MonkeyPat
     )
 
 
+@pytest.mark.trial
 def test_a_long_cycle_is_named_shortly() -> None:
     count = LIMITS.network_nodes
     found = refused(chain(count, "".join(f"- {{from: n{i}, to: n{(i + 1) % count}}}\n" for i in range(count))))
@@ -123,6 +126,7 @@ def test_a_long_cycle_is_named_shortly() -> None:
     assert len(cycle) < 1000
 
 
+@pytest.mark.trial
 def test_the_first_of_many_problems_are_reported_and_that_there_are_more() -> None:
     found = refused("name: x\nnodes:\n" + "".join(f"- {{id: n{i}, type: lineer}}\n" for i in range(2000)))
     assert len(found) == LIMITS.network_problems + 1
@@ -293,6 +297,7 @@ def test_random_bytes(data: bytes) -> None:
     accepted_or_refused(data)
 
 
+@pytest.mark.trial
 @settings(max_examples=75)
 @given(st.one_of(mutated(FILE), mutated(EXAMPLE)))
 def test_mutated_files(text: str) -> None:

@@ -75,6 +75,7 @@ def run(script: str, path: Path | None) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.trial
 def test_a_type_of_an_installed_package_trains(installed: Path) -> None:
     found = run(USE, installed)
     assert found.returncode == 0, found.stderr
@@ -136,6 +137,7 @@ def test_the_document_holds_the_files_of_the_example(name: str) -> None:
     assert (EXAMPLE / name).read_text() in bodies
 
 
+@pytest.mark.trial
 def test_the_package_of_the_document_does_what_the_document_says(prelu: Path) -> None:
     file = str(EXAMPLE / "prelu.yaml")
     checked = run(f"import sys; sys.argv[1:] = [{file!r}]\n{(EXAMPLE / 'check.py').read_text()}\n{TRAINED}", prelu)

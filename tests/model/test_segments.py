@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import given, reject, settings
 
 from dcnr.errors import InvalidNetwork
@@ -58,6 +59,7 @@ def placed(draw: st.DrawFn) -> tuple[Network, dict[str, str]]:
     return analysed, placement
 
 
+@pytest.mark.trial
 @settings(max_examples=200, deadline=None)
 @given(placed())
 def test_segments_of_random_placements(case: tuple[Network, dict[str, str]]) -> None:
@@ -92,6 +94,7 @@ def test_segments_of_random_placements(case: tuple[Network, dict[str, str]]) -> 
     assert sorted(i for s in segments for i in s.costs) == list(range(len(analysed.definition.costs)))
 
 
+@pytest.mark.trial
 @settings(max_examples=100, deadline=None)
 @given(placed())
 def test_gradient_edges_by_their_definition(case: tuple[Network, dict[str, str]]) -> None:

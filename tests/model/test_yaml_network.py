@@ -51,6 +51,7 @@ def problems(text: str) -> tuple[str, ...]:
     return caught.value.problems
 
 
+@pytest.mark.trial
 def test_a_file_is_analysed_as_its_definition_is():
     """Which is what everybody else has."""
     for file in sorted((Path(__file__).parents[2] / "examples").glob("*.yaml")):

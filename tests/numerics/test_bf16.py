@@ -54,6 +54,7 @@ def test_gradients_add_up_and_weights_are_updated_in_float32(param_precision: st
             torch.testing.assert_close(weights[name].double(), expected, rtol=1.001 * rounding, atol=1e-9)
 
 
+@pytest.mark.trial
 def test_it_learns_nearly_as_float32_does() -> None:
     """Eight rows, learned by heart."""
     rows = token_rows(8, vocab=40)

@@ -127,6 +127,7 @@ def check(folder: Path, content: bytes, *options: str) -> tuple[int, str]:
     return found.exit_code, found.output
 
 
+@pytest.mark.trial
 def test_a_wrong_result_is_proven(tmp_path: Path) -> None:
     code, said = check(tmp_path, against_the_liar())
     assert (code, "PROVEN WRONG" in said) == (0, True), said
@@ -136,6 +137,7 @@ def test_a_wrong_result_is_proven(tmp_path: Path) -> None:
     assert (found["result"], found["pnode"], found["step"]) == ("wrong", peer_of(ACCUSED.key), 1)
 
 
+@pytest.mark.trial
 def test_a_later_step_begins_with_the_states_that_the_receipt_before_it_names(tmp_path: Path) -> None:
     first, objects = honest()
     rerun = Rerun(evidence(first, first.result), objects)
@@ -236,6 +238,7 @@ def test_the_state_of_a_frozen_vnode_is_signed_as_it_is_stored(tmp_path: Path) -
     assert (computed.states.keys(), computed.constant) == ({"second"}, {first: hashlib.sha256(stored).hexdigest()})
 
 
+@pytest.mark.trial
 def test_a_step_with_nan_has_one_right_result(tmp_path: Path) -> None:
     """Otherwise honest PNodes would be accused when a session diverges."""
     first, objects = honest()
@@ -270,6 +273,7 @@ def test_one_later_signature_is_enough() -> None:
         open_sealed(seal(replace(found, receipt=unsigned), ORCHESTRATOR), verify)
 
 
+@pytest.mark.trial
 def test_another_placement_is_no_proof(tmp_path: Path) -> None:
     claim, objects = honest()
     found = evidence(claim, liar().result)
@@ -278,6 +282,7 @@ def test_another_placement_is_no_proof(tmp_path: Path) -> None:
     assert (code, "PROVEN" in said, "recomputing failed" in said) == (1, False, True), said
 
 
+@pytest.mark.trial
 def test_every_changed_bit_is_noticed() -> None:
     content = against_the_liar()
     from_file(content, verify)

@@ -17,6 +17,9 @@ from dcnr.training.rows import microbatch_rows
 from tests.numerics.gradients import Gradients, first_step
 from tests.numerics.networks import Columns, cuts, gpt, token_rows, with_config
 
+pytestmark = pytest.mark.trial
+
+
 DIM, HEADS, VOCAB, CONTEXT, LAYERS, BATCH = 32, 4, 40, 12, 2, 8
 
 

@@ -28,6 +28,7 @@ EVERYWHERE = [(type, node) for type in METRICS for node in ("tok", "attention0",
 ]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("clip_scope", ["network", "vnode"])
 def test_every_metric_is_the_same_wherever_vnodes_are_and_changes_no_bit(clip_scope: str) -> None:
     definition, rows = gpt(dropout=0.1), token_rows(ignored=0.2)

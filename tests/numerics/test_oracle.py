@@ -20,6 +20,7 @@ from tests.numerics.networks import gpt, mlp, mlp_rows, token_rows
 RECIPE = Recipe(steps=10, batch_size=8, microbatches=2, optimizer=AdamW(lr=1e-2))
 
 
+@pytest.mark.trial
 def test_it_learns() -> None:
     rows = token_rows(8, vocab=4)
     losses = [result.loss for result in Trainer(gpt(vocab=4), replace(RECIPE, steps=30), rows).run(30)]

@@ -15,6 +15,9 @@ from dcnr.oracle import Trainer
 from dcnr.training.recipe import SGD, WSD, Adam, AdamW, Cosine, Linear, Muon, Optimizer, Recipe
 from tests.numerics.networks import Columns, cuts, gpt, mlp, mlp_rows, token_rows, with_config
 
+pytestmark = pytest.mark.trial
+
+
 OPTIMIZERS = {
     "adamw": AdamW(lr=1e-2, weight_decay=0.1),
     "adam": Adam(lr=1e-2),

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,9 @@ from dcnr.model.types import CATALOGUE
 from dcnr.oracle import Trainer
 from dcnr.training.recipe import Optimizer, Recipe
 from tests.numerics.networks import with_config
+
+pytestmark = pytest.mark.trial
+
 
 LENGTH, DIM, VOCAB = 4, 8, 11
 UNARY = ("relu", "gelu", "silu", "tanh", "sigmoid", "softmax", "dropout", "layernorm", "rmsnorm")

@@ -84,6 +84,7 @@ def test_a_base_outlives_its_adapters_and_is_where_rollbacks_end() -> None:
     assert left == {weights_key(one.sha256) for one in base.weights.values()}
 
 
+@pytest.mark.trial
 def test_of_two_orchestrators_one_adds_an_adapter_or_the_other_deletes_its_base() -> None:
     outcomes = set()
     for delay_ms in range(0, 400, 20):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from dcnr.devtools.sim.process import StartArguments
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
@@ -83,6 +85,7 @@ def test_a_model_that_the_charter_does_not_name_is_refused_before_anything_runs(
     assert "dcnr charter propose" in refusal.reason
 
 
+@pytest.mark.trial
 def test_a_session_that_a_new_charter_forbids_is_suspended() -> None:
     stage = Community(steps=3000)
     stage.run_until("orchestrator tells: step_done step=3")
@@ -119,6 +122,7 @@ def test_a_release_beyond_the_limit_is_refused() -> None:
     assert refusal == m.Refusal(kind="Refused", reason="the charter limits releases to 0, and this would be 1")
 
 
+@pytest.mark.trial
 def test_a_session_beyond_the_limit_is_refused_while_another_one_runs() -> None:
     stage = Community(replace(CHARTER, limits={"sessions": 1}), steps=3000)
     stage.run_until("orchestrator tells: step_done step=3")

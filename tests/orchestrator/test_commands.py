@@ -12,6 +12,9 @@ from dcnr.protocol import messages as m
 from tests.orchestrator.test_succession import a_stage, ask, kinds, session_of
 from tests.scenarios.stage import Stage
 
+pytestmark = pytest.mark.trial
+
+
 QUESTIONS = ("query", "list", "read", "locate")
 COMMANDS = ("stop", "suspend", "resume", "resume", "extend", "collect", "collect and delete")
 EVENTS = ("kill", "pause")

@@ -163,6 +163,7 @@ class Step:
             assert all(each.sha256 in network.homes[peer] for each in here for peer in network.updaters())
 
 
+@pytest.mark.trial
 def test_everybody_sends_one_sum_and_receives_about_one() -> None:
     network = Network(100)
     Step(network, 32).run()
@@ -248,6 +249,7 @@ def test_nobody_is_blamed_for_an_updater_that_nobody_reaches() -> None:
     assert (network.cut, step.adding.lacking("p0"), step.adding.lacking("p1")) == ([], 0, 2)
 
 
+@pytest.mark.trial
 def test_more_senders_than_expected_get_adders() -> None:
     network = Network(100)
     Step(network, 32, senders=1).run()
@@ -299,6 +301,7 @@ def spread(network, slices):
     return passing
 
 
+@pytest.mark.trial
 def test_the_updaters_send_little_more_than_others() -> None:
     network = Network(100)
     passing = spread(network, 32)

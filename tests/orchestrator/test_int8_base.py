@@ -87,6 +87,7 @@ def test_a_new_session_keeps_float32_only_for_older_pnodes_that_it_needs(nodes, 
     assert why_older_pnodes_are_needed(MODEL, recipe, nodes) == reason
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("pnodes", ["a", "ab"])
 def test_a_pipeline_is_only_placed_where_a_microbatch_fits(pnodes):
     network = problem().network
@@ -96,6 +97,7 @@ def test_a_pipeline_is_only_placed_where_a_microbatch_fits(pnodes):
     assert min(answer.window for answer in answers if not isinstance(answer, str)) >= 1
 
 
+@pytest.mark.trial
 def test_a_pipeline_has_the_memory_that_its_hosts_will_reserve():
     """The search adds up the sizes of single layers, and a host estimates those of its whole stage."""
     model, placed = analyse(templates.gpt(layers=1, dim=4, heads=1, vocab=8, context=4).definition()), 0

@@ -213,6 +213,7 @@ def test_a_fresh_start_reads_past_a_damaged_state() -> None:
     assert late.ledger.records[A].passed == 11, "only the work in that entry is missing"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "seed", [*range(8), 50]
 )  # With the last one, an entry is written late, just before a state that is kept.

@@ -139,6 +139,7 @@ def test_two_leave_at_once() -> None:
     assert hosts(stage) == {"pnode-2", "pnode-3"}
 
 
+@pytest.mark.trial
 def test_all_but_one_leave_one_after_another() -> None:
     stage = a_stage(60)
     for number, process in enumerate(stage.pnodes[:2], start=1):
@@ -150,6 +151,7 @@ def test_all_but_one_leave_one_after_another() -> None:
     assert hosts(stage) == {"pnode-3"}
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("limits", [OFTEN, RARELY], ids=["often", "rarely"])
 def test_where_every_step_is_a_checkpoint_a_move_costs_no_step(limits: Limits) -> None:
     stage = a_stage(checkpoint_every=1, limits=limits)
@@ -282,6 +284,7 @@ def test_a_full_disk_where_a_move_needs_it_is_tried_again() -> None:
     assert "Rollback" not in kinds(stage)
 
 
+@pytest.mark.trial
 def test_the_owner_restarts_while_a_host_leaves() -> None:
     """It hears again from the host that it leaves, and moves it then."""
     stage = a_stage(60, limits=RARELY)
@@ -329,6 +332,7 @@ def test_an_owner_that_dies_between_a_move_and_its_tickets_costs_no_step(
     assert move.body["folded"]["keepers"]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("checkpoint_every", [0, 10])
 def test_a_move_is_continued_although_the_state_of_a_vnode_is_older(checkpoint_every: int) -> None:
     """A frozen VNode has no state in a mark: it is that of the newest commit, which another placement wrote, or follows from the seed."""
@@ -452,6 +456,7 @@ def test_a_pnode_that_left_comes_back_and_takes_vnodes_again() -> None:
     assert hosts(stage) == {"pnode-1", "pnode-3"}
 
 
+@pytest.mark.trial
 def test_a_rolling_restart_of_everything_withdraws_no_step() -> None:
     stage = a_stage(ENDLESS)
     stage.run_until("orchestrator tells: step_done step=5")

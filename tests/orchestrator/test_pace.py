@@ -81,6 +81,7 @@ def a_run(*, checkpoint_every: int, steps: int = 100, kills: int = 0, limits: Li
     )
 
 
+@pytest.mark.trial
 def test_slow_steps_are_committed_more_often_than_the_recipe_asks() -> None:
     commits, _ = a_run(checkpoint_every=150, steps=200, limits=Limits())
     assert {150, 200} < set(commits)
@@ -88,10 +89,12 @@ def test_slow_steps_are_committed_more_often_than_the_recipe_asks() -> None:
     assert 1 <= len(early) <= 5, "half a minute apart at least"
 
 
+@pytest.mark.trial
 def test_without_checkpoints_there_is_none_but_the_last() -> None:
     assert a_run(checkpoint_every=0, limits=Limits())[0] == [100]
 
 
+@pytest.mark.trial
 def test_losses_that_go_back_to_a_commit_make_commits_more_frequent() -> None:
     limits = Limits(commit_least_s=1.0, fallback_prior_s=20_000.0)
     calm, _ = a_run(checkpoint_every=1000, limits=limits)
@@ -102,6 +105,7 @@ def test_losses_that_go_back_to_a_commit_make_commits_more_frequent() -> None:
     assert 60 - bases[-1] < calm_gap, "the last loss cost less than it would have at the calm pace"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("least_s", [38.0, 40.5, 41.2, 42.0, 42.6])
 def test_an_early_commit_does_not_displace_what_the_recipe_asks_for(least_s: float) -> None:
     """At which steps a session is evaluated must not depend on how fast machines are."""

@@ -303,6 +303,7 @@ def test_a_mark_that_fails_is_forgotten_and_training_goes_on() -> None:
     assert "Rollback" not in kinds(stage)
 
 
+@pytest.mark.trial
 def test_after_a_mark_that_was_too_slow_the_links_are_left_alone() -> None:
     """For twenty times as long as it took: a line that is too slow must not be busy with marks all the time."""
     limits = Limits(

@@ -171,6 +171,7 @@ def moved(before: Placement, after: Placement) -> set[VNodeId]:
     return {v for v in before.spots if before.spots[v] != after.spots[v]}
 
 
+@pytest.mark.trial
 def test_the_same_problem_again_moves_nothing() -> None:
     placed = 0
     for seed in range(60):

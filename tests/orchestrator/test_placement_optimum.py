@@ -11,6 +11,7 @@ from dataclasses import replace
 from statistics import median
 
 import numpy as np
+import pytest
 
 from dcnr.model.analysis import analyse
 from dcnr.model.builder import Graph, Symbol
@@ -136,6 +137,7 @@ def optimum_s(problem: Problem) -> float | None:
     return None
 
 
+@pytest.mark.trial
 def test_it_is_within_a_twentieth_of_the_optimum_wherever_there_is_one() -> None:
     ratios, refused, several = [], 0, 0
     for seed in range(CASES):

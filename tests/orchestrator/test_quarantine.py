@@ -65,6 +65,7 @@ def test_a_quarantined_pnode_hands_over_its_work_and_its_owner_learns_why() -> N
     assert not any("no_place_to_move" in line or ": Rollback" in line for line in stage.lines)
 
 
+@pytest.mark.trial
 def test_a_quarantine_outlives_a_restart_and_ends_by_itself() -> None:
     stage = Community(steps=3000, compute_s=0.1)
     stage.limits = replace(stage.limits, quarantine_first_s=40.0)
@@ -92,6 +93,7 @@ def test_a_quarantine_outlives_a_restart_and_ends_by_itself() -> None:
     assert any("quarantine_ended" in line for line in stage.lines)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("connected", [True, False])
 def test_a_quarantine_ends_by_the_wall_clock(*, connected: bool) -> None:
     """The volunteer reads the same as the orchestrator decides, also if the PNode is away when the quarantine ends."""
@@ -163,6 +165,7 @@ def test_a_session_that_waits_for_the_end_of_a_quarantine_can_be_ended() -> None
     assert shown(stage).state == "stopped"
 
 
+@pytest.mark.trial
 def test_one_pnode_cannot_end_a_session_by_failing_before_and_after_a_restart_of_the_orchestrator() -> None:
     stage = Community(steps=3000, compute_s=0.1)
     stage.run_until("orchestrator tells: step_done step=3")

@@ -12,6 +12,8 @@ from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 
+pytestmark = pytest.mark.trial
+
 
 class Watched(Stage):
     def __init__(self, pnodes: int) -> None:

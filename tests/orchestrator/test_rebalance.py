@@ -13,6 +13,8 @@ from dcnr.session.log import Entry
 from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import Stage
 
+pytestmark = pytest.mark.trial
+
 
 def a_stage(gflops: float, *, cost_s: float) -> Stage:
     """One slow PNode trains; another one comes later."""

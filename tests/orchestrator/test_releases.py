@@ -163,6 +163,7 @@ def test_a_pnode_of_an_earlier_version_gets_no_session_that_begins_with_a_releas
     assert {spot.peer for spot in stage.checkers.state.placement.values()} == {new.peer}
 
 
+@pytest.mark.trial
 def test_a_running_session_is_promoted_and_the_model_rolled_back() -> None:
     recipe = replace(RECIPE, steps=400)
     stage = Stage(pnodes=2, recipe=recipe, limits=OFTEN, compute_s=0.02)

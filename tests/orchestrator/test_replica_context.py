@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from dcnr.huggingface.decoder import build
 from dcnr.ids import PeerId
 from dcnr.machine import Serve
@@ -137,6 +139,7 @@ def test_state_per_sequence_is_part_of_the_cache_that_training_can_take_back() -
         assert serve.cache_bytes + needs.fixed <= state.reserved_bytes <= memory_bytes
 
 
+@pytest.mark.trial
 def test_the_stages_of_a_model_with_state_get_the_slots_for_which_all_have_memory() -> None:
     network, slots = rewritten(QWEN, SERVING), []
     whole = memory(network, "int8", LIMITS)

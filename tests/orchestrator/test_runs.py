@@ -57,6 +57,7 @@ def test_a_finished_session_gets_more_steps_twice() -> None:
     assert added == [{"steps": 5, "learning_rate": lr}, {"steps": 6, "learning_rate": 0.25}]
 
 
+@pytest.mark.trial
 def test_a_restarted_orchestrator_knows_the_added_steps() -> None:
     stage = finished()
     extend(stage, 300)
@@ -86,6 +87,7 @@ def test_steps_that_would_change_nothing_are_refused(
     assert kinds(stage)[-1] == "Finish"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("finished_again", [False, True])
 def test_a_repeated_request_for_more_steps_adds_none(finished_again: bool) -> None:
     stage = finished()
@@ -169,6 +171,7 @@ def test_a_deleted_session_leaves_its_log() -> None:
         assert refusal.kind == "UnknownName"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("gradient_bits", [0, 8])
 @pytest.mark.parametrize("certified", [None, 2])
 def test_a_deleted_session_is_freed_although_its_timers_were_pending(gradient_bits, certified) -> None:
@@ -233,6 +236,7 @@ def test_a_pnode_that_was_away_removes_the_states_of_a_deleted_session() -> None
     stage.run_until("pnode-1 -> orchestrator: Withdrawn epoch=1 before=5")
 
 
+@pytest.mark.trial
 def test_a_running_session_is_not_deleted() -> None:
     stage = Stage(pnodes=2, recipe=replace(RECIPE, steps=1000))
     stage.run_until("orchestrator tells: step_done step=1")

@@ -229,6 +229,7 @@ def test_a_queue_withdraws_the_split_whose_requests_then_finish() -> None:
     assert not lan.run(6).hosts()
 
 
+@pytest.mark.trial
 def test_noisy_speeds_near_the_threshold_start_one_split_that_stays() -> None:
     lan, draw, gains = Lan(10, 10), random.Random(1), []
     for _ in range(120):
@@ -240,6 +241,7 @@ def test_noisy_speeds_near_the_threshold_start_one_split_that_stays() -> None:
     assert (lan.hosts(), lan.undone()) == ("ab", [])
 
 
+@pytest.mark.trial
 def test_alternating_load_makes_splits_ever_rarer() -> None:
     lan, rounds = Lan(10, 10), []
     for number in range(24):

@@ -242,6 +242,7 @@ def test_the_store_is_away_while_the_owner_dies() -> None:
     assert "Rollback" not in kinds(stage)
 
 
+@pytest.mark.trial
 def test_the_store_is_away_once_another_has_begun_to_take_over() -> None:
     stage = a_stage(30)
     owner, other = stage.orchestrators
@@ -257,6 +258,7 @@ def test_the_store_is_away_once_another_has_begun_to_take_over() -> None:
     assert "Rollback" not in kinds(stage)
 
 
+@pytest.mark.trial
 def test_a_host_that_goes_with_the_owner_costs_one_rollback() -> None:
     stage = a_stage(30, pnodes=3, checkpoint_every=5)
     stage.run_until("orchestrator tells: step_done step=7")
@@ -387,6 +389,7 @@ def test_questions_while_a_stopped_session_drops_its_old_checkpoints_break_nothi
     assert replies[-1].sessions[0].state == "stopped"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("seed", range(1, 5))
 @pytest.mark.parametrize("moment_s", [0.25, 0.5])
 def test_whoever_lost_the_race_for_a_session_while_hints_are_old_follows_it(seed: int, moment_s: float) -> None:
@@ -458,6 +461,7 @@ def test_a_log_that_cannot_be_read_for_a_while_is_answered_from_afterwards() -> 
     assert info(stage, other).committed_step > 0
 
 
+@pytest.mark.trial
 def test_a_session_whose_record_is_damaged_is_said_and_leaves_the_others_alone() -> None:
     stage = a_stage()
     owner, other = stage.orchestrators

@@ -236,6 +236,7 @@ def test_counts_that_cannot_be_had_are_named(begun: Stage, which: str, damage: b
     assert key.split("/")[-1].split(".")[0] in reason or prepared.id in reason
 
 
+@pytest.mark.trial
 def test_missing_data_are_looked_for_again_without_end(begun: Stage) -> None:
     objects = {name: data for name, data in begun.world.store.objects.items() if name != manifest_key(padded().id)}
     orchestrator = Alone(begun.orchestrator.peer, objects)

@@ -254,6 +254,7 @@ def test_hosts_without_another_place_continue_as_soon_as_they_reach_each_other()
     assert stage.lines.count("orchestrator tells: no_path") == 1
 
 
+@pytest.mark.trial
 def test_a_session_returns_to_hosts_that_were_cut_off_from_each_other_when_it_loses_its_other_place() -> None:
     stage = Stage(pnodes=3, recipe=Recipe(steps=400, batch_size=1, microbatches=1, checkpoint_every=0))
     stage.world.planner = two_at_least
@@ -354,6 +355,7 @@ def test_a_pnode_that_refuses_although_it_reports_free_memory_is_asked_ever_more
     assert [kind for kind in stage.client.events if kind in ("placed", "waiting")][-1] == "waiting"
 
 
+@pytest.mark.trial
 def test_a_query_that_waits_for_a_stalled_store_is_refused_with_that_reason() -> None:
     stage = Stage(pnodes=1, recipe=replace(RECIPE, steps=3000), compute_s=0.02)
     stage.run_until("orchestrator tells: step_done step=2")
@@ -362,6 +364,7 @@ def test_a_query_that_waits_for_a_stalled_store_is_refused_with_that_reason() ->
     assert (refusal.kind, refusal.reason) == ("StoreUnavailable", "the store does not answer")
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [

@@ -53,6 +53,7 @@ def test_the_supporting_words_are_marked_in_the_sentence_that_has_the_fact():
     assert [TEXTS[0][start:end] for start, end in citation["spans"]] == ["guest", "8.50 euros"]
 
 
+@pytest.mark.trial
 def test_streaming_loses_and_repeats_no_text():
     pieces = ["keys", " office", " The", ".", "!", " ", "\n", " [1]", "[", " 8", ".50", "`", '"', " Dr", "。", "**"]
     for seed in range(500):

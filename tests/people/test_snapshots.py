@@ -102,6 +102,7 @@ def restored(state):
     return copy
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("kind", "decide", "parts"),
     [

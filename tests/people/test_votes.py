@@ -51,6 +51,7 @@ def share_of_wins(preference, ties, runs):
     return wins / runs
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("preference", "ties", "least", "most"),
     [(0.5, 0, 0.001, 0.05), (0.7, 0, 0.9, 1), (0.5, 0.3, 0.001, 0.05), (0.7, 0.3, 0.9, 1)],

@@ -39,6 +39,7 @@ def spinning(tmp_path):
         process.kill()
 
 
+@pytest.mark.trial
 async def test_a_worker_is_suspended_at_its_budget_and_resumed_without_one(spinning, monkeypatch):
     (worker, cpu_s), throttle, seen_s = spinning, Throttle(), []
     if UNDER_WINE:  # It gives the caller's own times for every process.

@@ -117,6 +117,7 @@ def test_the_end_of_a_session_waits_for_the_handover_although_the_parent_asks_to
         assert (process.communicate("\n")[0], process.returncode) == ("handed over\n", 0)
 
 
+@pytest.mark.trial
 def test_a_replaced_program_keeps_its_streams_and_gives_the_parent_the_last_exit_code():
     program = """
         processes.allow_replacing()
@@ -168,6 +169,7 @@ def test_children_have_the_low_priority_of_their_parent():
     assert inherited == own or UNDER_WINE
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("work", ["while True: pass", "9 ** int('9' * 9)"], ids=["loop", "holding the GIL"])
 def test_the_cpu_time_limit_ends_a_computation_but_not_a_wait_or_what_follows(work):
     program = f"""

@@ -91,6 +91,7 @@ class TestStore(StoreContract):
         return asyncio.run(open_store(str(root / "store"), {}))
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("file_system", ["NTFS", "exFAT"])
 def test_an_entry_is_created_once_and_flushed_before_its_folder(rules, root, file_system):
     rules.file_system = file_system

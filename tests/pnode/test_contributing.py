@@ -407,6 +407,7 @@ def test_nobody_keeps_what_is_not_needed(tmp_path: Path) -> None:
         assert not pnode.table.live()
 
 
+@pytest.mark.trial
 def test_the_home_of_a_contributor_stays_bounded_while_its_process_is_stuck(tmp_path: Path) -> None:
     session = Session(tmp_path, "a")
     slow, steps = session.join("b"), 3 * LIMITS.published_kept

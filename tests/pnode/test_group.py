@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dcnr.ids import PeerId
 from dcnr.machine import Member
 from dcnr.model.analysis import analyse
@@ -37,6 +39,7 @@ def cut(own, *lent, gflops=1.0):
     return group.cut(NETWORK, RECIPE, own, updates=True)
 
 
+@pytest.mark.trial
 def test_the_placement_chooses_a_group_exactly_if_its_leader_finds_a_cut():
     seen = set()
     for percent in range(32, 46, 3):

@@ -519,6 +519,7 @@ def test_the_age_of_a_hanging_task_is_reported_for_every_session_that_waits_for_
     assert {p.session: p.task_age_s > 11.0 for p in lab.heartbeat().progress} == {"t" * 32: True, SESSION: True}
 
 
+@pytest.mark.trial
 def test_a_worker_whose_task_never_returns_ends_its_process_once_the_session_is_gone(lab: Lab) -> None:
     hang(lab)
     lab.wait(500.0)

@@ -199,6 +199,7 @@ def end_training(lab):
     lab.work()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("order", ["base updater", "updater base"])
 @pytest.mark.parametrize("gib", [4.4, 5, 5.5, 6, 6.5, 7])
 def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself(gib, order):
@@ -210,6 +211,7 @@ def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself
     assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + WORKER_BYTES - (20 << 20)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("gib", [4, 4.25, 4.5, 4.75, 5])
 def test_a_contributor_leaves_room_for_the_pnode_itself_and_keeps_the_memory_of_the_kv_cache(gib):
     lab, model = Lab(memory_bytes=int(gib * GIB)).link(), Model("SmolLM2-1.7B")
@@ -219,6 +221,7 @@ def test_a_contributor_leaves_room_for_the_pnode_itself_and_keeps_the_memory_of_
     assert not restart_within(lab, LIMITS.kv_cache_restore_s + 5, model.base, model.contributor)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("order", ["base updater", "updater base"])
 def test_an_idle_replica_gets_its_kv_cache_back_after_training(order):
     lab, alone = (Lab(memory_bytes=4 * GIB).link() for _ in range(2))
@@ -240,6 +243,7 @@ def test_an_idle_replica_gets_its_kv_cache_back_after_training(order):
     assert not restart_within(lab, delay_s + 5, model.base)
 
 
+@pytest.mark.trial
 def test_a_replica_waits_for_its_kv_cache_while_another_has_the_memory():
     lab, model = Lab(memory_bytes=int(5.25 * GIB)).link(), Model("SmolLM2-1.7B")
     assert not any(refusal(lab, work) for work in (model.base, model.updater))

@@ -216,6 +216,7 @@ class Processes:
 ACTIONS = ("serve", "end", "ready", "failed", "ended", "wait", "pause", "go on")
 
 
+@pytest.mark.trial
 @settings(max_examples=100)
 @given(st.lists(st.tuples(st.sampled_from(ACTIONS), st.sampled_from(("one", "two"))), max_size=25))
 def test_whatever_happens_memory_and_processes_agree(actions):

@@ -67,6 +67,7 @@ def test_an_adapter_takes_its_memory_from_the_kv_cache_only_if_none_is_free():
     assert not lab.take(StopServing)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("works", ["adapter updater evaluation base", "updater adapter base evaluation"])
 def test_training_shares_the_packed_file_of_an_adapter_release(works):
     lab, model = Lab(memory_bytes=MEMORY).link(), Model("SmolLM2-1.7B", "Q4_K")
@@ -95,6 +96,7 @@ class Shared(Processes):
         used(self.lab)
 
 
+@pytest.mark.trial
 @settings(max_examples=15, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from([*ACTIONS, "serve", "shrink"]), st.sampled_from([*ORDERS])), max_size=25))
 def test_whatever_happens_memory_and_replicas_agree(actions):

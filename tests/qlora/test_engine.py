@@ -95,6 +95,7 @@ def test_a_worker_maps_the_base_and_keeps_it_when_it_reopens(tmp_path, monkeypat
     assert programs[0]() is None
 
 
+@pytest.mark.trial
 def test_the_vnodes_of_a_stage_share_a_base_that_is_freed_with_the_last(tmp_path, programs):
     session, files = cached(tmp_path)
     stages = Stages(session, ENGINES)

@@ -23,7 +23,6 @@ from tests.inference.test_equal_bits import CONFIGS, IN_CI, TEMPLATES, graph_of
 from tests.kernels.running import RUNNABLE
 from tests.portable import HAS_TORCH
 from tests.qlora.sessions import ALL, Session, digest
-from tests.sources import ROOT, SRC, STARTUP
 
 pytestmark = pytest.mark.portable
 
@@ -31,6 +30,7 @@ NAMES = [*CONFIGS, *TINY, *(f"template {name}" for name in TEMPLATES)]
 FILE = Path(__file__).with_name("digests.json")
 DIGESTS = json.loads(FILE.read_text())
 LENGTH = 75
+ROOT = Path(__file__).parents[2]
 SOME = 600_000
 """Spare bytes with which some kernel groups keep their activations, and others do not."""
 
@@ -52,7 +52,7 @@ def in_another_process(python, names):
         [*python, "-m", "tests.qlora.sessions"],
         input=b"\n".join(canonical_json(session_of(name).definition) for name in names),
         cwd=ROOT,
-        env=os.environ | {"PYTHONPATH": os.pathsep.join([str(SRC), str(STARTUP)])},
+        env=os.environ | {"PYTHONPATH": str(ROOT / "src")},
         capture_output=True,
         timeout=1500,
         check=False,
@@ -66,6 +66,7 @@ def test_every_family_and_template_has_a_digest():
     assert len(set(DIGESTS.values())) == len(DIGESTS)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "name",
     [

@@ -57,6 +57,7 @@ def digest(*arrays):
     return hashlib.sha256(b"".join(array.tobytes() for array in arrays)).hexdigest()[:12]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("backend", [KERNELS, Backend(target=None)], ids=["kernels", "torch"])
 def test_logits_are_those_of_the_dequantized_weights(backend):
     assert NETWORK.tensor_types == sorted(TENSOR_TYPES)
@@ -77,6 +78,7 @@ def test_the_batch_the_threads_and_the_packed_file_change_no_bit(tmp_path):
     assert packed.path.stat().st_size + others == pytest.approx(serving_bytes(NETWORK, "gguf")[0], abs=100)
 
 
+@pytest.mark.trial
 def test_gradients_are_those_of_the_dequantized_weights():
     from tests.qlora.test_program import in_torch
 

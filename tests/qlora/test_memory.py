@@ -65,6 +65,7 @@ def test_a_stage_packs_only_its_own_weights_and_names_a_damaged_file(tmp_path):
         FrozenBase(network).add("head", state_object(random_weights(network)["head"])[:20])
 
 
+@pytest.mark.trial
 def test_activations_are_kept_as_far_as_the_spare_memory_goes_and_freed_when_it_shrinks():
     network = network_of(templates.llama(**SIZES))
     pipeline = Pipeline(network, random_weights(network), host_of=lambda group: str(group // 9))

@@ -24,7 +24,7 @@ from tests.huggingface.test_transformers import CASES, CONTEXT, SIZES, _offline,
 from tests.huggingface.tiny_models import TINY, VOCAB, saved
 from tests.qlora.microbatches import Pipeline, dequantized, examples, random_weights
 
-pytestmark = pytest.mark.filterwarnings("ignore")
+pytestmark = [pytest.mark.trial, pytest.mark.filterwarnings("ignore")]
 
 
 LENGTH = 70

@@ -70,6 +70,7 @@ def test_loss_and_gradients_are_those_of_torch_on_the_dequantized_weights(name):
             assert not gradients[key].any(), key
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", MODELS)
 def test_checkpointing_threads_and_placement_change_no_bit(name):
     network, batch = network_of(MODELS[name]()), examples(LENGTHS, CONTEXT, VOCABULARY)
@@ -83,6 +84,7 @@ def test_checkpointing_threads_and_placement_change_no_bit(name):
             assert pipeline.forward(*batch, training=False)[-1].losses == (expected[0],)
 
 
+@pytest.mark.trial
 def test_open_microbatches_of_any_length_do_not_disturb_each_other():
     network = network_of(MODELS["llama"]())
     pipeline = Pipeline(network, weights := random_weights(network), host_of=lambda group: str(group // 3))

@@ -25,6 +25,9 @@ from tests.metrics.scraping import free_address, get
 from tests.model.test_node_packages import install
 from tests.released import FOLDER, STORE, WEIGHTS, requests, routes, unpack
 
+pytestmark = pytest.mark.trial
+
+
 REQUEST_TO_0_3 = {"model": "current", "prompt": "<|im_start|>user\n7+1", "max_tokens": 12, "temperature": 0}
 ANSWER_OF_0_3 = "It 2.", "c0fa9a384c54-f4a903751bc3"
 """The text and the fingerprint. The int8 kernels give the same bits on every CPU."""
@@ -70,7 +73,6 @@ async def sample(address: str, release: str) -> tuple[str, list[int]]:
     return chunks[-1].fingerprint, [token for chunk in chunks for token in chunk.tokens]
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The processes that continue the store know a node type that the first release did not."""
@@ -159,7 +161,6 @@ def test_a_store_of_version_0_3_goes_on_with_its_adapters_people_routes_and_metr
     assert routes.gone(FOLDER / "routes-ad64d92.json", found) == {}
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_documents_routes_and_metrics(tmp_path: Path) -> None:
     unpack(FOLDER / "store-4a2353c1.tar.gz", tmp_path / "store")
@@ -187,7 +188,6 @@ def test_a_store_of_version_0_4_goes_on_with_its_tokens_bits_documents_routes_an
     assert routes.gone(FOLDER / "routes-4a2353c1.json", found) == {}
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_a_store_of_version_0_5_goes_on_with_its_join_links_corrections_routes_and_metrics(tmp_path: Path) -> None:
     unpack(FOLDER / "store-f53f83f5.tar.gz", tmp_path / "store")

@@ -64,6 +64,7 @@ async def first(library, question):
     return (await library.search(question))[0].name
 
 
+@pytest.mark.trial
 async def test_keywords_work_at_once_and_each_text_is_encoded_once(store, background, tmp_path):
     folder, others = tmp_path / "search", set(psutil.Process().children())
     background.running.clear()

@@ -34,6 +34,7 @@ async def stuck_call(encoder, file):
     return process, call
 
 
+@pytest.mark.trial
 @pytest.mark.portable
 async def test_concurrent_callers_take_turns_and_get_their_own_vectors(file):
     texts = ["", "\udc00", "long " * 100_000, *map(str, range(100))]
@@ -57,6 +58,7 @@ async def test_a_cancelled_call_leaves_the_process_and_no_stale_reply(file):
         assert await processes_of(file) == [process]
 
 
+@pytest.mark.trial
 async def test_a_killed_process_is_replaced_and_a_hanging_one_is_killed(file):
     async with aclosing(Encoder(file)) as encoder:
         expected = await encoder.encode(["stuck"])
@@ -85,6 +87,7 @@ async def test_closing_ends_the_running_and_the_waiting_calls(file):
     assert not await processes_of(file)
 
 
+@pytest.mark.trial
 async def test_a_bad_file_is_reported_until_it_is_replaced(file):
     whole = await asyncio.to_thread(file.read_bytes)
     async with aclosing(Encoder(file)) as encoder:

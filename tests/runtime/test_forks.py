@@ -82,6 +82,7 @@ def end(process: ChildProcess) -> int:
     return process.wait(20)
 
 
+@pytest.mark.trial
 def test_a_forked_process_is_like_a_program(servers: ForkServers, folder: Path, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     here = str(tmp_path.resolve())
@@ -141,6 +142,7 @@ def test_a_forked_process_ends_like_a_program(servers, folder, what, expected):
     assert (process.stdout.read(), end(process), (folder / "log").read_text()) == expected
 
 
+@pytest.mark.trial
 def test_after_a_killed_server_its_processes_go_on_and_new_ones_start(folder: Path) -> None:
     servers = ForkServers()
     with servers.hold():
@@ -156,6 +158,7 @@ def test_after_a_killed_server_its_processes_go_on_and_new_ones_start(folder: Pa
     assert not [p for p in psutil.Process().children() if p.pid == server.pid and p.is_running()]
 
 
+@pytest.mark.trial
 def test_a_variable_that_libraries_may_read_needs_another_server(servers: ForkServers, folder: Path) -> None:
     first, same, other = (
         start(servers, folder, "wait", **variables)
@@ -172,6 +175,7 @@ def test_whoever_recomputes_uses_the_servers_of_a_local_network(tmp_path: Path) 
     assert _key(os.environ, PNODE) == _key(LocalNetwork(tmp_path, 1)._environment(), PNODE)
 
 
+@pytest.mark.trial
 def test_a_server_waits_for_nobody_who_has_gone(servers: ForkServers, folder: Path) -> None:
     """A parent that is killed while the server loads its code has asked already."""
     server = servers._server({**os.environ, "PYTHONPATH": str(folder), "LANG": "C"}, ORCHESTRATOR)

@@ -6,6 +6,8 @@ import signal
 import sys
 from functools import partial
 
+import pytest
+
 from dcnr.compute.backend import TorchBackend, from_array
 from dcnr.config import LIMITS
 from dcnr.machine import HUNG, Computed, ComputeFailed, TensorRef
@@ -18,6 +20,8 @@ from dcnr.system.home import HomeObjects
 from tests.compute.test_contributing import MICROBATCHES, RECIPE, SESSION, Session, additions
 from tests.numerics.networks import mlp, mlp_rows
 from tests.runtime.test_watchdog import IMPATIENT
+
+pytestmark = pytest.mark.trial
 
 
 class Asked:

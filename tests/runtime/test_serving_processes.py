@@ -35,6 +35,9 @@ from tests.inference.texts import text_of, weights_of
 from tests.runtime.test_watchdog import IMPATIENT
 from tests.waiting import until
 
+pytestmark = pytest.mark.trial
+
+
 DEFINITION = gpt(layers=2, dim=64, heads=4, vocab=90, context=200).definition()
 TOKENIZER = byte_tokenizer().to_json()
 TOKENIZER_SHA256 = hashlib.sha256(TOKENIZER).hexdigest()

@@ -22,7 +22,7 @@ from dcnr.runtime.restarting import Restarter, Restarts
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
 from tests.children import children_running
 
-pytestmark = [pytest.mark.plain_processes, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.trial, pytest.mark.plain_processes, pytest.mark.timeout(400)]
 
 ORCHESTRATOR_BYTES_MOST = 150_000_000
 PR_SET_CHILD_SUBREAPER = 36  # Of linux/prctl.h.

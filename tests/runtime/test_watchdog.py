@@ -104,6 +104,7 @@ async def test_the_compute_thread_says_when_a_long_task_uses_the_cpu(monkeypatch
     worker.stop(60)
 
 
+@pytest.mark.trial
 def test_a_restart_keeps_the_command_and_doubles_the_timeouts(tmp_path):
     (tmp_path / "program.py").write_text(
         "import os, sys; from dcnr.roles.process import Restart\n"

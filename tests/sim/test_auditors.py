@@ -24,6 +24,9 @@ from dcnr.pnode.audit.misbehavior_names import BOASTING, WITHHELD
 from dcnr.protocol import messages as m
 from dcnr.trust.ledger import SettledWork
 
+pytestmark = pytest.mark.trial
+
+
 STEP_BYTES = 256
 """What the busiest host receives in a step of the last test."""
 

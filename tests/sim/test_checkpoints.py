@@ -13,6 +13,9 @@ from tests.sim.test_updaters import LIMITS, PLAN, SEED, Seen, fault, seen
 
 __all__ = ["seen"]
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 9
 
 

@@ -13,6 +13,8 @@ from dcnr.devtools.sim.scenario import Scenario
 from dcnr.ids import PeerId
 from dcnr.orchestrator.audit.auditors import Auditors
 
+pytestmark = pytest.mark.trial
+
 
 def unequal(*liars: tuple[int, str]) -> Callable[[Scenario], Scenario]:
     """Seven PNodes with room for twice their share."""

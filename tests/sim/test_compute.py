@@ -165,6 +165,7 @@ def test_a_handle_released_twice_is_found() -> None:
         table.release(handle)
 
 
+@pytest.mark.trial
 def test_the_order_of_summands_changes_the_digest() -> None:
     """Otherwise a machine that adds in arrival order would go unseen."""
     shown = 0

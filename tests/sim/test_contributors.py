@@ -7,6 +7,8 @@ import pytest
 from dcnr.devtools.sim.run import run_seed
 from dcnr.devtools.sim.scenario import data_parallel
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.mark.parametrize("seed", [0, 4, 11, 16, 18, 27, 36, 40])
 def test_microbatches_count_once_and_lost_contributors_cost_no_rollback(seed: int) -> None:

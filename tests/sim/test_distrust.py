@@ -11,6 +11,8 @@ from tests.sim.test_untrusted import events, finished
 
 __all__ = ["events"]
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.mark.parametrize("strategy", [occasions.calm, occasions.contributing], ids=["pipeline", "data-parallel"])
 def test_the_session_does_not_use_the_liar_again_after_a_restart(events, strategy):

@@ -16,6 +16,8 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.trust.evidence import PREFIX, VerifiedEvidence, exhibit_key, open_sealed
 from tests.sim.test_twins import twice
 
+pytestmark = pytest.mark.trial
+
 
 def audited(plan: Scenario) -> Scenario:
     """Five PNodes of one class with room for everything, so that somebody can audit, and take the place of the liar."""

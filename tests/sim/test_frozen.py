@@ -27,12 +27,14 @@ __all__ = ["seen"]
 LORA = with_lora(PLAN)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("seed", "contributors"), [(2, 0), (2, 1), (186, 1), (195, 1)])
 def test_seeds_with_faults(seed: int, contributors: int) -> None:
     outcome = run_seed(seed, only=Only(lora=1, contributors=contributors))
     assert outcome.ok, outcome.violation
 
 
+@pytest.mark.trial
 def test_a_session_continues_from_its_mirror() -> None:
     outcome = run_lost_store(1, only=Only(lora=1))
     assert outcome.ok, outcome.violation
@@ -45,6 +47,7 @@ def test_the_simulator_finds_a_host_that_snapshots_frozen_weights(bits: int) -> 
     assert run_seed(SEED, patches=(patch,), change=lambda _: plan).invariant == "Frozen"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("slow", ["pnode-2", "pnode-3"], ids=["second updater", "contributor"])
 def test_steps_do_not_wait_for_a_pnode_that_downloads_the_base(
     seen: Seen, monkeypatch: pytest.MonkeyPatch, slow: str

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
+import pytest
+
 from dcnr.devtools.bench.trust import honest_session
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.network import Network
@@ -12,6 +14,8 @@ from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit.pipeline.intervals import Intervals
 from dcnr.protocol.messages import Receipt
 from tests.sim.occasions import SECOND_US, calm, fault
+
+pytestmark = pytest.mark.trial
 
 
 def test_the_sessions_of_the_benchmark_are_audited_and_accuse_nobody() -> None:

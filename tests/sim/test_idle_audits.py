@@ -21,6 +21,9 @@ from tests.sim.test_untrusted import community, events, finished, results
 
 __all__ = ["events", "works"]
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 6
 
 

@@ -127,6 +127,7 @@ def test_a_single_trusted_pnode_accuses_nobody_but_the_stranger_answers_nothing_
     assert town.told[-1].distrusted == (liar.peer,)
 
 
+@pytest.mark.trial
 def test_a_contradicted_pnode_is_shown_at_once_by_all_orchestrators_until_its_time_is_over() -> None:
     town = Town(pnodes=2, certified=1, orchestrators=2)
     liar = town.pnodes[1]

@@ -18,6 +18,9 @@ from dcnr.orchestrator.steps.batches import Batches
 from tests.sim.test_scale import PATIENCE_S, setting
 from tests.sim.test_updaters import PLAN, SEED, fault
 
+pytestmark = pytest.mark.trial
+
+
 INT8 = replace(with_int8_base(PLAN), older=2)
 PIPELINE = replace(INT8, recipe=replace(INT8.recipe, gradient_bits=0))
 

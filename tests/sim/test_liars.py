@@ -27,6 +27,9 @@ from dcnr.pnode.tasks import Forward, Task
 from dcnr.protocol import messages as m
 from dcnr.trust.verdict import OBSTACLES, UNAUDITED, UNTRUSTED
 
+pytestmark = pytest.mark.trial
+
+
 CONSTANT = ("nan", "scaled", "flipped", "frozen", "copied")
 """Kinds that give a wrong result in every step. Here, `zero` would be the same as `scaled`, and `stale` as `copied`."""
 

@@ -6,6 +6,8 @@ import pytest
 
 from dcnr.devtools.sim import run_lost_store
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.mark.parametrize(("seed", "loss"), [(2, "gone"), (5, "eroded"), (8, "alive")])
 def test_the_session_ends_with_the_bits_of_the_undisturbed_run(seed: int, loss: str) -> None:

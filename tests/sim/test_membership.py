@@ -17,8 +17,10 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey, verify
 from dcnr.transport.grpc.link import control_frame
 
-PEERS = int(os.environ.get("SIM_PEERS", "300"))
-"""The whole run before a change lands takes the larger community (.ci/run)."""
+pytestmark = pytest.mark.trial
+
+
+PEERS = int(os.environ.get("SIM_PEERS", "500"))
 ROUNDS_S = 10 * LIMITS.gossip_interval_s
 """Within this time everybody has to be known."""
 SETTLED_S = 30.0
@@ -41,7 +43,6 @@ def strangers(community: SimulatedCommunity) -> set[PeerId]:
     return counted - set(community.peers)
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(1200)
 def test_all_peers_are_known_whatever_happens() -> None:
     """Every fourth message is lost, 30 % of the PNodes are replaced in an hour, some lie, and the network falls apart for a while."""

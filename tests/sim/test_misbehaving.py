@@ -10,6 +10,9 @@ from dcnr.devtools.sim import run_seed
 from dcnr.pnode.audit.misbehaving import KINDS
 from dcnr.pnode.audit.misbehavior_names import BOASTING, INFERENCE_KINDS, MISLABELLED, NOISE, TIMED, WITHHELD
 
+pytestmark = pytest.mark.trial
+
+
 SEEDS = range(4, 10)
 RARE = {NOISE, TIMED}
 """These sessions may be too short for them."""

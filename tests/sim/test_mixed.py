@@ -15,6 +15,9 @@ from tests.sim.test_untrusted import community, events, finished, results
 
 __all__ = ["events"]
 
+pytestmark = pytest.mark.trial
+
+
 X86, ARM, GPU = (True, ""), (False, ""), (True, "GPU")
 
 

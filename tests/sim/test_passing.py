@@ -161,6 +161,7 @@ def complete(pnodes: list[Process]) -> bool:
     return all(pnode.weights == {sha(name): name.encode() for name in BASE} for pnode in pnodes)
 
 
+@pytest.mark.trial
 def test_twenty_pnodes_that_join_at_once_cost_one_copy_and_little_more_than_its_time() -> None:
     club = Club()
     pnodes = club.join(20)
@@ -170,6 +171,7 @@ def test_twenty_pnodes_that_join_at_once_cost_one_copy_and_little_more_than_its_
     assert club.copies(*pnodes) == 19
 
 
+@pytest.mark.trial
 def test_twenty_pnodes_that_join_one_after_another_cost_one_copy() -> None:
     club = Club()
     for _ in range(20):
@@ -178,6 +180,7 @@ def test_twenty_pnodes_that_join_one_after_another_cost_one_copy() -> None:
     assert club.copies() == 1
 
 
+@pytest.mark.trial
 def test_sources_that_are_killed_on_the_way_cost_less_than_a_second_copy() -> None:
     club = Club()
     pnodes = club.join(20)
@@ -201,6 +204,7 @@ def test_the_founder_serves_again_when_the_only_holder_is_gone() -> None:
     assert 1.3 < club.copies() < 1.7
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("kind", [MISLABELLED, WITHHELD])
 def test_sources_that_send_wrong_bytes_or_none_are_avoided(kind: str) -> None:
     club = Club()
@@ -222,6 +226,7 @@ def test_a_source_that_stalls_costs_less_than_a_deadline_more() -> None:
     assert club.copies() == 2
 
 
+@pytest.mark.trial
 def test_slow_uplinks_cost_the_founder_no_more_than_its_second_copy() -> None:
     club, slow = Club(), Bandwidth(up_bytes_per_s=125e3, down_bytes_per_s=1.25e6)
     club.finish(club.join(5, line=slow))
@@ -237,12 +242,14 @@ def test_recipients_that_stall_do_not_block_the_founder() -> None:
     assert complete(pnodes)
 
 
+@pytest.mark.trial
 def test_a_pnode_whose_own_connection_is_too_slow_for_every_deadline_finishes() -> None:
     club = Club({"embedding": 20 * MB})
     club.finish(club.join(8))
     club.finish(club.join(line=Bandwidth(up_bytes_per_s=20e3, down_bytes_per_s=20e3)))
 
 
+@pytest.mark.trial
 def test_pnodes_behind_relays_only_download() -> None:
     club = Club()
     hidden = club.join(16, address=relayed_address("founder", "{}"))  # type: ignore[arg-type]
@@ -254,11 +261,13 @@ def test_pnodes_behind_relays_only_download() -> None:
     assert club.copies() <= 2
 
 
+@pytest.mark.trial
 def test_a_fast_founder_serves_all_at_once_if_nobody_can_pass_anything_on() -> None:
     club = Club(line=Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6))
     assert club.finish(club.join(20, address=relayed_address("founder", "{}"))) < 1.2 * COPY_S  # type: ignore[arg-type]
 
 
+@pytest.mark.trial
 def test_each_local_network_behind_a_router_needs_one_copy() -> None:
     club = Club()
     school = club.join(5, address=near_address("198.51.100.1", "{}:1"))
@@ -290,6 +299,7 @@ def test_a_paused_pnode_and_one_with_a_tiny_upload_limit_are_not_asked() -> None
     assert club.copies(*holders) == before
 
 
+@pytest.mark.trial
 def test_a_restarted_orchestrator_learns_who_has_which_pieces() -> None:
     club = Club()
     pnodes = club.join(5)

@@ -18,6 +18,8 @@ from dcnr.orchestrator.data_parallel.step import DataParallelStep
 from tests.sim.test_auditors import calm
 from tests.sim.test_untrusted import community
 
+pytestmark = pytest.mark.trial
+
 
 def pause(world, process, seconds):
     world.checker.causes += 1

@@ -19,6 +19,9 @@ from tests.sim.occasions import Occasion, undisturbed
 from tests.sim.planted import PLANTED, Planted
 from tests.sim.standbys.script import run_standbys
 
+pytestmark = pytest.mark.trial
+
+
 SEEDS = 500
 COMPARED = 5
 """A search tries at least this many seeds, and takes the one that finds the bug soonest."""

@@ -21,6 +21,8 @@ from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.protocol import messages as m
 from tests.scenarios.stage import halves
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.mark.parametrize("kind", ["scaled", "corrupt", "withheld", "colluding"])
 def test_a_liar_costs_a_session_no_more_returns_than_it_takes_to_exclude_it(kind: str) -> None:

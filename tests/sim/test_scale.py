@@ -19,6 +19,9 @@ from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.training.recipe import Recipe
 
+pytestmark = pytest.mark.trial
+
+
 PATIENCE_S = 600.0
 
 

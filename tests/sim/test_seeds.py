@@ -32,12 +32,20 @@ def outcomes(first: int) -> tuple[SeedResult, ...]:
     return tuple(run(range(first, first + CHUNK)))
 
 
+@pytest.mark.parametrize("seed", range(SEEDS, SEEDS + 4))
+def test_a_few_seeds_beyond_those_of_the_trials(seed: int) -> None:
+    outcome = run_seed(seed)
+    assert outcome.ok, f"{outcome.violation} replay: {outcome.replay}"
+
+
+@pytest.mark.trial
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 @pytest.mark.timeout(300)
 def test_every_invariant_holds(first: int) -> None:
     assert [f"{o.violation} replay: {o.replay}" for o in outcomes(first) if not o.ok] == []
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_trace_does_not_depend_on_the_hash_seed() -> None:
     """Sets of strings iterate in another order under another hash seed: nothing may follow from it."""
@@ -72,6 +80,7 @@ def test_seeds_meet_what_they_are_for() -> None:
     assert sum(stats["ended"] == "finished" for stats in all_stats) > 26
 
 
+@pytest.mark.trial
 def test_a_seed_is_one_trace() -> None:
     first, second = (run_seed(0, trace=True) for _ in range(2))
     assert first.trace == second.trace

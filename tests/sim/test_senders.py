@@ -18,6 +18,8 @@ from dcnr.orchestrator.audit.findings import DOUBTS_MOST, AuditFindings
 from dcnr.pnode.audit.misbehavior_names import BOASTING
 from dcnr.protocol import messages as m
 
+pytestmark = pytest.mark.trial
+
 
 def doubled(plan: Scenario) -> Scenario:
     """Six PNodes of one class. The one that announces ten times its speed gets work first: it is the liar of the tests."""

@@ -28,6 +28,7 @@ def test_a_planted_bug_that_needs_one_fault_is_shrunk_to_it() -> None:
         assert run_seed(failed.seed, patches, only=smaller).invariant != failed.invariant
 
 
+@pytest.mark.trial
 def test_a_bug_that_shows_without_any_fault_is_shrunk_to_none() -> None:
     patches = (next(p.patch for p in PLANTED if p.name == "update before all microbatches are folded"),)
     failed = next(o for o in (run_seed(s, patches) for s in range(50)) if not o.ok and o.stats["faults"])
@@ -38,6 +39,7 @@ def test_a_bug_that_shows_without_any_fault_is_shrunk_to_none() -> None:
     assert (part.pnodes, part.orchestrators, part.recipe.steps) == (1, 1, 1)
 
 
+@pytest.mark.trial
 def test_the_command_prints_the_smallest_part_and_how_to_run_it_again(monkeypatch: pytest.MonkeyPatch) -> None:
     patches = (next(p.patch for p in PLANTED if p.name == "update before all microbatches are folded"),)
     failed = next(o for o in (run_seed(s, patches) for s in range(50)) if not o.ok)

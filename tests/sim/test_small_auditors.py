@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from importlib import import_module
 
+import pytest
+
 from dcnr.model.templates import mlp
 from dcnr.trust.verdict import MEMORY
 from tests.sim import occasions
@@ -12,6 +14,8 @@ from tests.sim.test_unreachable import works
 from tests.sim.test_untrusted import events, finished, results
 
 __all__ = ["events", "works"]
+
+pytestmark = pytest.mark.trial
 
 
 def split(monkeypatch, *, idle):

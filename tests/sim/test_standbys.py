@@ -24,6 +24,7 @@ from tests.sim.standbys.loop import elapse
 from tests.sim.standbys.script import Script, run_standbys
 
 
+@pytest.mark.trial
 def test_a_seed_always_has_the_same_trace() -> None:
     first, second = run_standbys(1), run_standbys(1)
     assert first.ok, first.violation

@@ -9,6 +9,8 @@ from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.orchestrator.effects import Effects
 
+pytestmark = pytest.mark.trial
+
 
 def twice(plan: Scenario) -> Scenario:
     """Five PNodes of one class with room for everything: two hosts, their twins, and one that decides."""

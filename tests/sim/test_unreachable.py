@@ -18,6 +18,8 @@ from tests.sim.test_untrusted import events, finished
 
 __all__ = ["events"]
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture
 def works(monkeypatch):

@@ -23,6 +23,9 @@ from dcnr.protocol import messages as m
 from dcnr.trust.ledger import Ledger
 from tests.sim import occasions
 
+pytestmark = pytest.mark.trial
+
+
 STEPS = 4
 
 

@@ -149,6 +149,7 @@ def test_a_session_gets_a_second_updater_again_and_survives_another_loss(seen: S
     assert len(seen.of("updater_lost")) == 2
 
 
+@pytest.mark.trial
 def test_a_session_does_not_stop_again_and_again_for_a_second_updater(seen: Seen) -> None:
     """After each loss, there is a PNode that could take the place."""
     losses = [fault("updater", step, other=TWIN, lasts_s=0.1) for step in (1, 7)]
@@ -166,6 +167,7 @@ def test_an_updater_that_hangs_is_left_behind(seen: Seen, monkeypatch: pytest.Mo
     assert seen.lost()[1].startswith("the session has waited")
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("pnodes", [1, 3])
 def test_a_worker_process_that_hangs_is_reported_and_does_not_fail_the_session(
     seen: Seen, monkeypatch: pytest.MonkeyPatch, pnodes: int
@@ -221,6 +223,7 @@ def test_the_simulator_notices_a_rollback_for_one_of_two_updaters() -> None:
     assert "rollback 1 after 0 faults" in outcome.violation
 
 
+@pytest.mark.trial
 def test_a_seed_with_contributors_can_be_replayed() -> None:
     outcome = run_seed(9, only=Only(contributors=1))
     assert outcome.ok, f"{outcome.violation}\n" + "\n".join(outcome.trace)

@@ -389,6 +389,7 @@ STOP_AT = {
 
 
 class TestKilled:
+    @pytest.mark.trial
     @pytest.mark.parametrize("point", STOP_AT)
     def test_at_any_point_an_object_is_whole_or_absent(self, tmp_path: Path, start: object, point: str) -> None:
         opened(tmp_path).create_now("log/1", b"")  # So that the folder needs no fsync of its own.
@@ -451,6 +452,7 @@ class TestKilled:
 
 
 class TestTwoWriters:
+    @pytest.mark.trial
     def test_exactly_one_wins_each_name(self, tmp_path: Path, start: object) -> None:
         script = (
             "sys.stdin.readline()\n"
@@ -474,6 +476,7 @@ class TestTwoWriters:
             for number in numbers:
                 assert store.get_now(f"log/{int(number):020}") == name.encode() * 1000
 
+    @pytest.mark.trial
     def test_a_starting_process_does_no_harm_to_a_writer(self, tmp_path: Path, start: object) -> None:
         opened(tmp_path)
         child = start(  # type: ignore[operator]

@@ -62,6 +62,7 @@ class TestS3Store(StoreContract):
     def store(self, bucket: str, environment: dict[str, str]) -> Store:
         return asyncio.run(open_store(f"s3://{bucket}/some/where", environment))
 
+    @pytest.mark.trial
     async def test_a_store_is_examined_but_not_created(self, bucket: str, environment: dict[str, str]) -> None:
         assert await examine_store(f"s3://{bucket}/new", environment) == (f"s3://{bucket}/new", "a store there")
         assert await (await open_store(f"s3://{bucket}/other", environment)).list("") == ["store.json"]
@@ -69,6 +70,7 @@ class TestS3Store(StoreContract):
         assert await whole.list("") == ["other/store.json", "store.json"]
         assert await examine_store(f"s3://{bucket}/other", environment) == (f"s3://{bucket}/other", "")
 
+    @pytest.mark.trial
     async def test_two_prefixes_of_a_bucket_are_two_stores(self, bucket: str, environment: dict[str, str]) -> None:
         one = await open_store(f"s3://{bucket}/one", environment)
         two = await open_store(f"s3://{bucket}/two/", environment)
@@ -86,6 +88,7 @@ class TestS3Store(StoreContract):
         with pytest.raises(StoreError, match="hash in its name"):
             asyncio.run(store.create_from("a/b", Stream(*pieces), sha256_of(b"".join(pieces))))
 
+    @pytest.mark.trial
     def test_an_upload_that_ends_early_leaves_no_parts(self, s3: S3Server, store: Store) -> None:
         """Parts of an upload that nobody ends are in no listing, and are paid for."""
         name = hashlib.sha256(os.urandom(8)).hexdigest()
@@ -102,6 +105,7 @@ class TestS3Store(StoreContract):
         assert under_way == [1]
         assert s3.unfinished_uploads(f"some/where/o/{name}") == 0
 
+    @pytest.mark.trial
     async def test_more_streams_than_may_be_sent_at_once_all_arrive(self, store: Store) -> None:
         wholes = [bytes([n]) * (6 << 20) for n in range(6)]
         names = [sha256_of(whole) for whole in wholes]
@@ -318,6 +322,7 @@ class TestBadNetwork:
             await creating
             assert await store.get("a") == b"mine"
 
+    @pytest.mark.trial
     async def test_exactly_one_of_racing_creators_wins_on_a_flaky_line(self, bucket: str, s3: S3Server) -> None:
         chance = random.Random(1)
         faults = (
@@ -334,6 +339,7 @@ class TestBadNetwork:
                 assert all(isinstance(o, AlreadyExists) for n, o in enumerate(outcomes) if n != winner)
                 assert await stores[0].get(f"log/{number}") == str(winner).encode()
 
+    @pytest.mark.trial
     async def test_connections_that_break_cost_nothing_but_time(self, bucket: str, s3: S3Server) -> None:
         """Each breaks after some bytes in either direction; parts and answers are sent again."""
         chance = random.Random(2)

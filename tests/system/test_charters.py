@@ -40,6 +40,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.trial
 @given(st.binary(max_size=200) | _JSON.map(lambda value: json.dumps(value).encode()))
 def test_other_bytes_are_refused(data: bytes) -> None:
     with pytest.raises(ProtocolError):

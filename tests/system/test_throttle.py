@@ -60,6 +60,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.trial
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, only its own children are continued")
 def test_a_stopped_worker_process_continues_when_its_pnode_is_killed():
     with subprocess.Popen(SPIN) as child, subprocess.Popen([sys.executable, "-c", THROTTLING, str(child.pid)]) as pnode:

@@ -105,6 +105,7 @@ def test_the_proto_twins_have_exactly_the_fields() -> None:
     assert not wrong
 
 
+@pytest.mark.trial
 def test_messages_survive_the_wire() -> None:
     """Without Hypothesis, whose own work would take twenty times as long as the codec's."""
     wrong = {}

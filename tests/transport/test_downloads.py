@@ -73,6 +73,7 @@ def column(size: int) -> ColumnData:
 # --- slow lines --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("megabits", "count", "size"),
     [pytest.param(1.0, 5, 300_000, marks=pytest.mark.trial(long=True)), (1.0, 20, 80_000), (0.2, 1, 256 << 10)],
@@ -138,6 +139,7 @@ def released(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     return lambda: monkeypatch.setattr(server_module, "_object_methods", old)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("given", [False, True])
 @pytest.mark.parametrize("old", [False, True])
 def test_a_download_continues_after_its_time(given: bool, old: bool, released: Callable[[], None]) -> None:

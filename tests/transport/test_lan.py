@@ -1,5 +1,10 @@
+import pytest
+
 from dcnr.membership.invite import Invite
 from dcnr.transport.lan import AnnouncedCommunity, announced, find
+
+pytestmark = pytest.mark.trial
+
 
 COMMUNITY = "0123456789abcdef" * 4
 LOOPBACK = ("127.0.0.1",)

@@ -60,6 +60,7 @@ def switch() -> Iterator[str]:
     made.stop()
 
 
+@pytest.mark.trial
 async def test_a_tensor_crosses_a_slow_line_and_heartbeats_pass_it(slow: str) -> None:
     async with Peer("a", http_proxy=f"http://a@{slow}") as a, Peer("b") as b:
         await a.linked(b)
@@ -183,6 +184,7 @@ async def test_a_tensor_that_claims_to_go_on_closes_its_link(offset: int) -> Non
         assert "had not come so far" in a.events.kinds("down")[0][2]
 
 
+@pytest.mark.trial
 async def test_the_rest_of_a_refused_tensor_is_not_sent() -> None:
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)
@@ -343,6 +345,7 @@ async def test_uploads_on_one_connection_share_what_may_be_in_transfer() -> None
     await asyncio.wait(uploads)
 
 
+@pytest.mark.trial
 def test_an_upload_goes_on_where_its_line_fell_silent() -> None:
     """Nothing closes the connection, and the receiver has not noticed when the rest comes."""
     switch = Switch(8e6)
@@ -472,6 +475,7 @@ async def test_an_upload_to_a_pnode_continues_after_an_outage() -> None:
     assert shelf.taken == len(data)
 
 
+@pytest.mark.trial
 async def test_progress_counts_when_the_receiver_has_started_again() -> None:
     shelf, data = Shelf(), noise(8 << 20).tobytes()
     limits = replace(QUICK, transfer_timeout_s=0.5)
@@ -501,6 +505,7 @@ async def test_refused_bytes_are_no_progress() -> None:
     await hub.stop()
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("kind", ["object", "rows"])
 async def test_a_download_may_take_the_time_of_its_bytes(slow: str, kind: str) -> None:
     value = noise(1 << 19).reshape(2, -1)

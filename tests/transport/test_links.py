@@ -289,6 +289,7 @@ async def test_whatever_is_dialled_closed_and_broken_ups_and_downs_alternate(see
         await b.events.count("received", 1)
 
 
+@pytest.mark.trial
 async def test_links_that_were_closed_leave_no_calls_behind() -> None:
     async with Peer("a") as a, Peer("b") as b:
         for number in range(1, 21):
@@ -546,6 +547,7 @@ async def test_a_dead_proxy_in_the_environment_is_not_used(monkeypatch: pytest.M
         await a.linked(b)
 
 
+@pytest.mark.trial
 async def test_a_tensor_of_64_mib_arrives_whole_with_and_without_its_digest() -> None:
     async with Peer("a") as a, Peer("b") as b:
         await a.linked(b)

@@ -12,10 +12,14 @@ from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+import pytest
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
 from tests.transport.peers import DEADLINE_S, Peer, beat, frame_of
+
+pytestmark = pytest.mark.trial
+
 
 ROOT = Path(__file__).parents[2]
 OTHER = PeerId("b" * 32)

@@ -58,6 +58,7 @@ async def reason(dialler: Peer, peer: PeerId, address: str) -> str:
     return found
 
 
+@pytest.mark.trial
 async def test_tensors_pass_a_relay_both_ways() -> None:
     async with Peer("a") as a, Peer("b") as b, Peer("c", relay=True) as relay, attached(b, relay) as address:
         a.hub.dial(b.id, (address,))
@@ -119,6 +120,7 @@ async def test_a_failed_connection_names_the_step_that_failed() -> None:
             assert f"this is pnode {b.id}" in wrong
 
 
+@pytest.mark.trial
 async def test_a_refusal_that_overtakes_the_first_message_keeps_its_status() -> None:
     """The server's status has reached gRPC's core but not yet the event loop, so the write fails."""
     server = grpc.server(ThreadPoolExecutor(1))
@@ -246,6 +248,7 @@ async def test_a_relay_keeps_its_limits() -> None:
         assert "already has 1 connections through this relay" in await reason(d, b.id, address)
 
 
+@pytest.mark.trial
 async def test_one_member_leaves_room_for_the_others(tmp_path: Path) -> None:
     async with (
         Member(tmp_path, PrivateKey(b"a" * 32)) as a,

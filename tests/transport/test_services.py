@@ -450,6 +450,7 @@ async def test_an_error_after_the_last_chunk_is_reported() -> None:
                 await client.get_dataset_object(_shard(data))
 
 
+@pytest.mark.trial
 async def test_an_upload_that_is_refused_or_not_needed_before_its_end_says_so() -> None:
     async with serving() as service:
         data = bytes(20 << 20)

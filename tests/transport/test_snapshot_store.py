@@ -67,6 +67,7 @@ async def test_a_state_is_put_and_got(tmp_path: Path) -> None:
         assert await client.get_object(NOBODY, SESSION, SHA256, TOKEN, guard.address) == DATA
 
 
+@pytest.mark.trial
 async def test_states_that_have_to_wait_hold_up_no_other_one(tmp_path: Path) -> None:
     """They come over one connection, which limits what is in transfer."""
     async with serving(tmp_path) as (guard, client):

@@ -243,6 +243,7 @@ def histories(draw: st.DrawFn) -> History:
     return history
 
 
+@pytest.mark.trial
 @given(histories(), st.data())
 def test_peers_agree_in_the_end_whatever_they_learn_first(history: History, data: st.DataObject) -> None:
     peers = [Charters(COMMUNITY, opened) for _ in range(3)]
@@ -284,6 +285,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.trial
 @given(st.binary(max_size=200) | _JSON.map(lambda value: json.dumps(value).encode()))
 def test_other_bytes_are_no_charter(payload: bytes) -> None:
     with pytest.raises(ProtocolError, match="malformed charter"):

@@ -73,6 +73,7 @@ WORKS = st.builds(
 )
 
 
+@pytest.mark.trial
 @given(st.lists(WORKS, max_size=20), st.randoms(use_true_random=False))
 def test_credit_depends_neither_on_order_nor_on_repetition(works: list[SettledWork], random: Any) -> None:
     """Checked against one value for each step: the report that says most."""
@@ -95,6 +96,7 @@ def test_credit_depends_neither_on_order_nor_on_repetition(works: list[SettledWo
     }
 
 
+@pytest.mark.trial
 @given(st.lists(st.lists(WORKS, max_size=5), min_size=1, max_size=6), st.integers(0, 5))
 def test_an_entry_with_the_complete_state_replaces_all_before_it(groups: list[list[SettledWork]], at: int) -> None:
     entries = [entry(number, *works, unix_s=NOW + 4000 * number) for number, works in enumerate(groups, 1)]

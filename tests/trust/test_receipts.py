@@ -108,6 +108,7 @@ def test_bytes_that_are_no_account_are_refused(data: bytes) -> None:
         StepReceipt.from_bytes(data)
 
 
+@pytest.mark.trial
 @given(st.recursive(st.none() | st.integers() | st.text(max_size=5), lambda inner: st.lists(inner, max_size=3)))
 def test_an_account_with_a_wrong_part_is_refused_or_stays_one(part: object) -> None:
     import json

@@ -62,6 +62,7 @@ def test_a_fork_without_a_takeover_fences_nobody():
     ]
 
 
+@pytest.mark.trial
 def test_a_key_is_a_standbys_or_an_orchestrators():
     assert read_charter(WITH_STANDBYS.to_bytes()) == WITH_STANDBYS
     assert b"standby" not in FIRST.to_bytes()

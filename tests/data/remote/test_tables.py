@@ -254,6 +254,7 @@ async def test_failures_are_repeated_and_then_reported(
     assert await other.data.list_datasets() == []
 
 
+@pytest.mark.trial
 def test_a_silent_server_does_not_delay_the_rows_of_others(server: WebServer, tmp_path: Path) -> None:
     patient = replace(QUICK, store_request_timeout_s=60.0, shard_cache_bytes=1, table_cache_bytes=1)
 

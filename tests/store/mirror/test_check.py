@@ -6,6 +6,7 @@ import asyncio
 import json
 from pathlib import Path
 
+import pytest
 from typer.testing import CliRunner
 
 from dcnr.cli.main import app
@@ -33,6 +34,7 @@ def check(url: str, *options: str) -> tuple[int, dict[str, tuple[str, bool]]]:
     return result.exit_code, {each["key"]: (each["problem"], each["repaired"]) for each in problems}
 
 
+@pytest.mark.trial
 def test_every_kind_of_object_is_found_and_repaired_from_the_mirror(tmp_path: Path) -> None:
     store, _, session = asyncio.run(filled(tmp_path))
     assert check(store.url) == (0, {})

@@ -205,6 +205,7 @@ async def test_a_mirror_of_a_replaced_store_keeps_only_its_queue_and_weights(tmp
     assert await mirror.list("") == [release.weights_key(sha256(WEIGHTS)), queued, "store.json"]
 
 
+@pytest.mark.trial
 async def test_the_next_current_release_evicts_the_oldest_one_at_the_disk_limit(tmp_path):
     store, mirror = await pair(tmp_path)
     wire, served = Wire(store, mirror, tmp_path, limit_bytes=3_400_000), ServedMirror(mirror)
