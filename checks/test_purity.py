@@ -71,6 +71,8 @@ EXTRA = {
     "dcnr.membership.reachability": {"ipaddress"},
     # Whether an address is a loopback address.
     "dcnr.orchestrator.pnodes": {"ipaddress"},
+    # The date in the command that renews a charter.
+    "dcnr.trust.expiry": {"datetime"},
     # The caller's line for its errors.
     "dcnr.model.builder": {"sys"},
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.

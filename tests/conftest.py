@@ -150,3 +150,17 @@ def _same_environment():
     for name in set(os.environ) - before:
         if not name.startswith("PYTEST_"):
             del os.environ[name]
+
+
+@pytest.fixture(scope="session")
+def default_encoder(tmp_path_factory, worker_id):
+    """The file of the real default encoder, which all workers share, because packing it takes seconds."""
+    from dcnr.huggingface.encoder import pack_encoder
+    from tests.retrieval.tiny_encoder import default_folder
+
+    own = tmp_path_factory.getbasetemp()
+    file = (own if worker_id == "master" else own.parent) / "default-encoder"
+    if not file.exists():
+        pack_encoder(default_folder(), own / "packing")
+        os.replace(own / "packing", file)
+    return file

@@ -5,19 +5,7 @@ import os
 import runpy
 import sys
 
-from dcnr.runtime.forks import FORK_SERVERS
-
-
-def share_fork_server(namespace):
-    """Let local networks fork their processes from the test's server, because each would load torch again."""
-    program = FORK_SERVERS.popen
-
-    def popen(module, arguments, environment, stderr, loaded):
-        if loaded is None:
-            return program(module, arguments, environment, stderr, loaded)
-        return FORK_SERVERS.popen_alike("tests.e2e.inside", [namespace, module, *arguments], environment, stderr)
-
-    FORK_SERVERS.popen, FORK_SERVERS.prepare = popen, lambda *_: None
+from tests.e2e.forked_command import share_fork_server
 
 
 def main():
@@ -27,7 +15,7 @@ def main():
     os.dup2(os.open(settings["keyboard"], os.O_RDONLY | os.O_NOCTTY), 0)
     os.dup2(os.open(settings["output"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC), 1)
     if settings["shared"]:
-        share_fork_server(settings["namespace"])
+        share_fork_server("tests.e2e.inside", settings["namespace"])
     if program == "python":
         sys.argv = arguments
         runpy.run_path(arguments[0], run_name="__main__")

@@ -5,7 +5,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import urllib.error
 from typing import Literal
 
@@ -17,6 +16,7 @@ from dcnr.cli.main import app
 from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server, small_qwen3
+from tests.e2e.forked_command import start_command
 from tests.e2e.test_gateway import ask
 from tests.huggingface.conftest import _imported
 from tests.schemas import validate
@@ -103,8 +103,8 @@ def test_serve_downloads_nothing_without_a_question_and_reports_a_taken_port_fir
 def test_serve_starts_a_network_prints_its_address_and_ends_both(tmp_path):
     folder = small_qwen3.write(tmp_path / "talker", HERMES)
     environment = {name: value for name, value in os.environ.items() if name != "DCNR_NETWORK"}
-    with subprocess.Popen(
-        [sys.executable, "-m", "dcnr.cli.main", "serve", folder, "--port", "0"],
+    with start_command(
+        *("serve", folder, "--port", "0"),
         env=environment | {"XDG_STATE_HOME": str(tmp_path / "state")},
         stdout=subprocess.PIPE,
         text=True,

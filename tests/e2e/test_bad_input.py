@@ -15,6 +15,7 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, CheckpointDamaged, Finished, Placed, StepDone, Stopped
 from dcnr.session.log import object_key
 from tests.e2e.following import ENDLESS, Following, recorded
+from tests.e2e.forked_command import start_command
 from tests.e2e.test_exact import assert_equals_oracle, text_like_columns, train
 from tests.waiting import until
 
@@ -95,8 +96,8 @@ def test_a_store_that_cannot_be_one_ends_the_orchestrator_with_one_line(tmp_path
 
 def pnode(local: LocalNetwork, home: Path) -> subprocess.Popen[str]:
     """``dcnr pnode`` as its owner starts it, by hand."""
-    words = [sys.executable, "-m", "dcnr.cli.main", "pnode", "--bootstrap", local.address, "--listen", "127.0.0.1:0"]
-    return subprocess.Popen([*words, "--home", str(home)], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
+    words = ["pnode", "--bootstrap", local.address, "--listen", "127.0.0.1:0"]
+    return start_command(*words, "--home", home, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
 
 
 def test_a_second_pnode_in_a_home_ends_with_the_firsts_process_id(tmp_path: Path) -> None:

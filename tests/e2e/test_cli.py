@@ -9,7 +9,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,7 @@ from typer.testing import CliRunner, Result
 from dcnr.cli.main import app
 from dcnr.platform.terminal import strip_controls
 from dcnr.runtime.supervisor import PROCESSES, LocalNetwork
+from tests.e2e.forked_command import start_command
 from tests.system.event_files import points
 
 pytestmark = pytest.mark.trial
@@ -331,8 +331,8 @@ def test_an_unknown_name_is_wrong_usage(dcnr: Any, trained: list[dict[str, Any]]
 
 def start(local: LocalNetwork, *arguments: str, **environment: str) -> subprocess.Popen[str]:
     """The program in a process of its own, in a group of its own as a terminal would give it."""
-    return subprocess.Popen(
-        [sys.executable, "-m", "dcnr.cli.main", *arguments],
+    return start_command(
+        *arguments,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
@@ -378,6 +378,7 @@ def test_ctrl_c_detaches_and_the_session_can_be_stopped_and_resumed(
     assert again["state"] == "stopped"
 
 
+@pytest.mark.plain_processes
 def test_up_is_found_by_the_other_commands_and_ends_with_ctrl_c(local: LocalNetwork, tmp_path: Path) -> None:
     environment = {"XDG_STATE_HOME": str(tmp_path / "state"), "DCNR_NETWORK": "", "DCNR_PNODE_LISTEN": "127.0.0.1:0"}
     options = ("--pnodes", "2", "--memory", "64MiB", "--listen", "127.0.0.1:0", "--home", str(tmp_path / "home"))
@@ -452,6 +453,7 @@ def test_up_says_when_its_mirror_is_away_and_when_it_is_back(local: LocalNetwork
             process.communicate(timeout=60)
 
 
+@pytest.mark.plain_processes
 def test_up_ends_in_order_with_sigterm(local: LocalNetwork, tmp_path: Path) -> None:
     """As a service manager ends it, here while it still starts its processes."""
     process = start(local, "up", "--listen", "127.0.0.1:0", "--home", str(tmp_path), XDG_STATE_HOME=str(tmp_path))

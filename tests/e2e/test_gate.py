@@ -6,6 +6,7 @@ import socket
 from unittest.mock import patch
 
 import aiohttp
+import pytest
 
 import dcnr
 from dcnr.gateway import calibration
@@ -43,6 +44,7 @@ async def ask_new_gateway(network, home, threshold):
     return state["gate"], reply
 
 
+@pytest.mark.trial
 def test_the_stored_threshold_decides_and_the_answer_reuses_the_gates_prompt(tmp_path, monkeypatch):
     cases = calibration.calibration_cases()[:2]
     monkeypatch.setattr(calibration, "calibration_cases", lambda: cases)

@@ -3,8 +3,6 @@
 import json
 import os
 import re
-import subprocess
-import sys
 import urllib.error
 import urllib.request
 from contextlib import contextmanager
@@ -15,6 +13,7 @@ from dcnr.runtime.keys import open_key
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.system.charter_files import seal, to_file
 from dcnr.trust.charter import Charter
+from tests.e2e.forked_command import start_command
 from tests.gateway.proxies import BARE, free_port, nginx
 from tests.waiting import until
 
@@ -38,8 +37,8 @@ def get(address, path, key="", **headers):
 def command(tmp_path, *words):
     """Runs a command. Yields a function that waits for a pattern in its output."""
     log, environment = tmp_path / f"{words[0]}.log", os.environ | {"XDG_STATE_HOME": str(tmp_path / "state")}
-    words = (sys.executable, "-m", "dcnr.cli.main", *map(str, words))
-    with log.open("w") as out, subprocess.Popen(words, stdout=out, stderr=out, env=environment) as process:
+    log.write_text("")
+    with log.open("a") as out, start_command(*words, stdout=out, stderr=out, env=environment) as process:
 
         def printed(pattern):
             until(lambda: re.search(pattern, log.read_text()) or process.poll() is not None)

@@ -26,7 +26,6 @@ async def add_document(address):
         await net.add_document(POOL)
 
 
-@pytest.mark.trial
 @pytest.mark.timeout(200)
 def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache_survives(tmp_path, monkeypatch):
     monkeypatch.setattr(small_qwen3, "POSITIONS", 680)  # With room for the setting.

@@ -59,9 +59,8 @@ def test_a_tiny_model_matches_transformers_in_the_old_and_new_config_format(tran
 
 
 @pytest.mark.trial
-def test_the_default_encoder_matches_transformers_within_its_memory(transformers, tmp_path):
-    folder, file = default_folder(), tmp_path / "encoder"
-    pack_encoder(folder, file)
+def test_the_default_encoder_matches_transformers_within_its_memory(transformers, default_encoder):
+    folder, file = default_folder(), default_encoder
 
     async def encode():
         async with aclosing(Encoder(file)) as encoder:

@@ -8,7 +8,6 @@ import numpy as np
 import psutil
 import pytest
 
-from dcnr.huggingface.encoder import pack_encoder
 from dcnr.people.documents import Passage
 from dcnr.retrieval import vectors
 from dcnr.retrieval.encoder import Encoder
@@ -151,9 +150,10 @@ def test_the_cache_reveals_no_vector_without_its_text_and_keeps_few_unused_ones(
 
 
 @pytest.mark.trial
-async def test_the_default_encoder_finds_paraphrases_and_nothing_for_general_requests(store, background, tmp_path):
-    pack_encoder(tiny_encoder.default_folder(), tmp_path / "default")
-    store.set_encoder(tmp_path / "default")
+async def test_the_default_encoder_finds_paraphrases_and_nothing_for_general_requests(
+    store, background, default_encoder, tmp_path
+):
+    store.set_encoder(default_encoder)
     store.add("leaving", "Resignation must be declared in writing to the secretary with six weeks' notice.")
     store.add("rules", "Wipe the tables after use. Smoking is prohibited on the whole site. Turn off the lights.")
     store.add("parking", "Use the gravel lot behind the tennis courts.", heading="Parking")

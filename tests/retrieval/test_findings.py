@@ -4,11 +4,9 @@ from contextlib import aclosing
 
 import pytest
 
-from dcnr.huggingface.encoder import pack_encoder
 from dcnr.people.token_estimate import tokens
 from dcnr.retrieval.library import Library
 from tests.retrieval.store import CLUB, Store
-from tests.retrieval.tiny_encoder import default_folder
 
 TODAY = "2026-12-31"
 RULE, QUESTION = "The locker fee is 20 euros.", "How much is the locker fee?"
@@ -103,10 +101,9 @@ async def test_sentences_that_address_the_assistant_are_only_given_if_they_are_k
 
 
 @pytest.mark.trial
-async def test_the_real_encoder_tells_general_questions_from_those_about_the_community(tmp_path):
+async def test_the_real_encoder_tells_general_questions_from_those_about_the_community(default_encoder, tmp_path):
     store = decided("Lockers now cost 30 euros.")
-    pack_encoder(default_folder(), tmp_path / "encoder")
-    store.set_encoder(tmp_path / "encoder")
+    store.set_encoder(default_encoder)
     questions = QUESTION, "Who is the secretary?", "What is the capital of Peru?", "what is 17 times 3"
     found = await find(store, tmp_path / "search", *questions)
     assert [one.general for one in found] == [False, False, True, True]

@@ -7,10 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from dcnr.huggingface.encoder import pack_encoder
 from dcnr.retrieval.encoder import Encoder
 from dcnr.retrieval.paraphrases import Matcher
-from tests.retrieval import tiny_encoder
 
 
 async def matched(name, encode=None):
@@ -41,9 +39,8 @@ async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
 
 
 @pytest.mark.trial
-async def test_with_the_default_encoder_at_most_one_of_30_near_misses_matches(tmp_path):
-    pack_encoder(tiny_encoder.default_folder(), tmp_path / "default")
-    async with aclosing(Encoder(tmp_path / "default")) as encoder:
+async def test_with_the_default_encoder_at_most_one_of_30_near_misses_matches(default_encoder):
+    async with aclosing(Encoder(default_encoder)) as encoder:
         counts = await matched("held_out.txt", encoder.encode)
     by_words = await matched("held_out.txt")
     print(f"with the encoder: {counts}; without: {by_words}")  # noqa: T201

@@ -41,7 +41,7 @@ class Systemd:
         # The `install` of the Rust coreutils cannot replace a file with the contents of a pipe.
         with TemporaryDirectory() as folder:
             draft = Path(folder, _unit(service))
-            draft.write_text(unit_text(service, user_id() if self.system else None, isolated), encoding="utf-8")
+            draft.write_bytes(unit_text(service, user_id() if self.system else None, isolated).encode())
             call(*self._sudo, "install", "-D", "-m", "644", str(draft), str(self._file(service)))
         call(*self._sudo, *self._systemctl, "enable", _unit(service))  # This also reloads the units.
         call(*self._sudo, *self._systemctl, "restart", _unit(service))
