@@ -100,7 +100,7 @@ def pytest_collection_finish():
 def pytest_configure(config):
     passes.pytest_configure(config)
     if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(durations.Recorder(ROOT))
+        config.pluginmanager.register(durations.Recorder(ROOT, second_pass=config.option.remaining))
 
 
 def pytest_terminal_summary(terminalreporter):

@@ -40,8 +40,9 @@ def longest_first(items: list[pytest.Item], durations: Durations, *, trials: boo
 class Recorder:
     """Plugin for the process that receives the reports of all workers."""
 
-    def __init__(self, root: Path) -> None:
-        self._root = root
+    def __init__(self, root: Path, *, second_pass: bool = False) -> None:
+        """``second_pass``: all tests count as trials, because a newcomer's `make test` has skipped them."""
+        self._root, self._second_pass = root, second_pass
         self._files: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._skipped: set[str] = set()
 
@@ -49,7 +50,7 @@ class Recorder:
         if report.skipped:
             self._skipped.add(report.nodeid)
         if report.nodeid not in self._skipped:
-            kind = "trials" if "trial" in report.keywords else "tests"
+            kind = "trials" if self._second_pass or "trial" in report.keywords else "tests"
             self._files[report.nodeid.partition("::")[0]][kind] += report.duration
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:

@@ -129,6 +129,7 @@ def test_pipelining_trains_both_stages_with_any_number_of_microbatches(tmp_path:
         assert min(map(min, answers)) > 0
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("last", [False, True])
 def test_plain_pytorch_trains_either_segment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: bool) -> None:
     monkeypatch.setattr(sys, "stdin", io.StringIO(request(4)))

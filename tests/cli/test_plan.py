@@ -153,6 +153,7 @@ def test_a_plan_for_people(tmp_path: Path) -> None:
     assert "a step takes longer" in small.stdout
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("text", "code", "expected"),
     [

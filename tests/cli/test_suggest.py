@@ -111,6 +111,7 @@ def test_the_command_agrees_with_dcnr_plan(tmp_path, monkeypatch, model):
     assert "may be too small for documents" in text
 
 
+@pytest.mark.trial
 def test_the_model_for_documents_is_recommended_where_it_fits(tmp_path, monkeypatch):
     monkeypatch.setattr(recommended, "RECOMMENDED", {"small": SHALLOW})
     (tmp_path / "pnodes.yaml").write_text("- {name: laptop, memory: 5GiB, gflops: 100, threads: 2}")

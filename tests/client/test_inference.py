@@ -206,6 +206,7 @@ async def test_refusals_of_a_reloading_replica_do_not_end_a_request() -> None:
     assert len(network.breaks["a"]) == 12
 
 
+@pytest.mark.trial
 async def test_a_replica_that_never_finishes_reloading_ends_a_request() -> None:
     network = Network(replica("a"))
     network.breaks["a"] = [(0, Unavailable(NOT_SERVING))] * 1000

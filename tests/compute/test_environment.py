@@ -92,6 +92,7 @@ def test_portable_settings_stand_before_numpy_and_torch_are_imported() -> None:
     assert sorted(_prepared_as_portable()[:-1]) == ["2", "False", "numpy avx2 Haswell", "torch avx2 Haswell"]
 
 
+@pytest.mark.trial
 @portable_machine
 def test_a_portable_class_leaves_out_the_cpu_and_the_versions() -> None:
     assert _prepared_as_portable()[-1].split() == ["portable", "threads", "kernels"]

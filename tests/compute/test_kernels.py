@@ -525,6 +525,7 @@ class _Largest:
         return Mode()
 
 
+@pytest.mark.trial
 def test_a_head_with_its_cost_never_holds_the_whole_logits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(library, "HEAD_CHUNK", 1 << 12)
     config: dict[str, ConfigValue] = {"in_dim": 8, "out_dim": 512, "tie_weight_alias": "head"}

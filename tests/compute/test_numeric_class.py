@@ -7,13 +7,14 @@ import torch
 
 from dcnr.compute import numeric_class
 
+pytestmark = pytest.mark.trial
+
 
 @pytest.fixture(scope="module")
 def measured() -> tuple[str, tuple[str, ...], float]:
     return numeric_class.measure(1)
 
 
-@pytest.mark.trial
 def test_another_bit_of_a_kernel_is_another_class(
     monkeypatch: pytest.MonkeyPatch, measured: tuple[str, tuple[str, ...], float]
 ) -> None:

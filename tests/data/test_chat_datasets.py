@@ -130,6 +130,7 @@ def test_the_size_of_the_validation_split(count, split, held):
     assert prepare.held_out(np.arange(count, dtype=np.uint64), split).sum() == held
 
 
+@pytest.mark.trial
 def test_turns_and_duplicates_stay_in_one_split_whatever_the_order():
     conversations = [talk(f"{n}", "Yes", "more", "12") for n in range(30)] * 2
     sides = []

@@ -12,6 +12,9 @@ from dcnr.people.documents import DocumentText
 from tests.fonts import SANS, SERIF, font_variables
 from tests.llama_cpp import program
 
+pytestmark = pytest.mark.trial
+
+
 FAMILIES = (*SANS, *SERIF)
 TOPICS = ("boats", "oars", "keys", "guests", "trailers", "regattas")
 
@@ -57,7 +60,6 @@ def without_pages(file):
     return [replace(one, page=0) for one in passages(file)]
 
 
-@pytest.mark.trial
 def test_markdown_html_and_docx_give_the_same_passages(folder):
     expected = passages(folder / "rules.md")
     assert len(expected) > 2 * len(TOPICS)

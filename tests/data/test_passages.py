@@ -46,6 +46,7 @@ def test_control_characters_do_not_survive():
     assert clean("\x1b[32ma\x1b[2J\0b\u202e\tc\xadd\r\n\r\n e\u0301\x9b \ud800") == "a[2Jb cd\né"
 
 
+@pytest.mark.trial
 @settings(max_examples=25, deadline=None)
 @given(st.lists(st.tuples(st.text(max_size=12), st.integers(1, 300)), max_size=5))
 @example([("x", 5000)])

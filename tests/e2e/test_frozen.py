@@ -104,7 +104,6 @@ def audits(client: Client, peer: str, result: str) -> list[dict[str, Any]]:
     return [audit for audit in found if (audit["peer"], audit["result"]) == (peer, result)]
 
 
-@pytest.mark.trial
 def test_three_contributors_of_which_one_is_killed_have_the_bits_of_the_oracle(tmp_path: Path) -> None:
     with LocalNetwork(tmp_path, 3, 1) as local, dcnr.connect(local.address) as client:
         run = train(client, tmp_path, eval_every=2)

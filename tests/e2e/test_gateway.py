@@ -4,9 +4,12 @@ import json
 import urllib.request
 
 import numpy as np
+import pytest
 
 import dcnr
 from dcnr.runtime.supervisor import LocalNetwork
+
+pytestmark = pytest.mark.trial
 
 
 def ask(address, path, host=None, **body):

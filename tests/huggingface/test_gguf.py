@@ -132,6 +132,7 @@ def test_llama_cpp_gives_the_same_logits(case, tmp_path, record_property):
     assert ("Ollama" in str(weights.remarks)) == (case in ("qwen3, other yarn", "gemma 3, alternating"))
 
 
+@pytest.mark.trial
 def test_an_unscaled_gemma_3_says_so(tmp_path):
     found = header(Weights("gemma3_text", num_hidden_layers=6, sliding_window=5).save(tmp_path))
     assert (found["gemma3.rope.scaling.type"], found["gemma3.rope.scaling.factor"]) == ("none", 1.0)
@@ -155,6 +156,7 @@ def test_a_sliding_window_that_llama_cpp_lacks_limits_the_context(tmp_path):
     assert "64 instead of 256" in weights.remarks[0]
 
 
+@pytest.mark.trial
 def test_bfloat16_is_written_as_its_values(tmp_path):
     weights = Weights("gemma3_text", **MODELS["gemma 3, alternating"][1])
     for arrays in weights.arrays.values():

@@ -251,6 +251,7 @@ VARIANTS = {
 }  # fmt: skip
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("case", VARIANTS)
 def test_a_variant_of_a_file_is_the_same_model(case, exported, tmp_path, monkeypatch):
     monkeypatch.setattr(gguf_import, "_CHUNK_BYTES", 20_000)

@@ -232,6 +232,7 @@ def test_a_gguf_model_gives_the_template_of_its_import(stored, tmp_path):
     assert "<start_of_turn>" in model.chat_template == dcnr.pretrained(donor).chat_template
 
 
+@pytest.mark.trial
 def test_the_warning_names_a_source_that_the_import_finds(llama, tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copy(llama, tmp_path / "my model").parent)
     with hub_server.running(tmp_path / "cache", monkeypatch) as hub:

@@ -216,6 +216,7 @@ def test_tokens_after_a_dead_end_of_the_grammar_are_contradicted(model, grammar)
     assert model.accused(response, lie, replace(lie, stages=None)) == ["", HOSTS[0], HOSTS[0]]
 
 
+@pytest.mark.trial
 def test_an_invalid_receipt_does_not_end_its_batch(model, whole):
     overflowing = replace(whole[0], suppressed=(10**30,))
     newer = replace(whole[1], constraint=replace(DIGITS, feature="newer"))

@@ -129,6 +129,7 @@ def _in_busy_batches(model, text):
     return np.concatenate(found)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("name", MODELS)
 def test_logits_are_those_of_training(name):
     network, weights, text, expected = _model(name)

@@ -37,6 +37,7 @@ def test_the_file_keeps_the_layout_that_stores_have(path):
     assert digest(before_tokenizer) == FILE_DIGEST
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("target", RUNNABLE)
 def test_all_code_gives_the_digest(file, target):
     assert digest(EncoderModel(file, RUNNABLE[target]).encode(TEXTS)) == VECTORS_DIGEST

@@ -100,6 +100,7 @@ def test_the_delta_rule_and_its_gradients(sizes):
     assert_definition(**delta_arguments(sizes))
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("a_log", "dt_bias"), [(-9, 0), (4, -12), (2, 1), (-4, 90)])
 def test_slow_and_fast_decay_are_accurate_over_a_long_sequence(a_log, dt_bias):
     """The gradient of the decay is a running sum, whose errors must stay small beside a gradient that is itself small."""

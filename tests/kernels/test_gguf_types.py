@@ -22,7 +22,7 @@ from tests.aarch64 import ROOT, aarch64_python
 from tests.gguf_types import QUANTIZED, random_blocks, random_bytes
 from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, guarded, noise, poisoned
 
-pytestmark = pytest.mark.portable
+pytestmark = [pytest.mark.trial, pytest.mark.portable]
 
 
 EVERY_MECHANISM = ("Q5_1", "Q4_K", "Q6_K", "IQ4_NL", "BF16")
@@ -77,7 +77,6 @@ def test_a_packed_matrix_is_hardly_larger_than_the_stored_one(name):
     assert GGUF_FORMAT.matrix_bytes(2048, 2048, name) < 1.04 * 2048 * TENSOR_TYPES[name].row_bytes(2048)
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize("name", TENSOR_TYPES)
 @settings(SEEDED, max_examples=12)
 @given(
@@ -164,7 +163,6 @@ def test_aarch64_computes_the_known_answers(names):
     assert printed.split() == ["aarch64"]
 
 
-@pytest.mark.trial
 def test_registers_of_64_bytes_span_two_planes():
     """The layout of AVX-512's registers, on any CPU."""
     wide = replace(RUNNABLE["generic"], vector_bytes=64, byte_shuffle="")

@@ -44,6 +44,7 @@ def test_attention_with_the_largest_head():
     np.testing.assert_allclose(dv, weights.T @ dy[:, 0], atol=1e-4)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("dim", "hidden"), [(32, 8192), (8192, 32)])
 def test_gradients_of_the_widest_experts(dim, hidden):
     graph = Graph("mixture")

@@ -77,6 +77,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.trial
 @given(st.binary(max_size=200) | _JSON.map(lambda value: json.dumps(value).encode()))
 def test_any_other_bytes_are_refused(body: bytes) -> None:
     with pytest.raises(ProtocolError):

@@ -44,6 +44,7 @@ def known(peer: str, *, address: str = "192.0.2.1:1", age_s: float = 0.0, sequen
 IDS = st.text("0123456789abcdef", min_size=32, max_size=32) | st.integers(0, 300).map(lambda n: f"{n:032x}")
 
 
+@pytest.mark.trial
 @given(st.lists(IDS, unique=True, max_size=60), IDS, st.integers(1, 8), st.integers(2, 5))
 def test_the_closest_peers_are_found(peers: list[str], target: str, count: int, part: int) -> None:
     full = view()

@@ -304,6 +304,7 @@ def test_mutated_files(text: str) -> None:
     accepted_or_refused(text.encode(errors="surrogatepass"))
 
 
+@pytest.mark.trial
 @settings(max_examples=100)
 @given(st.text(st.characters(), max_size=100))
 def test_random_text(text: str) -> None:
@@ -323,6 +324,7 @@ JSON: st.SearchStrategy[Any] = st.recursive(
 )
 
 
+@pytest.mark.trial
 @settings(max_examples=75)
 @given(st.data())
 def test_mutated_definitions_on_the_wire(data: st.DataObject) -> None:

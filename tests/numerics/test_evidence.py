@@ -33,6 +33,9 @@ from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.verification.evidence_child import Rerun
 from tests.records import RECORD as SMALL
 
+pytestmark = pytest.mark.trial
+
+
 ACCUSED, FIRST, SECOND, ORCHESTRATOR = (PrivateKey(bytes([n]) * 32) for n in range(1, 5))
 WRITTEN = analyse(mlp(6, [5], 3).definition())
 RECIPE = Recipe(steps=9, batch_size=4, microbatches=2, checkpoint_every=1)
@@ -127,7 +130,6 @@ def check(folder: Path, content: bytes, *options: str) -> tuple[int, str]:
     return found.exit_code, found.output
 
 
-@pytest.mark.trial
 def test_a_wrong_result_is_proven(tmp_path: Path) -> None:
     code, said = check(tmp_path, against_the_liar())
     assert (code, "PROVEN WRONG" in said) == (0, True), said
@@ -137,7 +139,6 @@ def test_a_wrong_result_is_proven(tmp_path: Path) -> None:
     assert (found["result"], found["pnode"], found["step"]) == ("wrong", peer_of(ACCUSED.key), 1)
 
 
-@pytest.mark.trial
 def test_a_later_step_begins_with_the_states_that_the_receipt_before_it_names(tmp_path: Path) -> None:
     first, objects = honest()
     rerun = Rerun(evidence(first, first.result), objects)
@@ -238,7 +239,6 @@ def test_the_state_of_a_frozen_vnode_is_signed_as_it_is_stored(tmp_path: Path) -
     assert (computed.states.keys(), computed.constant) == ({"second"}, {first: hashlib.sha256(stored).hexdigest()})
 
 
-@pytest.mark.trial
 def test_a_step_with_nan_has_one_right_result(tmp_path: Path) -> None:
     """Otherwise honest PNodes would be accused when a session diverges."""
     first, objects = honest()
@@ -273,7 +273,6 @@ def test_one_later_signature_is_enough() -> None:
         open_sealed(seal(replace(found, receipt=unsigned), ORCHESTRATOR), verify)
 
 
-@pytest.mark.trial
 def test_another_placement_is_no_proof(tmp_path: Path) -> None:
     claim, objects = honest()
     found = evidence(claim, liar().result)
@@ -282,7 +281,6 @@ def test_another_placement_is_no_proof(tmp_path: Path) -> None:
     assert (code, "PROVEN" in said, "recomputing failed" in said) == (1, False, True), said
 
 
-@pytest.mark.trial
 def test_every_changed_bit_is_noticed() -> None:
     content = against_the_liar()
     from_file(content, verify)

@@ -2,6 +2,7 @@
 
 import math
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -34,6 +35,7 @@ class Computer:
         self.age.advance(self.now, self.unix_s)
 
 
+@pytest.mark.trial
 @given(
     st.lists(st.tuples(st.sampled_from(["run", "sleep", "set back", "restart"]), st.floats(1, 50 * HOUR)), max_size=12)
 )

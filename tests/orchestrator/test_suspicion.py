@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from dcnr.ids import Instance, PeerId, SessionId
 from dcnr.machine import Emit, Instant, Received
 from dcnr.protocol import messages as m
@@ -62,6 +64,7 @@ class Suspicious(Community):
         return [dict(e.data) for e in effects if isinstance(e, Emit) and e.kind == "suspected"]
 
 
+@pytest.mark.trial
 def test_both_ends_are_audited_more_often_once_in_an_interval() -> None:
     stage = Suspicious()
     sender, receiver = stage.pnodes

@@ -1,5 +1,6 @@
 """A standby's queue reaches the log of submissions exactly once, in whatever order and however often it is delivered."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -28,6 +29,7 @@ STEPS = {
 }
 
 
+@pytest.mark.trial
 @given(st.lists(st.sampled_from(sorted(STEPS)), max_size=8))
 def test_a_queued_submission_is_logged_once_unless_its_author_withdraws_it(steps):
     state = Submissions()

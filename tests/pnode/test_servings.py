@@ -254,6 +254,7 @@ def test_an_auditor_fits_where_a_replica_does_not_and_leaves_a_large_pnode_its_m
     assert large.take(StopServing) == [StopServing(serving="audit-one", patience_s=0.0)]
 
 
+@pytest.mark.trial
 def test_an_idle_auditor_grows_into_the_memory_of_a_replica_that_has_ended():
     definition = canonical_json(llama(layers=24, dim=2048, heads=32, vocab=49152, context=131072).definition())
     replica = replace(MODEL, definition=definition, precision="int8", time_to_live_s=1e6)

@@ -32,6 +32,7 @@ def test_each_family_with_a_backward_pass_has_its_training_answer(family, target
     assert known_answer(engine, family)[:12] == kernel_family(family).training_answer
 
 
+@pytest.mark.trial
 def test_a_wrong_answer_concerns_only_the_models_with_its_family(monkeypatch):
     def program(graph):
         network = network_of(graph)

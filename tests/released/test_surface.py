@@ -148,6 +148,7 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
     assert "__main__" in spec.loader.get_code(module).co_consts
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("role", ["contributing", "serving"])
 @pytest.mark.parametrize("release", ["20ec03c", "ad64d92"])
 def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(release, role) -> None:
@@ -172,6 +173,7 @@ def test_a_former_module_name_runs_as_a_program() -> None:
     assert "42" in subprocess.check_output(command, input=f"{request}\n", text=True)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("release", ["20ec03c", "ad64d92", "4a2353c1", "f53f83f5"])
 def test_limits_can_be_read_and_set_by_their_released_names(release) -> None:
     """``AsyncClient`` takes them as an argument."""

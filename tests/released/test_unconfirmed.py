@@ -5,12 +5,17 @@ import subprocess
 import sys
 from ast import literal_eval
 
+import pytest
+
 from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_join_links import EVE, MAX, club, confirm, join, link, names
 from tests.orchestrator.test_moderation import document
 from tests.orchestrator.test_people import Orchestrator, submit, with_releases
 from tests.released import ROOT, python_path
+
+pytestmark = pytest.mark.trial
+
 
 OLDER = """
 import ast, itertools, json, sys

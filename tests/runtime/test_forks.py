@@ -97,6 +97,7 @@ def test_a_forked_process_is_like_a_program(servers: ForkServers, folder: Path, 
     assert end(again) == 0
 
 
+@pytest.mark.trial
 def test_a_python_without_functions_for_descriptors_of_processes_forks(servers, folder, monkeypatch) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)
     monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)

@@ -282,6 +282,7 @@ def test_an_optimizer_or_schedule_of_another_kind_is_answered_with_the_function(
     assert expected in str(caught.value)
 
 
+@pytest.mark.trial
 @given(total=st.integers(1, 300), seed=st.integers(0, 2**31), data_epoch=st.integers(0, 3))
 def test_each_data_epoch_is_a_permutation(total: int, seed: int, data_epoch: int) -> None:
     first = data_epoch * total

@@ -60,6 +60,7 @@ def test_a_trace_does_not_depend_on_the_hash_seed() -> None:
     assert other.stdout.split() == [outcome.trace_digest for outcome in outcomes(0)[:REPEATED]]
 
 
+@pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_seeds_meet_what_they_are_for() -> None:
     """Otherwise the seeds would prove little: faults strike, sessions roll back, and still finish."""

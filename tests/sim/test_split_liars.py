@@ -15,6 +15,9 @@ from dcnr.trust import chains, stages
 from tests.sim.split_liars.liars import KINDS
 from tests.sim.split_liars.scenario import Run
 
+pytestmark = pytest.mark.trial
+
+
 Edit = tuple[Callable[..., Any], str, str]
 WRONG_HOST = stages.StageProof.first_wrong_host
 PLANTED: dict[str, tuple[str, str, list[Edit]]] = {
@@ -70,7 +73,6 @@ def test_no_misbehavior_gets_an_honest_pnode_accused(seeds: range) -> None:
     assert run(seeds).keys() >= {"quarantined", "wrong tokens: wrong", *(f"lies: {kind}" for kind in KINDS)}
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_in_the_attribution_is_found(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     kind, invariant, edits = PLANTED[bug]

@@ -59,6 +59,7 @@ def test_seeds_have_all_kinds_of_trouble_and_no_violation() -> None:
     }
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("home", ["up", "orchestrator"])
 def test_the_old_founders_commands_name_the_new_store(
     home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

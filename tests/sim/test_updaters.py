@@ -143,6 +143,7 @@ def test_the_second_updater_stores_the_last_state(seen: Seen) -> None:
     assert not seen.of("second_updater"), "the session is about to end"
 
 
+@pytest.mark.trial
 def test_a_session_gets_a_second_updater_again_and_survives_another_loss(seen: Seen) -> None:
     seen.run(fault("crash", 2, HOST, lasts_s=20), fault("crash", 14, TWIN), steps=15)
     assert [len(each["twins"]) for each in seen.of("placed")] == [1, 1]

@@ -414,6 +414,7 @@ class TestKilled:
             store.create_now("log/2", b"other")
             assert store.get_now("log/2") == b"other"
 
+    @pytest.mark.trial
     def test_in_the_middle_of_a_stream_nothing_can_be_seen(self, tmp_path: Path, start: object) -> None:
         child = start(  # type: ignore[operator]
             "import asyncio\n"
@@ -433,6 +434,7 @@ class TestKilled:
         assert strays(tmp_path) == []
         assert store.list_now("a/") == []
 
+    @pytest.mark.trial
     def test_acknowledged_objects_survive_a_crash(self, tmp_path: Path, start: object) -> None:
         child = start(  # type: ignore[operator]
             "import hashlib\n"

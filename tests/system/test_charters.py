@@ -47,6 +47,7 @@ def test_other_bytes_are_refused(data: bytes) -> None:
         open_envelope(data)
 
 
+@pytest.mark.trial
 @given(st.sampled_from(["payload", "payloadType", "signatures", "more"]), _JSON)
 def test_a_changed_part_is_refused(part: str, value: object) -> None:
     envelope = json.loads(seal(PAYLOAD, KEYS[0]))

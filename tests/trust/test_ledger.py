@@ -194,6 +194,7 @@ def test_data_that_are_withheld_again_and_again_lead_to_a_quarantine() -> None:
     assert reason.startswith("for several audits in a row, the last one of step 3 of session ssssssssssss, it did not")
 
 
+@pytest.mark.trial
 def test_a_long_session_and_many_sessions_take_little_memory() -> None:
     found = Ledger(LIMITS)
     steps = 2 * SPANS_MOST
@@ -214,6 +215,7 @@ def test_a_long_session_and_many_sessions_take_little_memory() -> None:
 GOOD = json.loads(entry(1, work(1, 2, "failed"), ledger=ledger(work(3, 4, "failed")).to_json()).to_bytes())
 
 
+@pytest.mark.trial
 @given(st.data())
 def test_a_malformed_entry_is_refused_without_harm(data: st.DataObject) -> None:
     """One value at any depth is replaced by something else."""

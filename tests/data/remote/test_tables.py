@@ -104,6 +104,7 @@ def in_place(data: Prepared) -> Prepared:
     return data.in_place
 
 
+@pytest.mark.trial
 def test_rows_are_those_of_a_copy_and_only_the_necessary_blocks_are_read(server: WebServer, tmp_path: Path) -> None:
     data = prepared(server)
     there, here = in_place(data), Manifest.from_bytes(data.manifest)
@@ -130,6 +131,7 @@ def test_rows_are_those_of_a_copy_and_only_the_necessary_blocks_are_read(server:
     assert 0 < read < len(BIG) * 0.8, "the column that nobody wants is most of the file"
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("split", [0.0, 0.1])
 async def test_a_row_group_is_read_once_for_all_its_shards_also_by_the_next_process(
     server: WebServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, split: float
@@ -206,6 +208,7 @@ async def test_lists_and_several_files_with_splits_stay_too(server: WebServer, t
     assert found.tolist() == pixels[[49, 0, 13]].tolist()
 
 
+@pytest.mark.trial
 async def test_changed_bytes_are_never_served(server: WebServer, tmp_path: Path) -> None:
     """One bit of a value is another: the file is as long as before, and a valid table."""
     data = prepared(server)
@@ -223,6 +226,7 @@ async def test_changed_bytes_are_never_served(server: WebServer, tmp_path: Path)
     assert found.shape == (1,)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("fault", "kind", "cause"),
     [
@@ -288,6 +292,7 @@ def test_keys_are_not_used_for_buckets_that_others_name(tmp_path: Path) -> None:
         Sources(Permission(), never, LIMITS).read("s3://private/x.parquet", 10, 0, 10)
 
 
+@pytest.mark.trial
 def test_a_table_that_cannot_stay_is_copied(server: WebServer) -> None:
     """A URI with a key, a server that sends no parts, another format, a column that is made of others."""
     assert prepared(server, "/big.parquet?key=secret").in_place is None
@@ -318,6 +323,7 @@ def test_the_manifest_of_a_table_elsewhere_is_checked(server: WebServer) -> None
             Manifest.from_bytes(data.replace(old, new))
 
 
+@pytest.mark.trial
 @given(
     held=st.lists(st.booleans(), min_size=1, max_size=100),
     side=st.booleans(),

@@ -54,6 +54,7 @@ async def test_a_session_continues_from_its_newest_undamaged_checkpoint_and_the_
     assert len(said) == 3, "it is continued once"
 
 
+@pytest.mark.trial
 async def test_two_orchestrators_continue_at_once_and_a_second_loss_is_survived_too(tmp_path: Path) -> None:
     store, mirror = await pair(tmp_path)
     session = await Session(store).begin()
@@ -74,6 +75,7 @@ async def test_two_orchestrators_continue_at_once_and_a_second_loss_is_survived_
     assert await check(third, None) == []
 
 
+@pytest.mark.trial
 async def test_the_first_store_is_refused_for_good_and_can_be_compared(tmp_path: Path) -> None:
     store, mirror = await pair(tmp_path)
     session = await Session(store).begin()

@@ -79,6 +79,7 @@ async def test_a_store_is_copied_whole_and_counts_towards_the_rate_limit(tmp_pat
     assert not list((tmp_path / "partial" / "work").iterdir())
 
 
+@pytest.mark.trial
 async def test_the_traffic_of_a_listing_depends_on_its_changes_also_after_a_restart(tmp_path):
     store, mirror = await pair(tmp_path)
     keys = [f"people/texts/{sha256(b'%d' % number)}.json" for number in range(3000)]
@@ -222,6 +223,7 @@ async def test_the_next_current_release_evicts_the_oldest_one_at_the_disk_limit(
     assert await mirror.list(release.DESCRIPTIONS) == [release.description_key(ids[-1])]
 
 
+@pytest.mark.trial
 async def test_a_listing_has_the_text_of_each_entry_although_another_standby_interferes(tmp_path):
     store, mirror = await pair(tmp_path)
     path(store, "people/texts/x").parent.mkdir(parents=True)
