@@ -1,7 +1,8 @@
 """The fork server of the tests: it preloads more than DCNR's own, and its PNodes also fork the workers that run native kernels.
 
 Such a worker normally is a new program without torch, whose imports and kernels take a second or two. Here it runs the same code in a process
-of its own, but it is a child of the server, and has torch in its memory. Tests of either have the marker ``plain_processes``.
+of its own, but it has torch in its memory. As a child of the server, it lacks its PNode's network namespace, priority and CPU affinity.
+Tests of any of these have the marker ``plain_processes``.
 """
 
 import asyncio

@@ -13,6 +13,8 @@ from tests import random_gguf, small_qwen3
 from tests.cli.test_usage import dcnr
 from tests.huggingface.conftest import peft, transformers  # noqa: F401
 
+pytestmark = pytest.mark.plain_processes
+
 
 @pytest.fixture
 def bench(tmp_path, monkeypatch, peft):  # noqa: F811

@@ -16,15 +16,16 @@ CLI = "dcnr.cli.main"
 INHERITED = -1
 
 
-def start_command(*arguments, **options):
-    """Starts a command. ``options``: the streams, ``text`` and ``env`` of ``Popen``. Files are opened again, for appending."""
+def start_command(*arguments, stdout, stderr=None, text=False, env=os.environ):
+    """Starts a command without input. The keywords are those of ``Popen``; a file must be open for appending."""
+    options = {"stdin": subprocess.DEVNULL, "stdout": stdout, "stderr": stderr, "text": text, "env": env}
     if PLAIN in os.environ or not can_fork():
         return subprocess.Popen(command(CLI, *arguments), **options)
     return ForkedCommand(arguments, **options)
 
 
 class ForkedCommand(subprocess.Popen):
-    def __init__(self, arguments, env=os.environ, **options):
+    def __init__(self, arguments, env, **options):
         self._environment = env
         super().__init__(list(map(str, arguments)), **options)
 
@@ -34,7 +35,7 @@ class ForkedCommand(subprocess.Popen):
 
     def _execute_child(self, *_):
         stdin, _, _, stdout, _, stderr = self._descriptors
-        paths = [os.devnull if file == INHERITED else f"/proc/{os.getpid()}/fd/{file}" for file in (stdin, stdout)]
+        paths = [f"/proc/{os.getpid()}/fd/{file}" for file in (stdin, stdout)]
         with open(2 if stderr == INHERITED else stderr, "wb", closefd=False) as errors:
             self._forked = FORK_SERVERS.popen(__name__, [*paths, *self.args], self._environment, errors, PNODE)
         with self._forked.stdin, self._forked.stdout:

@@ -23,7 +23,7 @@ from tests.waiting import until
 ANSWER_WITHIN_S = 15
 TRAIN = "dcnr train base --data examples/club.csv --lora --lr 0.001 --schedule constant --warmup 0 --batch-size 4 --eval-every 0"
 
-pytestmark = [pytest.mark.trial(long=True), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.plain_processes, pytest.mark.trial(long=True), pytest.mark.timeout(900)]
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ import asyncio
 import resource
 import socket
 import ssl
+import sys
 from contextlib import ExitStack
 from urllib.parse import urlsplit
 
@@ -74,7 +75,7 @@ async def test_a_burst_of_silent_connections_stays_within_the_limit(https, monke
         place = "127.0.0.1", urlsplit(address).port
         await health()
         with ExitStack() as clients:
-            for _ in range(270):
+            for _ in range(270 if sys.platform == "linux" else 120):  # The accept queue of macOS holds 128.
                 clients.enter_context(socket.create_connection(place, timeout=10))
             before, request = process.num_fds(), asyncio.create_task(health())
             while not request.done():

@@ -120,6 +120,7 @@ def pytest_generate_tests(metafunc):
         "emulated": emulated,
         "target": [pytest.param(name, marks=() if name == "native" else pytest.mark.trial) for name in RUNNABLE],
         "precision": KNOWN_ANSWERS,
+        # A decorator could not mark its test, because this module also loads without pytest.
         "most_rows": [pytest.param(128, marks=pytest.mark.trial)],
         "family": sorted(WITH_BACKWARD - {BASE_KERNELS}),
     }

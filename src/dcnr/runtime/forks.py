@@ -29,7 +29,7 @@ OFFER_PORTABLE = "DCNR_OFFER_PORTABLE"
 compute in that class."""
 
 _READ_LATER = ("DCNR_", "AWS_", "XDG_", "HF_", "PYTEST_")
-"""Prefixes of environment variables that no import reads, so children that differ only in these (or proxies) share a fork server."""
+"""Prefixes of environment variables that no preloaded module reads, so children that differ only in these (or proxies) share a fork server."""
 _LOAD_TIMEOUT_S = 180.0
 """Deadline for a fork server to load its code: that takes 4 s alone, and over 60 s were seen on two cores with a load of twelve."""
 
