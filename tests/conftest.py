@@ -54,7 +54,7 @@ fork_server.install()
 # A shell lets its background jobs ignore Ctrl-C, and they pass that on. Tests that send it would wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Every machine draws the same examples, however slow it is. `--hypothesis-profile default` draws others.
+# As Hypothesis does by itself in CI, so that a newcomer's run is no different. `--hypothesis-profile default` draws new examples.
 settings.register_profile(
     "dcnr", deadline=None, print_blob=True, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )

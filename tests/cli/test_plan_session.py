@@ -57,6 +57,7 @@ def command(pnode: str, count: int = 1) -> tuple[str, ...]:
     return "plan", NAME, "--lora", "--pnodes", "pnodes.yaml"
 
 
+@pytest.mark.trial
 def test_in_float32_a_microbatch_has_one_thread_and_threads_need_memory(hub: hub_server.Hub) -> None:
     def planned(pnode: str, batch: int) -> dict[str, Any]:
         options = "--batch-size", str(batch), "--steps", "10", "--base-precision", "float32"

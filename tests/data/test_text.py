@@ -86,6 +86,7 @@ class TestTokenizer:
     def test_awkward_text_comes_back_exactly(self, text: str) -> None:
         assert TRAINED.decode(TRAINED.encode(text)) == text
 
+    @pytest.mark.trial
     @settings(max_examples=200, deadline=None)
     @given(st.lists(st.integers(0, TRAINED.vocab - 1)))
     def test_streaming_equals_decoding_and_never_splits_a_character(self, ids: list[int]) -> None:

@@ -164,6 +164,7 @@ def test_the_missing_package_is_named(file, monkeypatch):
 # --- the hub -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "name",
     [

@@ -126,6 +126,7 @@ def test_the_special_tokens_identify_the_template(special, llama, tmp_path):
     assert "`none` if this is a base model" in model.remarks[0]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("name", "no_reasoning"), [("gemma4-e2b", ""), ("gemma4-12b", "<|channel>thought\n<channel|>")]
 )

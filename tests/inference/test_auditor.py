@@ -226,6 +226,7 @@ def test_an_invalid_receipt_does_not_end_its_batch(model, whole):
     assert third.tokens == whole[2].tokens
 
 
+@pytest.mark.trial
 def test_one_block_is_in_memory_at_a_time(model, whole, monkeypatch):
     compile, decoders = model.streamed.decoder, []
 

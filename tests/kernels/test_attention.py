@@ -84,6 +84,7 @@ def test_rows_that_read_pages_together_get_the_bits_of_single_rows(group, window
         assert np.array_equal(together, alone["y"][0])
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("target", RUNNABLE)
 def test_the_largest_integer_sums_do_not_overflow(target):
     """All keys are parallel or opposite to the queries, and all values are equal."""

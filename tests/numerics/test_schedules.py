@@ -9,6 +9,9 @@ from torch.optim import lr_scheduler
 
 from dcnr.training.recipe import SGD, WSD, Constant, Cosine, Linear, Recipe, Schedule
 
+pytestmark = pytest.mark.trial
+
+
 STEPS, WARMUP, PEAK, LEAST = 50, 8, 0.3, 0.06
 
 

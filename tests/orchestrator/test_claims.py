@@ -63,6 +63,7 @@ def is_ready(updates):
     return any(one.state == "ready" for one in updates[-1].replicas)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize("orchestrators", [1, 2])
 def test_a_kept_model_yields_to_training_and_returns_once(orchestrators):
     club = Club(TIGHT, orchestrators=orchestrators)

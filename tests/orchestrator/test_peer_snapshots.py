@@ -268,6 +268,7 @@ def test_a_guard_that_is_no_host_dies_and_nothing_goes_back() -> None:
     assert not bases(stage)
 
 
+@pytest.mark.trial
 def test_a_guard_that_dies_while_a_state_is_to_be_had_from_it_costs_another_rollback() -> None:
     """The second one begins from the commit: nobody keeps the mark's state any more."""
     stage = a_stage(pnodes=4)

@@ -222,6 +222,7 @@ def test_one_of_three_orchestrators_takes_over() -> None:
     assert told(stage, owners[0], "step_done") > 5
 
 
+@pytest.mark.trial
 def test_the_store_is_away_while_the_owner_dies() -> None:
     """Hosts compute what is open; whoever could take over has to wait, and nothing is lost by it."""
     stage = a_stage(30, checkpoint_every=5)

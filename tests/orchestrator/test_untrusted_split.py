@@ -221,6 +221,7 @@ def test_equally_fast_untrusted_pnodes_get_no_stage() -> None:
     assert club.hosts() == [["laptop"]]
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(("names", "mib"), [("x", WHOLE), ("xy", HALF)])
 def test_trusted_pnodes_take_over_when_they_suffice(names: str, mib: int) -> None:
     club = Club("abc")

@@ -127,6 +127,7 @@ def refusal(lab, message):
     return "".join(answers + [answer.refusal for answer in lab.sent(m.Contribution)])
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("name", "gib", "order"),
     [

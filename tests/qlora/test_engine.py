@@ -48,6 +48,7 @@ def cached(home):
     return session, tuple((vnode, session.objects.cached(sha256)) for vnode, sha256 in session.named)
 
 
+@pytest.mark.trial
 @pytest.mark.parametrize(
     "changes",
     [

@@ -24,6 +24,9 @@ from tests.gguf_types import quantized
 from tests.kernels.running import NATIVE
 from tests.qlora.microbatches import ALL, Pipeline, examples, network_of, random_weights
 
+pytestmark = pytest.mark.trial
+
+
 LENGTH, VOCABULARY = 45, 300
 
 
@@ -57,7 +60,6 @@ def digest(*arrays):
     return hashlib.sha256(b"".join(array.tobytes() for array in arrays)).hexdigest()[:12]
 
 
-@pytest.mark.trial
 @pytest.mark.parametrize("backend", [KERNELS, Backend(target=None)], ids=["kernels", "torch"])
 def test_logits_are_those_of_the_dequantized_weights(backend):
     assert NETWORK.tensor_types == sorted(TENSOR_TYPES)
@@ -78,7 +80,6 @@ def test_the_batch_the_threads_and_the_packed_file_change_no_bit(tmp_path):
     assert packed.path.stat().st_size + others == pytest.approx(serving_bytes(NETWORK, "gguf")[0], abs=100)
 
 
-@pytest.mark.trial
 def test_gradients_are_those_of_the_dequantized_weights():
     from tests.qlora.test_program import in_torch
 

@@ -47,6 +47,7 @@ async def test_concurrent_callers_take_turns_and_get_their_own_vectors(file):
         assert (await encoder.encode([])).shape == (0, DIM)
 
 
+@pytest.mark.trial
 async def test_a_cancelled_call_leaves_the_process_and_no_stale_reply(file):
     async with aclosing(Encoder(file)) as encoder:
         expected = await encoder.encode(["next"])

@@ -107,6 +107,7 @@ def test_a_python_without_functions_for_descriptors_of_processes_forks(servers, 
     assert end(process) == -signal.SIGKILL
 
 
+@pytest.mark.trial
 def test_a_forked_process_can_have_others_forked(servers: ForkServers, folder: Path) -> None:
     for word in ("one", "two"):
         process = start(servers, folder, "again", "DCNR_WORD", DCNR_WORD=word)

@@ -98,6 +98,7 @@ def test_a_file_has_all_versions() -> None:
     assert from_file(json.dumps(json.loads(to_file(envelopes)), indent=4).encode()) == envelopes, "after an editor"
 
 
+@pytest.mark.trial
 @given(st.binary(max_size=200) | _JSON.map(lambda value: json.dumps(value).encode()))
 def test_any_file_is_read_or_refused(data: bytes) -> None:
     try:
