@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -24,7 +25,6 @@ from dcnr.errors import UnknownName
 from dcnr.oracle import Trainer
 from dcnr.session.events import CheckpointCommitted, StepDone
 from dcnr.session.record import Record
-from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_exact import text_like_columns, train
 from tests.s3_server import S3Server
@@ -66,7 +66,8 @@ def environment(tmp_path: Path) -> dict[str, str]:
 def up(environment: dict[str, str], *options: str) -> Iterator[str]:
     """The addresses of a `dcnr up` with three PNodes and two orchestrators that runs meanwhile."""
     size = ["--pnodes", "3", "--orchestrators", "2", "--listen", "127.0.0.1:0"]
-    with start_command("up", *size, *options, stdout=subprocess.PIPE, text=True, env=environment) as running:
+    command = [sys.executable, "-m", "dcnr.cli.main", "up", *size, *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as running:
         try:
             assert running.stdout is not None
             yield running.stdout.readline().split()[2].rstrip(":")
