@@ -24,6 +24,7 @@ from tests import small_qwen3
 from tests.e2e.processes import Processes
 from tests.e2e.test_frozen import old_command, released
 from tests.waiting import until
+from tests.without_torch import without_torch
 
 __all__ = ["released"]
 
@@ -49,7 +50,7 @@ def precision_of(run):
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
     folder = tmp_path_factory.mktemp("precision")
-    with LocalNetwork(folder / "network", 1, 2) as local, dcnr.connect(local.address) as net:
+    with LocalNetwork(folder / "network", 1) as local, dcnr.connect(local.address) as net:
         add_base(net, folder)
         yield net, folder
 
@@ -76,14 +77,18 @@ def test_each_precision_continues_a_release_of_the_other(network):
 
 
 @pytest.mark.trial
-def test_a_session_is_verified_with_other_kernels_and_threads_but_not_by_version_0_3(network, released, monkeypatch):
-    net, _ = network
-    run = net.train("base", "chats", lora=dcnr.LoRA(base_precision="int8"), steps=4, checkpoint_every=2)
-    run.wait(progress=False)
-    monkeypatch.setenv("DCNR_KERNELS", "generic")
-    for first in (0, 2):
-        assert command(net.address, "session", "verify", run.id, "--from", first).endswith(" equal")
-    old = old_command(released, "session", "verify", run.id, "--network", net.address)
+def test_a_session_is_verified_with_other_kernels_and_threads_but_not_by_version_0_3(tmp_path, released, monkeypatch):
+    with LocalNetwork(tmp_path / "network", 0, threads=2) as local, dcnr.connect(local.address) as net:
+        # A PNode with two threads cannot be forked, and would load torch twice.
+        with without_torch(tmp_path / "venv"):
+            local.start_pnode()
+        add_base(net, tmp_path)
+        run = net.train("base", "chats", lora=dcnr.LoRA(base_precision="int8"), steps=4, checkpoint_every=2)
+        run.wait(progress=False)
+        monkeypatch.setenv("DCNR_KERNELS", "generic")
+        for first in (0, 2):
+            assert command(net.address, "session", "verify", run.id, "--from", first).endswith(" equal")
+        old = old_command(released, "session", "verify", run.id, "--network", net.address)
     assert (old.returncode != 0, old.stdout, "malformed recipe" in old.stderr) == (True, "", True), old.stderr
 
 

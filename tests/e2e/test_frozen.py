@@ -6,7 +6,6 @@ import hashlib
 import json
 import os
 import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
 from dcnr.oracle import Trainer
+from dcnr.runtime.forks import FORK_SERVERS, ORCHESTRATOR
 from dcnr.runtime.keys import verify
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import CheckpointCommitted, Evaluated
@@ -57,10 +57,11 @@ def released() -> str:
 
 
 def old_command(released: str, *arguments: object) -> subprocess.CompletedProcess[str]:
-    program = [sys.executable, "-P", "-m", "dcnr.cli.main", *map(str, arguments)]
-    return subprocess.run(
-        program, env=os.environ | {"PYTHONPATH": released}, capture_output=True, text=True, check=False
-    )
+    """Runs a command with the ``PYTHONPATH`` of a release, from the fork server of that release's orchestrators."""
+    words, environment = list(map(str, arguments)), os.environ | {"PYTHONPATH": released}
+    with FORK_SERVERS.running("dcnr.cli.main", words, environment, ORCHESTRATOR) as (process, errors):
+        output = process.stdout.read().decode()
+        return subprocess.CompletedProcess(words, process.wait(), output, errors())
 
 
 def train(client: Client, folder: Path, steps: int = ENDLESS, precision: str = "float32", **options: Any) -> Run:

@@ -32,7 +32,7 @@ async def why_no_replica(address):
 
 @pytest.mark.trial
 def test_an_adapter_is_served_as_it_was_trained_and_the_base_stays_frozen(tmp_path, monkeypatch):
-    with LocalNetwork(tmp_path / "network", 1, 2) as local, dcnr.connect(local.address) as net:
+    with LocalNetwork(tmp_path / "network", 1) as local, dcnr.connect(local.address) as net:
         add_base(net, tmp_path)
         with pytest.raises(UsageError, match="from a GGUF file, and stay as they are: train an adapter with --lora"):
             net.train("base", "chats", steps=1)

@@ -110,8 +110,8 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
     with dcnr.connect(address) as client:
         features = {node.descriptor.peer: LORA_INT8 in node.capabilities.features for node in client.nodes()}
         assert features == {pnode.peer: True, without.peer: False}
-        run = train(client, tmp_path, eval_every=2)
         assert list(client.generate(client.add_release(BASE).release.name, "1 x", max_tokens=4))
+        run = train(client, tmp_path, eval_every=2)
         following = Following(run)
         following.until(Evaluated)
         (packed,) = pnode.home.rglob("*.packed")
