@@ -1,9 +1,9 @@
-"""The command line of a gateway that decodes ballots greedily. With its secret seeds, a test could not tell whose answer is whose."""
+"""The command line of a gateway that decodes short ballots greedily. With its secret seeds, a test could not tell whose answer is whose."""
 
 import sys
 
-from dcnr.cli import main as cli
 from dcnr.protocol.messages import Sampling
+from tests.e2e import short_ballots
 
 
 def main():
@@ -11,7 +11,7 @@ def main():
         from dcnr.gateway import ballots
 
         ballots.SAMPLING = Sampling(temperature=0.0)
-    cli.main()
+    short_ballots.main()
 
 
 if __name__ == "__main__":

@@ -24,7 +24,8 @@ UPLOAD = "Our questions\r\n\r\nQUESTION;Answer\r\n" + "".join(f"Größe {n}?;{AN
 
 
 @pytest.fixture
-def local(tmp_path):
+def local(tmp_path, monkeypatch):
+    monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.short_ballots")
     options = {"community": True, "mirror": str(tmp_path / "mirror"), "gateway": ("--listen", "127.0.0.1:0")}
     with LocalNetwork(tmp_path / "network", 2, **options) as network:
         with dcnr.connect(network.address) as net:

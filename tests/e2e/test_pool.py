@@ -96,8 +96,8 @@ class Community:
 
 
 class PNode:
-    def __init__(self, machine, command):
-        self.machine, self.command, self.peak_bytes = machine, command, 0
+    def __init__(self, machine, command, measured=True):
+        self.machine, self.command, self.measured, self.peak_bytes = machine, command, measured, 0
 
     def runs(self):
         assert self.command.process.poll() is None, self.command.screen
@@ -136,7 +136,8 @@ def watching(community):
     def watch():
         while not ended.wait(0.5):
             for pnode in list(community.pnodes):
-                pnode.sample_memory()
+                if pnode.measured:
+                    pnode.sample_memory()
                 link(pnode.weights(), community.objects)
 
     (thread := threading.Thread(target=watch)).start()

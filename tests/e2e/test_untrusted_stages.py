@@ -3,81 +3,27 @@
 ``UNTRUSTED_MODEL`` names the folder of SmolLM2-1.7B-Instruct. Without it, the model is tiny. ``pytest -s`` shows the figures.
 """
 
-import asyncio
 import json
 import os
 import time
 from contextlib import ExitStack
-from dataclasses import replace
 from statistics import median
 
 import pytest
 
-import dcnr
-from dcnr.config import LIMITS
-from dcnr.devtools.bench import serve_load
-from dcnr.devtools.bench.serve_latency import stage_memory
-from dcnr.membership.names import name_of
-from dcnr.model.analysis import analyse
-from dcnr.model.audit_memory import least_auditor_bytes
-from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.session.release import WEIGHTS
 from tests.e2e.club import HTTP, Gateway, wait_for_nodes
 from tests.e2e.machines import Machine
 from tests.e2e.namespaces import Internet, require_namespaces
-from tests.e2e.pool_client import ADDRESS
+from tests.e2e.stages_client import add_model, evidence, nodes, stages, wait_until_all_serve
 from tests.e2e.test_pool import BESIDE_SERVING, PNode, report, watching
+from tests.fork_server import PLAIN
 from tests.waiting import until
 
 GIVEN = os.environ.get("UNTRUSTED_MODEL")
 PATIENCE_S, PERIOD = 3600 if GIVEN else 300, 20
-TEMPLATE = "{% for m in messages %}{{ m.role }}: {{ m.content }}\n{% endfor %}assistant: "
 
-pytestmark = [pytest.mark.plain_processes, pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
-
-
-def add_model(folder):
-    """Returns the memory of a PNode that has room for a third of the model, and that of the auditor."""
-    tiny = serve_load.model(dcnr.templates.llama(layers=9, dim=64, heads=2, vocab=300, context=256))
-    model = dcnr.pretrained(folder) if folder else replace(tiny, chat_template=TEMPLATE)
-    with dcnr.connect(ADDRESS) as net:
-        net.promote(net.add_release(model, "base").id)
-    least = least_auditor_bytes(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
-    return stage_memory(model.definition, 3), 700 << 20 if folder else least
-
-
-def nodes():
-    with dcnr.connect(ADDRESS) as net:
-        return {
-            name_of(node): {
-                "peer": node.descriptor.peer,
-                "excluded": bool(node.distrust or node.quarantine),
-                "quarantine": node.quarantine,
-                "checked": node.responses_checked,
-                "states": [state.state for state in node.servings],
-            }
-            for node in net.nodes()
-        }
-
-
-def stages():
-    """Waits for a ready replica, and returns the names of its PNodes in order."""
-
-    async def hosts():
-        async with dcnr.AsyncClient(ADDRESS) as net, net.answers("current") as answers:
-            with answers.replicas.used():
-                while not answers.replicas.ready:
-                    await answers.replicas.changed(1)
-                return answers.replicas.ready[0].peer, *answers.replicas.ready[0].later_stages
-
-    peers, names = asyncio.run(hosts()), {node["peer"]: name for name, node in nodes().items()}
-    return [names[peer] for peer in peers]
-
-
-def evidence():
-    with dcnr.connect(ADDRESS) as net:
-        found = (json.loads(event.data) for event in net.events(follow=True) if event.kind == "answer_audited")
-        return next(audit for audit in found if audit["evidence"])
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
 
 
 class Community:
@@ -102,7 +48,11 @@ class Community:
         invite = json.loads(self.home.run(f"dcnr invite --json {'--trusted' * trusted}").output)["invite"]
         memory_bytes, machine = self.auditor_bytes if trusted else self.stage_bytes, self._machine(name)
         line = f"dcnr pnode --bootstrap {invite} --listen 0.0.0.0:50051 --threads 1 --serving-threads 1 --name {name}"
-        self.named[name] = PNode(machine, machine.start(f"{line} --memory {memory_bytes} {options}"))
+        with pytest.MonkeyPatch.context() as patch:
+            if trusted:  # The memory of its processes is measured.
+                patch.setenv(PLAIN, "1")
+            command = machine.start(f"{line} --memory {memory_bytes} {options}")
+        self.named[name] = PNode(machine, command, measured=trusted)
         self.pnodes.append(self.named[name])
         self.home.call(wait_for_nodes, name)
 
@@ -161,8 +111,7 @@ def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community
     community.start_gateway()
     first, liar, last = home.call(stages)
     community.restart(liar, f"--misbehave stage:{PERIOD}")
-    home.call(stages)
-    until(lambda: all(node["states"] == ["ready"] for node in home.call(nodes).values()))
+    home.call(wait_until_all_serve)
     assert home.call(stages) == [first, liar, last]
     community.add("fourth", "--misbehave stage:3")
     report("the stages and the auditor are ready, before any request")
@@ -194,7 +143,7 @@ def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community
     report(
         f"under the charter's rule, the fourth's lie was answered again. The auditor's PNode took {peak_bytes >> 20} MiB"
     )
-    assert peak_bytes < community.auditor_bytes + BESIDE_SERVING
+    assert 0 < peak_bytes < community.auditor_bytes + BESIDE_SERVING
 
 
 @pytest.mark.trial(long=True)
@@ -206,8 +155,7 @@ def test_a_first_stage_that_aborts_its_wrong_responses_is_excluded(community):
     community.start_gateway()
     liar, *honest = home.call(stages)
     community.restart(liar, "--misbehave aborting")
-    home.call(stages)
-    until(lambda: all(node["states"] == ["ready"] for node in home.call(nodes).values()))
+    home.call(wait_until_all_serve)
     assert home.call(stages) == [liar, *honest]
     community.add("spare")
     home.run("dcnr charter propose --validate-responses")
