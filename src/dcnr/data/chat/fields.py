@@ -24,6 +24,7 @@ USUAL = {
     "label": ("ktotag", "label"),
 }
 """The usual names of each part of an example, as :func:`plain` spells them. A later group counts only without the earlier ones."""
+_USUAL_NAMES = frozenset(name for groups in USUAL.values() for group in groups for name in group.split())
 _SYNONYMS = {"question": "prompt", "instruction": "prompt", "answer": "completion", "output": "completion"}
 _JSON_FIELD = re.compile(r'"(messages|conversations|role|from|prompt|instruction|question)"\s*:', re.IGNORECASE)
 
@@ -61,10 +62,12 @@ def chosen_names(columns: Mapping[str, str]) -> dict[str, str]:
 def candidates(names: Sequence[str], chosen: Mapping[str, str]) -> dict[str, list[str]]:
     """Returns for each part of an example the names that may hold it. Parts without any are missing."""
     found = {part: [name for name in names if name == spelled(wanted, names)] for part, wanted in chosen.items()}
+    spellings = {name: spelling for name in names if (spelling := plain(name)) in _USUAL_NAMES}
+    usual = [name for name in names if name in spellings]
     for part, groups in USUAL.items():
         if part not in chosen and not (part == "messages" and chosen.keys() & {"prompt", "completion"}):
-            free = [name for name in names if not any(name in taken for taken in found.values())]
-            matches = ([name for name in free if plain(name) in group.split()] for group in groups)
+            free = [name for name in usual if not any(name in taken for taken in found.values())]
+            matches = ([name for name in free if spellings[name] in group.split()] for group in groups)
             found[part] = next(filter(None, matches), [])
     # A column named "chosen" beside an answer is only the preferred answer if there is a rejected one, too.
     beside = found.get("completion") or found.get("messages")
