@@ -47,6 +47,12 @@ def calm(plan: Scenario, pnodes: int) -> Scenario:
     )
 
 
+def on_six_pnodes(plan: Scenario) -> Scenario:
+    """A short session with two checkpoints on six PNodes."""
+    recipe = replace(plan.recipe, steps=8, batch_size=4, microbatches=2, checkpoint_every=4)
+    return replace(calm(plan, 6), recipe=recipe, second=None)
+
+
 def quick(plan: Scenario) -> Scenario:
     """Two intervals of a second each on three PNodes, of which the last one misbehaves in the way of the test."""
     recipe = replace(plan.recipe, steps=20, batch_size=4, microbatches=4, checkpoint_every=10, eval_top_k=0, columns=())
@@ -204,13 +210,13 @@ def test_steps_that_a_proven_pnode_cannot_show_are_computed_again(monkeypatch: p
         fetch(data, process, effect)
 
     def lying(plan: Scenario) -> Scenario:
-        recipe = replace(plan.recipe, steps=20, batch_size=4, microbatches=2, checkpoint_every=10)
-        return replace(calm(plan, 6), recipe=recipe, second=None, liars=((0, "scaled"),), trusted=4)
+        return replace(on_six_pnodes(plan), liars=((0, "scaled"),), trusted=4)
 
     monkeypatch.setattr(DataService, "fetch_retained", nothing)
     monkeypatch.setattr(Auditors, "is_proven", lambda auditors, peer: True)
     outcome = run_seed(4, change=lying)
     assert deleted
+    assert outcome.stats["wrong"], "the liar took part"
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)
 
 

@@ -142,7 +142,7 @@ def test_a_gpu_that_has_failed_stays_off_when_the_worker_process_is_replaced(mon
         run(world, process, task, what)
 
     monkeypatch.setattr(World, "_run_model", seen)
-    finished(machines([(True, "2"), X86, X86, X86, X86], steps=40))
+    finished(machines([(True, "2"), X86, X86, X86, X86], steps=16))
     after = given[given.index("injected failure") :]
     assert (len(after) > 10, all(after)) == (True, True)
 

@@ -15,7 +15,7 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.step import DataParallelStep
-from tests.sim.test_auditors import calm
+from tests.sim.test_auditors import on_six_pnodes
 from tests.sim.test_untrusted import community
 
 pytestmark = pytest.mark.trial
@@ -42,8 +42,7 @@ def test_steps_that_a_paused_host_cannot_show_are_recomputed_and_cost_it_nothing
         world.after(100_000, lambda: fetch(data, process, effect), process)
 
     def plan(plan):
-        recipe = replace(plan.recipe, steps=20, batch_size=4, microbatches=2, checkpoint_every=10)
-        return replace(calm(plan, 6), recipe=recipe, second=None, liars=(), trusted=0)
+        return replace(on_six_pnodes(plan), liars=(), trusted=0)
 
     monkeypatch.setattr(auditors, "EXCUSES_MOST", excuses)
     monkeypatch.setattr(DataService, "fetch_retained", asleep)

@@ -72,7 +72,7 @@ def test_steps_that_take_longer_than_a_token_is_valid_are_committed(monkeypatch:
     emit = Owner.emit
     monkeypatch.setattr(Owner, "emit", lambda owner, event: (kinds.append(type(event).__name__), emit(owner, event)))
     chosen = setting(1)
-    chosen = replace(chosen, gflops=(0.02,), heartbeat_factor=20, recipe=replace(chosen.recipe, checkpoint_every=1))
+    chosen = replace(chosen, gflops=(0.06,), heartbeat_factor=20, recipe=replace(chosen.recipe, checkpoint_every=1))
     found = ScaleWorld(chosen, seed=0).measure(2, 10 * PATIENCE_S)
     assert min(found.step_s) > chosen.limits.token_ttl_s
     assert "CheckpointCommitted" in kinds

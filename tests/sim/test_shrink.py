@@ -13,11 +13,16 @@ from dcnr.devtools.sim.store import StoreQuirks
 from dcnr.errors import UsageError
 from tests.sim.planted import PLANTED
 
+SHORT_SEED = 25
+"""A seed with several faults and few events. Shrinking runs it dozens of times."""
+
 
 @pytest.mark.trial
 def test_a_planted_bug_that_needs_one_fault_is_shrunk_to_it() -> None:
     patches = (next(p.patch for p in PLANTED if p.name == "gradient applied twice"),)
-    failed = next(o for o in (run_seed(s, patches) for s in range(5, 50)) if not o.ok and len(o.stats["faults"]) > 2)
+    failed = next(
+        o for o in (run_seed(s, patches) for s in range(SHORT_SEED, 70)) if not o.ok and len(o.stats["faults"]) > 2
+    )
     shrunk = shrink(failed, patches)
     assert shrunk.outcome.invariant == failed.invariant
     assert len(shrunk.faults) < len(scenario(failed.seed).faults)

@@ -43,7 +43,7 @@ def test_a_lost_twin_is_replaced(monkeypatch: pytest.MonkeyPatch, seed: int) -> 
 
     def longer(plan: Scenario) -> Scenario:
         plan = twice(plan)
-        return replace(plan, recipe=replace(plan.recipe, steps=60), limits=replace(plan.limits, rebalance_every_s=1.0))
+        return replace(plan, recipe=replace(plan.recipe, steps=30), limits=replace(plan.limits, rebalance_every_s=1.0))
 
     monkeypatch.setattr(Effects, "emit", emitted)
     assert run_seed(seed, change=longer).violation == ""

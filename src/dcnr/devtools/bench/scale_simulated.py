@@ -132,8 +132,8 @@ def simulate(setting: ScaleSetting, steps: int, rounds: int) -> list[ScaleResult
         try:
             results.append(ScaleWorld(setting, seed, time.process_time).measure(steps, PATIENCE_S))
         finally:
+            gc.collect(1)  # Everything that was created meanwhile is still young.
             gc.enable()
-        gc.collect()
     return results
 
 
