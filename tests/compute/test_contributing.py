@@ -166,14 +166,14 @@ class Process:
 @pytest.mark.parametrize(
     ("definition", "rows", "recipe"),
     [
-        (gpt(dropout=0.1), token_rows(ignored=0.2), RECIPE),
+        (gpt(layers=1, dropout=0.1), token_rows(ignored=0.2), RECIPE),
         (
-            gpt(precision="bf16", param_precision="bf16"),
+            gpt(layers=1, precision="bf16", param_precision="bf16"),
             token_rows(),
             replace(RECIPE, gradient_bits=16, optimizer=Muon(lr=0.01)),
         ),
         (mlp(), mlp_rows(), replace(RECIPE, optimizer=SGD(lr=0.1), clip_scope="vnode")),
-        (gpt(precision="bf16", param_precision="bf16"), token_rows(), replace(RECIPE, delay=1)),
+        (gpt(layers=1, precision="bf16", param_precision="bf16"), token_rows(), replace(RECIPE, delay=1)),
     ],
     ids=["gpt", "bfloat16", "mlp", "delay"],
 )
@@ -244,7 +244,7 @@ def test_with_a_delay_a_step_has_the_gradient_of_the_weights_from_before_the_pre
 
 @pytest.mark.trial
 def test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(monkeypatch):
-    session = Session(gpt(), replace(RECIPE, delay=1), token_rows())
+    session = Session(gpt(layers=1), replace(RECIPE, delay=1), token_rows())
     updater, other = session.open(updates=True), session.open()
     sums, backward = [other.sum(1, range(MICROBATCHES))[0]], WholeModel.backward_by
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
@@ -24,7 +25,7 @@ from tests.numerics.networks import Columns, gpt, mlp, placements, token_rows
 pytestmark = pytest.mark.trial
 
 
-STEPS, RESTART, MICROBATCHES = 150, 75, 2
+STEPS, KEPT, RESTART, MICROBATCHES = 150, 50, 75, 2
 LIAR = "b"
 
 
@@ -36,9 +37,9 @@ def rows_to_learn(rows: int = 1000) -> Columns:
 
 
 class Watched(Hosts):
-    """Three PNodes in turn, each of which watches what it receives. From a step on, one of them may lie."""
+    """Three PNodes in turn, each of which watches what it receives. One of them may lie."""
 
-    def __init__(self, name: str, kind: str = "", first_lie: int = 0) -> None:
+    def __init__(self, name: str, kind: str = "") -> None:
         network = analyse(gpt(layers=1, dim=16) if name == "gpt" else mlp())
         # The rate decays, and rises again when the session gets more steps.
         recipe = Recipe(
@@ -55,7 +56,6 @@ class Watched(Hosts):
         self.watches = {peer: self.watch(peer) for peer in ("a", "b", "c")}
         self.honest = self.executor
         self.liar = MisbehavingExecutor(self.honest, self.table, Misbehaviour(kind)) if kind else self.honest
-        self.first_lie = first_lie
         self.executor: Any = self
         self.use_idle_time = self.honest.use_idle_time
 
@@ -73,7 +73,7 @@ class Watched(Hosts):
         watch = self.watches[segment.host]
         watched = watch.among(edges, direction)
         measured = tuple(tensors[edges.index(edge)] for edge, _ in watched)
-        lies = segment.host == LIAR and task.step >= self.first_lie
+        lies = segment.host == LIAR
         result = (self.liar if lies else self.honest).execute(replace(task, measured=measured))
         watch.measured(task.step, watched, result.measures)
         return result
@@ -87,27 +87,37 @@ class Watched(Hosts):
         return found
 
 
-@pytest.mark.parametrize("name", ["gpt", "mlp"])
-def test_honest_training_is_never_unusual(name: str) -> None:
+@cache
+def honest_start(name: str) -> tuple[Any, dict[str, AnomalyDetector]]:
+    """The states after the step ``KEPT``, and the detectors, which have seen some more steps."""
     hosts = Watched(name)
-    assert hosts.train(1, 50) == []
+    assert hosts.train(1, KEPT) == []
     states = hosts.snapshot()
     for watch in hosts.watches.values():
-        watch.keep(50)
-    assert hosts.train(51, 60) == []
-    # A PNode is lost, and the session returns to the kept state.
+        watch.keep(KEPT)
+    assert hosts.train(KEPT + 1, KEPT + 10) == []
+    return states, hosts.watches
+
+
+def returned(name: str, kind: str = "") -> Watched:
+    """A PNode was lost, and the session has returned to the kept state."""
+    states, before = honest_start(name)
+    hosts = Watched(name, kind)
     for vnode, data in states.items():
         hosts.table.release(hosts.states[vnode])
         hosts.states[vnode] = hosts.load(VNodeId(vnode), data)
-    before = hosts.watches
-    hosts.watches = {peer: hosts.watch(peer) for peer in before}
     for peer, watch in hosts.watches.items():
-        watch.inherit(before[peer], 50)
-    assert hosts.train(51, STEPS) == []
+        watch.inherit(before[peer], KEPT)
+    return hosts
+
+
+@pytest.mark.parametrize("name", ["gpt", "mlp"])
+def test_honest_training_is_never_unusual(name: str) -> None:
+    assert returned(name).train(KEPT + 1, STEPS) == []
 
 
 @pytest.mark.parametrize("kind", ["zero", "copied"])
 def test_a_coarse_lie_is_noticed_within_some_steps(kind: str) -> None:
-    reports = Watched("gpt", kind, first_lie=50).train(1, 60)
+    reports = returned("gpt", kind).train(KEPT + 1, KEPT + 11)
     assert reports
-    assert min(reports)[0] >= 50
+    assert min(reports)[0] > KEPT

@@ -5,7 +5,7 @@ import random
 import re
 from dataclasses import replace
 from functools import cache, lru_cache
-from itertools import accumulate
+from itertools import accumulate, islice
 
 import numpy as np
 import pytest
@@ -46,13 +46,20 @@ def vocabulary_of(special):
     return tokens, Vocabulary(TOKENS, tokens)
 
 
-def matcher_of(output, special, given=()):
+def matchers_of(output, special, given=()):
+    """Yields new matchers, which share their compiled grammar as in a replica."""
     special, vocabulary = vocabulary_of(special)
     constraint = Constraint(grammar=grammar_of(output, special), feature=constraints_feature())
     ask = Ask(
         serving="", token="", prompt=tuple(given), given=len(given), max_tokens=0, sampling=Sampling(), stop=(END,)
     )
-    return GrammarMatcher(Grammar(vocabulary, constraint.grammar), replace(ask, constraint=constraint))
+    grammar = Grammar(vocabulary, constraint.grammar)
+    while True:
+        yield GrammarMatcher(grammar, replace(ask, constraint=constraint))
+
+
+def matcher_of(output, special, given=()):
+    return next(matchers_of(output, special, given))
 
 
 @lru_cache(maxsize=1000)
@@ -114,8 +121,8 @@ def test_whatever_a_grammar_allows_is_parsed_and_valid(calls, reasoning, special
     base = OutputFormat(reasoning=reasoning, calls=calls, tools=SCHEMAS)
     for output in (replace(base, call_required=True), replace(base, schema=CONTENT, parallel_calls=False), base):
         seen = set()
-        for _ in range(25):
-            matcher, tokens = matcher_of(output, special), [0]
+        for matcher in islice(matchers_of(output, special), 25):
+            tokens = [0]
             while tokens[-1] != END:
                 mask = matcher.next_mask(tokens[-1])
                 tokens += draw.choices(allowed(mask), cum_weights=cumulated(mask))

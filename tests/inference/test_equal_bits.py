@@ -8,6 +8,7 @@ import platform
 import subprocess
 import sys
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 
 import numpy as np
@@ -15,10 +16,11 @@ import numpy as np
 from dcnr.huggingface.decoder import build
 from dcnr.huggingface.families import FAMILIES, family_of
 from dcnr.inference import adapters
-from dcnr.inference.compiler import Backend
-from dcnr.inference.decoder import Decoder
+from dcnr.inference.compiler import Backend, Weights
+from dcnr.inference.decoder import Decoder, served_vnodes
 from dcnr.inference.layers import kernel_family
-from dcnr.inference.serving_class import digest_of, known_answer
+from dcnr.inference.serving_class import decoder_digest, fixed_weights, known_answer
+from dcnr.kernels.packing import load_matrices
 from dcnr.kernels.target import find_target
 from dcnr.model import templates
 from dcnr.model.analysis import analyse
@@ -101,9 +103,20 @@ def network_of(name):
     return rewritten(analyse(graph.definition()), SERVING)
 
 
-def digest(network, target="native", threads=1, rows=LENGTH):
+@lru_cache(maxsize=1)
+def packed(name):
+    """A model with its fixed weights and its int8 matrices, which NumPy packs for all targets."""
+    network = network_of(name)
+    weights = fixed_weights(network)
+    return network, weights, load_matrices(Weights(network, weights).matrices(served_vnodes(network, None)), "int8")
+
+
+def digest(name, target="native", threads=1, rows=LENGTH):
     chunks = [rows] * (LENGTH // rows) + [LENGTH % rows] * bool(LENGTH % rows)
-    return digest_of(network, "int8", Backend(target=find_target(target), threads=threads), tuple(chunks))
+    network, weights, matrices = packed(name)
+    backend = Backend(target=find_target(target), threads=threads)
+    decoder = Decoder(network, weights, precision="int8", backend=backend, slots=1, matrices=matrices)
+    return decoder_digest(decoder, tuple(chunks))
 
 
 def pytest_generate_tests(metafunc):
@@ -136,9 +149,8 @@ def test_every_family_and_template_has_a_digest():
 
 
 def test_a_family_has_its_digest_with_all_code_threads_and_batches(name, target):
-    network = network_of(name)
     for threads, rows in ((1, 1), (2, 128), (3, 7), (4, 33)):
-        assert digest(network, target, threads, rows) == DIGESTS[name], (threads, rows)
+        assert digest(name, target, threads, rows) == DIGESTS[name], (threads, rows)
 
 
 def test_other_sequences_in_the_batch_change_no_bit(newer):
@@ -180,8 +192,7 @@ def test_aarch64_has_the_same_bits(emulated):
 
 
 def test_every_number_of_rows_gives_the_digest(most_rows):
-    network = network_of("template llama")
-    assert {digest(network, rows=rows) for rows in range(1, most_rows + 1)} == {DIGESTS["template llama"]}
+    assert {digest("template llama", rows=rows) for rows in range(1, most_rows + 1)} == {DIGESTS["template llama"]}
 
 
 def test_the_known_answers_hold_with_all_code(precision, target):
@@ -195,7 +206,7 @@ def test_the_known_answers_of_further_kernel_families_hold_with_all_code(family,
 
 if __name__ == "__main__":
     backend = Backend(target=find_target(), threads=2)
-    found = {name: digest(network_of(name), threads=2, rows=33) for name in DIGESTS}
+    found = {name: digest(name, threads=2, rows=33) for name in DIGESTS}
     found |= {precision: known_answer(precision, backend) for precision in KNOWN_ANSWERS}
     found["adapters"] = adapters.known_answer(backend.target)
     equal = found == DIGESTS | KNOWN_ANSWERS | {"adapters": adapters.KNOWN_ANSWER}

@@ -37,14 +37,12 @@ CHARACTERS = "\0\n\x7f a0\u00e9\u0301\u07ff\u0800\u20ac\ud7ff\ue000\ufeff\uffff\
 
 def _value(hint: Any, random: Random) -> Any:
     """One of this type, often an extreme one."""
-    while hasattr(hint, "__supertype__"):
-        hint = hint.__supertype__
-    if type(None) in typing.get_args(hint):
-        hint = random.choice(typing.get_args(hint))
+    hint, origin, arguments = _parts(hint)
+    if type(None) in arguments:
+        hint, origin, arguments = _parts(random.choice(arguments))
         if hint is type(None):
             return None
-    if typing.get_origin(hint) is tuple:
-        arguments = typing.get_args(hint)
+    if origin is tuple:
         if arguments[-1] is Ellipsis:
             arguments = arguments[:1] * random.randrange(4)
         return tuple(_value(argument, random) for argument in arguments)
@@ -65,6 +63,14 @@ def _value(hint: Any, random: Random) -> Any:
     if issubclass(hint, IntEnum):
         return random.choice(list(hint))
     return hint(**{name: _value(inner, random) for name, inner in _fields(hint).items()})
+
+
+@cache
+def _parts(hint: Any) -> tuple[Any, Any, tuple[Any, ...]]:
+    """The type behind any ``NewType``, with its origin and its arguments."""
+    while hasattr(hint, "__supertype__"):
+        hint = hint.__supertype__
+    return hint, typing.get_origin(hint), typing.get_args(hint)
 
 
 @cache

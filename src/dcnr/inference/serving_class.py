@@ -96,9 +96,19 @@ def known_answer(precision: str, backend: Backend, family: str = BASE_KERNELS) -
 
 def digest_of(network: Network, precision: str, backend: Backend, chunks: tuple[int, ...]) -> str:
     """Hashes a model's logits, sampled tokens and logprobs for fixed weights and tokens, which are computed in the given chunks."""
+    return decoder_digest(
+        Decoder(network, fixed_weights(network), precision=precision, backend=backend, slots=1), chunks
+    )
+
+
+def fixed_weights(network: Network) -> dict[str, NDArray]:
+    """The weights with which :func:`digest_of` computes a model."""
     specs = [(f"{vnode}.{spec.name}", spec.shape) for vnode, info in network.vnodes.items() for spec in info.parameters]
-    weights = {key: _fixed(shape, seed) for seed, (key, shape) in enumerate(specs)}
-    decoder = Decoder(network, weights, precision=precision, backend=backend, slots=1)
+    return {key: _fixed(shape, seed) for seed, (key, shape) in enumerate(specs)}
+
+
+def decoder_digest(decoder: Decoder, chunks: tuple[int, ...]) -> str:
+    """Like :func:`digest_of`, for a decoder whose first slot is empty."""
     text = [position * 7 % 61 for position in range(sum(chunks))]
     rows = iter((0, position, token) for position, token in enumerate(text))
     logits = np.concatenate([decoder.step([next(rows) for _ in range(count)])[0] for count in chunks])
@@ -106,7 +116,7 @@ def digest_of(network: Network, precision: str, backend: Backend, chunks: tuple[
         TokenQuery(position=at, known=-1, logprobs=2, sampling=sampling, prompt=text[:9], answer=text[5:20])
         for at, sampling in enumerate(_SAMPLINGS * 3)
     ]
-    sampled = process_logits(logits[-len(queries) :], queries, logits.shape[1], backend)
+    sampled = process_logits(logits[-len(queries) :], queries, logits.shape[1], decoder.backend)
     scores = [(token, *score.top_tokens, score.logprob, *score.top_logprobs) for token, score in sampled if score]
     return hashlib.sha256(logits.tobytes() + np.array(scores).tobytes()).hexdigest()[:12]
 
