@@ -17,10 +17,10 @@ from dcnr.config import LIMITS
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
+from dcnr.platform import children
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.roles.gpu import GpuProcess, GpuReport
 from dcnr.workers.data_parallel.executor import ModelExecutor
-from dcnr.workers.data_parallel.parcels import packed
 from dcnr.workers.gpu import offload
 from tests.compute.test_contributing import RECIPE, SESSION, Process, Session, names
 from tests.numerics.networks import token_rows
@@ -39,10 +39,9 @@ class Reused:
     def start(self):
         if self.process._process is None or self.process._process.poll() is not None:
             self.process.end()
-            self.process._device = f"emulated:{self.faults}"
-            self.process.start()
-        else:
-            self.process.call(packed(("select", f"emulated:{self.faults}", 0)), 100)
+            self.process._process = children.start("tests.compute.gpu_process", ())
+        self.process._device = f"emulated:{self.faults}"
+        self.process.start()
 
     def call(self, parcel, deadline_s):
         method, *arguments = json.loads(parcel[0])
@@ -123,6 +122,14 @@ def test_lora_microbatches_are_batched(gpu, monkeypatch):
 
 
 @pytest.mark.trial
+def test_a_silent_fault_is_found_by_the_next_comparison_with_the_cpu(gpu, monkeypatch):
+    gpu.faults = "wrong@4"
+    monkeypatch.setattr(offload, "RECHECK_FACTOR", 0)
+    apart, _ = distance(session_of(templates.llama(**SHAPE)), gpu)
+    assert ("differs from the CPU's" in gpu.failure, apart) == (True, 0)
+
+
+@pytest.mark.trial
 @pytest.mark.parametrize(
     ("faults", "reason"),
     [
@@ -133,6 +140,7 @@ def test_lora_microbatches_are_batched(gpu, monkeypatch):
         ("nan@5", "not finite"),
         ("memory@5", "out of memory"),
         ("error@5", "illegal memory access"),
+        # These end the process, so they come last.
         ("crash@5", "ended with code 139"),
         ("hang@5", "did not answer"),
     ],
@@ -145,14 +153,6 @@ def test_after_a_fault_the_cpu_takes_over_and_the_sum_is_right(gpu, faults, reas
     assert reason in gpu.failure
     assert (done[-1].gpu, done[-1].gpu_lanes, done[-1].gpu_failure) == (False, 0, gpu.failure)
     assert apart < 0.5
-
-
-@pytest.mark.trial
-def test_a_silent_fault_is_found_by_the_next_comparison_with_the_cpu(gpu, monkeypatch):
-    gpu.faults = "wrong@4"
-    monkeypatch.setattr(offload, "RECHECK_FACTOR", 0)
-    apart, _ = distance(session_of(templates.llama(**SHAPE)), gpu)
-    assert ("differs from the CPU's" in gpu.failure, apart) == (True, 0)
 
 
 def test_the_gpu_is_ended_when_the_owner_has_found_it_wrong(gpu):
