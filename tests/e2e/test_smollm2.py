@@ -27,6 +27,7 @@ from tests.e2e.following import Following
 from tests.e2e.processes import hosts
 from tests.huggingface.conftest import _imported, peft, transformers  # noqa: F401
 from tests.huggingface.objects import tensors_of
+from tests.llm.comparing import compare
 from tests.qlora.microbatches import dequantized
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -72,21 +73,38 @@ def peft_losses(model, batches, network, recipe):
     return losses
 
 
+@pytest.fixture(scope="module")
+def one_pnode(tmp_path_factory):
+    """A network that has the model as the release `smollm2`."""
+    model = dcnr.pretrained(published())
+    with LocalNetwork(tmp_path_factory.mktemp("network"), 1, 1, gateway=("--listen", "127.0.0.1:0")) as local:
+        with dcnr.connect(local.address) as net:
+            net.add_release(model, "smollm2")
+        yield local
+
+
 @pytest.mark.trial
 @pytest.mark.timeout(400)
-def test_a_chat_model_learns_dates(tmp_path):
+def test_a_chat_model_learns_dates(one_pnode):
     """Training and serving on int8 weights have the same bits on every CPU, so the result does not vary."""
     steps, batch_size, known = 12, 4, examples(58)
     train, unseen = known[: steps * batch_size], known[steps * batch_size :]
-    with LocalNetwork(tmp_path / "network", 1, 1) as local, dcnr.connect(local.address) as net:
-        net.add_release(dcnr.pretrained(published()), NAME)
-        dataset = net.add_data(train, like=NAME, split=0.0)
-        run = net.train(NAME, dataset, batch_size=batch_size, **TRAINING | {"steps": steps})
+    with dcnr.connect(one_pnode.address) as net:
+        dataset = net.add_data(train, like="smollm2", split=0.0)
+        run = net.train("smollm2", dataset, batch_size=batch_size, **TRAINING | {"steps": steps})
         run.wait(progress=False)
-        before, after = net.evaluate([NAME, run.id], unseen)
+        before, after = net.evaluate(["smollm2", run.id], unseen)
     assert before.exact_match <= 0.1
     assert after.exact_match >= 0.5
     assert after.loss < before.loss / 4
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(400)
+def test_llm_has_the_bits_of_the_network(one_pnode, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    training = {"steps": 2, "batch_size": 3, "microbatches": 3}
+    compare(one_pnode, published(), "smollm2", tmp_path, imported=True, briefly=True, **training)
 
 
 @pytest.mark.trial(long=True)
