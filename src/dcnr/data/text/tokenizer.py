@@ -56,7 +56,7 @@ Tokens = NDArray[np.unsignedinteger[Any]]
 def _byte_alphabet() -> dict[str, int]:
     """The character for each byte in a byte-level vocabulary (GPT-2's table)."""
     printable = [*range(0x21, 0x7F), *range(0xA1, 0xAD), *range(0xAE, 0x100)]
-    others = [byte for byte in range(256) if byte not in set(printable)]
+    others = sorted(set(range(256)).difference(printable))
     table = {chr(byte): byte for byte in printable}
     table.update({chr(256 + n): byte for n, byte in enumerate(others)})
     return table
