@@ -253,7 +253,11 @@ def with_message(**message: object) -> str:
         ("a.jsonl", lines({"chosen": "Human: Hi Assistant: Ho", "rejected": "No"}), "line 1: .*'chosen' and no prompt"),
         ("a.jsonl", lines(GOOD, GOOD | {"image": "a.png"}), "line 2: found the field 'image'"),
         ("a.jsonl", lines(GOOD, {"messages": "Hi"}), "line 2: found 'Hi' in 'messages', expected a list"),
-        ("a.jsonl", lines(GOOD, {"prompt": "Hi", "anwser": "Ho"}), "line 2: .*'anwser'.*--column completion=NAME$"),
+        (
+            "a.jsonl",
+            lines(GOOD, {"prompt": "Hi", "anwser": "Ho"}),
+            r"line 2: .*'anwser'.*--column completion=NAME \(in Python, columns=\{'completion': 'NAME'\}\)$",
+        ),
         ("a.jsonl", lines(GOOD, 5), "line 2: found '5', expected a JSON object"),
         ("a.jsonl", lines(GOOD) + '{"messages": [\n' + lines(GOOD), "line 2: .*expected one JSON object a line"),
         ("a.jsonl", '{"messages": [\n' + lines(GOOD, GOOD), "invalid JSON.*from line 1"),

@@ -4,7 +4,7 @@ import pytest
 
 import dcnr
 from dcnr.client.ports import ReadOptions
-from dcnr.errors import UsageError
+from dcnr.errors import InvalidData, UsageError
 from dcnr.roles.client import TOOLKIT
 from tests.chats import talk
 
@@ -83,6 +83,16 @@ def test_other_data_are_refused_with_the_cause(llm, tmp_path):
     ):
         with pytest.raises(UsageError, match=cause):
             llm.finetune(data, tmp_path)
+
+
+def test_messages_name_rows_and_no_temporary_file(llm, tmp_path, caplog):
+    with pytest.raises(InvalidData, match=r"^data\[0\]: found the columns 'x', 'y'.*in Python, columns="):
+        llm.finetune({"x": QUESTIONS, "y": QUESTIONS}, tmp_path)
+    with pytest.raises(UsageError, match="at index 1"):
+        llm.generate({"prompt": COLUMNS["answer"]})
+    llm.finetune({"train": [*RECORDS, {"question": "day 2?", "answer": ""}], "test": RECORDS}, tmp_path, **TRAINING)
+    assert "no answer: data['train'][2]" in caplog.text
+    assert "data['test'][0]; data['test'][1]" in caplog.text
 
 
 def manifest(data, **options):

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 from dcnr.data.chat.prepare import prepare_chats
-from dcnr.data.chat.record_lists import as_paths
+from dcnr.data.chat.record_lists import as_paths, with_row_indices
 from dcnr.data.chat.records import read_conversations
 from dcnr.data.remote.opening import open_sources
 from dcnr.data.text.files import data_files, default_name
@@ -82,5 +82,5 @@ def read_chat_data(
     obvious = ("kind", "chat template") if model.chat_template else ("kind",)
     for heading, text in prepared.understood.items():
         if heading not in obvious:
-            logger.warning("%s: %s", heading, text)
+            logger.warning("%s: %s", heading, with_row_indices(text))
     return ChatData(Manifest.from_bytes(prepared.manifest), prepared.objects)

@@ -46,14 +46,14 @@ def prompt_bodies(prompts: Prompt | Iterable[Prompt]) -> list[dict[str, Any]]:
     if _are_token_ids(rows):
         rows = [rows]
     bodies = []
-    for row in rows:
+    for index, row in enumerate(rows):
         prompt = row
         if isinstance(row, Mapping):
             is_chat = "role" in row or list(row) == ["messages"]
             prompt = row.get("prompt") if is_chat else _cell(row, _PROMPT_KEYS, "prompts")
         if not isinstance(prompt, Iterable):
             raise UsageError(
-                f"prompts: found {row!r:.60}, expected a text or token ids. For messages, use chat()",
+                f"prompts: found {row!r:.60} at index {index}, expected a text or token ids. For messages, use chat()",
                 argument="prompts",
             )
         bodies.append({"prompt": [prompt]})

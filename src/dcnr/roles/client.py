@@ -221,13 +221,16 @@ def _prepare_plain(
 def _prepare_chats(
     files: Sequence[Path], paths: Files, columns: Mapping[str, str], reading: ReadOptions, progress: Progress
 ) -> PreparedDataset:
+    from dcnr.data.chat.record_lists import with_row_indices
     from dcnr.data.chat.records import read_conversations
     from dcnr.data.text import data_files
 
     notes: dict[str, str] = {}
     read = partial(read_conversations, columns=columns, invalid_utf8=reading.invalid_utf8, notes=notes)
     validation = read(data_files(paths.validation)) if paths.validation else None
-    return _split_by_names(_tokenized(read(files), validation, reading, progress, notes), paths)
+    prepared = _tokenized(read(files), validation, reading, progress, notes)
+    understood = {heading: with_row_indices(text) for heading, text in prepared.understood.items()}
+    return _split_by_names(replace(prepared, understood=understood), paths)
 
 
 def _prepare_splits(splits: ChatSplits, reading: ReadOptions, progress: Progress) -> PreparedDataset:

@@ -100,6 +100,7 @@ def fields_of(names: Sequence[str], chosen: Mapping[str, str]) -> dict[str, str]
             f"found {named(names)}, expected a question and an answer (prompt and completion, instruction and output), or messages. "
             f"Name the {'column' if len(missing) == 1 else 'columns'} with {options}"
             + (", or with --column messages=NAME" if len(missing) > 1 else "")
+            + f" (in Python, columns={dict.fromkeys(missing, 'NAME')})"
         )
     for part, matches in found.items():
         if len(matches) > 1 and (part in ("messages", "system") or "messages" not in found):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import json
 import os
+import re
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +15,10 @@ from typing import Any
 from dcnr.data.chat.json_values import as_json
 from dcnr.data.in_memory import SPLITS, has_splits, rows_of, split_needed
 from dcnr.errors import InvalidData, UsageError
+
+_FOLDER_PREFIX = "dcnr-records-"
+_UNSPLIT = "records"
+"""Stem of the temporary file of data without splits."""
 
 
 @contextmanager
@@ -34,14 +39,29 @@ def as_paths(source: Any) -> Iterator[list[str | Path]]:
             yield given
             return
         splits = {"train": given}
-    with tempfile.TemporaryDirectory(prefix="dcnr-data-", ignore_cleanup_errors=True) as folder:
+    with tempfile.TemporaryDirectory(prefix=_FOLDER_PREFIX, ignore_cleanup_errors=True) as folder:
         paths: list[str | Path] = []
         for name, records in splits.items():
             # The readers recognize splits by the names of their files.
-            path = Path(folder, f"{name}.jsonl" if len(splits) > 1 else "records.jsonl")
+            path = Path(folder, f"{name}.jsonl" if len(splits) > 1 else f"{_UNSPLIT}.jsonl")
             _write_records(path, records)
             paths.append(path)
-        yield paths
+        try:
+            yield paths
+        except InvalidData as error:
+            error.args = (with_row_indices(str(error)),)
+            raise
+
+
+def with_row_indices(message: str) -> str:
+    """Replaces the temporary files of :func:`as_paths` and their line numbers in a message by the user's rows, as in ``data[0]``."""
+
+    def rows(place: re.Match[str]) -> str:
+        table = "data" if place["split"] == _UNSPLIT else f"data[{place['split']!r}]"
+        return f"{table}[{int(place['line']) - 1}]" if place["line"] else table
+
+    folder = re.escape(os.path.join(tempfile.gettempdir(), _FOLDER_PREFIX))
+    return re.sub(rf"{folder}\w+[/\\](?P<split>\w+)\.jsonl([,:] line (?P<line>\d+))?", rows, message)
 
 
 def _is_column_of_texts(source: object, first: str | Path) -> bool:
