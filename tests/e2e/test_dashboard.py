@@ -2,11 +2,9 @@
 
 import asyncio
 import json
-import os
 import re
 import signal
 import subprocess
-import sys
 import time
 from contextlib import asynccontextmanager
 
@@ -16,6 +14,7 @@ import pytest
 import dcnr
 from tests.dashboard.browser import browser, shows
 from tests.dashboard.crowd import status
+from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_misbehaving import found_community, processes
 
@@ -27,15 +26,10 @@ pytestmark = [pytest.mark.trial, pytest.mark.timeout(600)]
 @asynccontextmanager
 async def command(*arguments):
     """Its process, and a function that waits for a line and returns what matches a pattern."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "dcnr.cli.main", *arguments),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        env=os.environ | {"PYTHONUNBUFFERED": "1"},
-    )
+    process = start_command(*arguments, stdout=subprocess.PIPE)
 
     async def says(pattern):
-        while line := (await process.stdout.readline()).decode():
+        while line := (await asyncio.to_thread(process.stdout.readline)).decode():
             if found := re.search(pattern, line):
                 return found[0]
         raise AssertionError(f"it has ended without {pattern!r}")
@@ -43,14 +37,16 @@ async def command(*arguments):
     try:
         yield process, says
     finally:
-        if process.returncode is None:
+        if process.poll() is None:
             process.send_signal(signal.SIGTERM)
             process.send_signal(signal.SIGCONT)
-        await process.communicate()
+        await asyncio.to_thread(process.communicate)
 
 
+@pytest.mark.plain_processes
 @pytest.mark.trial(long=True)
-async def test_the_demo_shows_its_kill_and_its_model_answers():
+async def test_the_demo_shows_its_kill_and_its_model_answers(monkeypatch):
+    monkeypatch.setenv("PYTHONUNBUFFERED", "1")
     async with browser() as page, command("demo", "--steps", "32") as (demo, says):
         address = await says(r"http://\S+")
         killed = (await says(r"SIGKILL to PNode \d"))[-1]

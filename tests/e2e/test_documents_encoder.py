@@ -2,9 +2,7 @@
 
 import asyncio
 import json
-import os
 import re
-import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -21,6 +19,7 @@ from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server
 from tests.e2e.processes import Processes
+from tests.e2e.test_frozen import old_command
 from tests.e2e.test_moderation import send, waits_for
 from tests.e2e.test_people import call, texts_in
 from tests.e2e.test_standby_pages import Standby
@@ -121,8 +120,9 @@ def test_a_standby_has_the_encoder_without_the_store(model, tmp_path):
 
 def test_a_correction_of_version_0_4_survives_reading_again_beside_it(model, fees, tmp_path, monkeypatch):
     def run_old(address, *words):
-        command = [sys.executable, "-m", "dcnr.cli.main", "documents", *map(str, words), "--json", "--network", address]
-        return json.loads(subprocess.check_output(command, env=os.environ | {"PYTHONPATH": python_path("4a2353c1")}))
+        done = old_command(python_path("4a2353c1"), "documents", *words, "--json", "--network", address)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout)
 
     processes = Processes(tmp_path)
     command = ("orchestrator", "--listen", "127.0.0.1:0", "--store", str(processes.store), "--insecure")

@@ -1,9 +1,12 @@
-"""A portable session waits for a portable PNode, uses no other, and has the bits of a recomputation."""
+"""Sessions on PNodes with ``--portable``. The tests share the fork server of those."""
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 import dcnr
@@ -11,12 +14,17 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.session.events import Finished, Placed, Waiting
 from dcnr.verification.session import collect, recompute
 from tests.compute.test_environment import portable_machine
+from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_exact import small_gpt, text_like_columns
+from tests.e2e.test_misbehaving import ROOM, found_community, processes
+
+__all__ = ["processes"]
 
 
 @portable_machine
 @pytest.mark.trial
 def test_a_portable_session_uses_portable_pnodes_alone(tmp_path: Path) -> None:
+    """A portable session waits for a portable PNode, uses no other, and has the bits of a recomputation."""
     with LocalNetwork(tmp_path, 1) as local, dcnr.connect(local.address) as net:
         run = net.train(small_gpt(), text_like_columns(), steps=6, checkpoint_every=3, exact="portable")
         events = iter(run)
@@ -32,3 +40,32 @@ def test_a_portable_session_uses_portable_pnodes_alone(tmp_path: Path) -> None:
         assert verdict.equal, verdict.differences
         # Who does not ask for it may use any PNode.
         assert isinstance(list(net.train(small_gpt(), text_like_columns(), steps=1))[-1], Finished)
+
+
+@pytest.mark.trial
+@portable_machine
+@pytest.mark.timeout(300)
+def test_an_auditor_with_other_kernels_finds_small_differences_alone(processes: Processes) -> None:
+    """A PNode of which no other has the same numeric class and room for its part is audited by one that rounds differently."""
+    address, invite = found_community(processes, "--test")
+    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite, "--memory", ROOM)
+    for number in range(2):
+        processes.start(f"portable-{number}", *joined, "--portable")
+    other = processes.start("other", *joined)
+    tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
+    data = {"tokens": tokens[:, :-1].astype(np.int64), "targets": tokens[:, 1:].astype(np.int64)}
+    # Too large for one PNode, whatever their speeds: only what is sent can be compared.
+    model = dcnr.templates.gpt(layers=2, dim=16, heads=2, vocab=64, context=16)
+    with dcnr.connect(address) as client:
+        wait_for_nodes(client, 3)
+        run = client.train(
+            model, data=data, steps=6, batch_size=8, microbatches=2, exact="portable", checkpoint_every=3
+        )
+        assert [event.kind for event in run][-1] == "finished"
+        audits = [json.loads(event.data) for event in client.events() if event.kind == "audited"]
+    consistent = [audit for audit in audits if audit["result"] == "consistent"]
+    assert consistent, audits
+    assert {tuple(audit["auditors"]) for audit in consistent} == {(other.peer,)}
+    shares = [float(re.findall(r"is (\S+) times the tolerance", audit["reason"])[0]) for audit in consistent]
+    assert 0 < max(shares) < 1
+    assert not [audit for audit in audits if audit["result"] == "failed"]

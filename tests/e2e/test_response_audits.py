@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import subprocess
 from contextlib import ExitStack, aclosing
 from dataclasses import replace
 from pathlib import Path
@@ -24,7 +25,8 @@ from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ResponseReceipt
-from tests.e2e.processes import Processes, wait_for_nodes
+from tests.e2e.forked_command import start_command
+from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 from tests.huggingface.test_adapters import Q, adapter_folder
@@ -73,10 +75,11 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
     with local, ExitStack() as stack:
         trusted, honest = (child.peer for child in local.pnodes)
         if served == "words":
-            stack.callback((volunteer := Processes(tmp_path)).end)
             made = await asyncio.to_thread(CliRunner().invoke, app, ["invite", "--json", "--network", local.address])
             options = ("--listen", "127.0.0.1:0", "--threads", "1", "--no-low-priority", "--misbehave", "responses")
-            volunteer.launch("liar", "join", json.loads(made.stdout)["invite"], *options)
+            join = "join", json.loads(made.stdout)["invite"], "--home", tmp_path / "liar"
+            volunteer = stack.enter_context(start_command(*join, *options, stdout=subprocess.DEVNULL))
+            stack.callback(volunteer.kill)
             liar = await asyncio.to_thread(third_pnode, local.address, {trusted, honest})
         else:
             liar = local.start_pnode().peer

@@ -5,8 +5,6 @@ import json
 import os
 import re
 import signal
-import subprocess
-import sys
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -17,6 +15,7 @@ from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.dashboard.browser import browser, shows
+from tests.e2e.processes import Processes
 from tests.e2e.test_monitoring import prometheus, train
 from tests.e2e.test_people import call, fits, press, run, visit  # noqa: F401
 from tests.metrics.scraping import EXAMPLES, free_address, get, promtool, scrape
@@ -45,11 +44,9 @@ class Standby:
 
     def __init__(self, stack, home, invite):
         self.home, self.http, self.metrics = home, free_address(), free_address()
-        options = ["--home", home, "--listen", free_address(), "--http", self.http, "--metrics", self.metrics]
-        self.process = stack.enter_context(
-            subprocess.Popen([sys.executable, "-m", "dcnr.cli.main", "standby", invite, *options])
-        )
-        stack.callback(self.process.kill)
+        options = "--listen", free_address(), "--http", self.http, "--metrics", self.metrics
+        stack.callback((processes := Processes(home.parent)).end)
+        self.process = processes.launch(home.name, "standby", invite, *options).process
 
     @property
     def commands(self):

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +16,7 @@ from dcnr.cli.main import app
 from dcnr.config import LIMITS
 from tests.e2e.following import ENDLESS, Following
 from tests.e2e.processes import Processes, wait_for_nodes
+from tests.e2e.test_frozen import old_command
 from tests.e2e.test_releases import MODEL, Half
 from tests.inference.test_equal_bits import KNOWN_ANSWERS
 from tests.released import python_path
@@ -48,7 +47,8 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
     """A rolling upgrade: the orchestrator runs each of two released versions, and the network begins with a PNode of each."""
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
     np.savez(tmp_path / "data.npz", tokens=tokens[:, :-1], targets=tokens[:, 1:])
-    model = dcnr.templates.gpt(layers=2, dim=32, heads=2, vocab=64, context=16)
+    layers = 1 if "--gradient-bits" in options else 2  # A pipeline has one for each PNode.
+    model = dcnr.templates.gpt(layers=layers, dim=32, heads=2, vocab=64, context=16)
     (tmp_path / "model.yaml").write_text(model.to_yaml())
     processes = Processes(tmp_path)
 
@@ -70,11 +70,10 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
         with of(later):
             pnodes.append(processes.start("pnode-1", *pnode))
         with of(first):
-            train = [sys.executable, "-m", "dcnr.cli.main", "train", str(tmp_path / "model.yaml"), "--data"]
-            train += [str(tmp_path / "data.npz"), "--steps", str(ENDLESS), "--batch-size", "4", "--microbatches", "2"]
-            subprocess.run(
-                [*train, *options, "--network", address, "--detach"], check=True, capture_output=True, timeout=60
-            )
+            train = "train", tmp_path / "model.yaml", "--data", tmp_path / "data.npz", "--steps", ENDLESS
+            sizes = "--batch-size", 4, "--microbatches", 2
+            started = old_command(python_path(first), *train, *sizes, *options, "--network", address, "--detach")
+            assert started.returncode == 0, started.stderr
 
         def replace_orchestrator() -> None:
             nonlocal served

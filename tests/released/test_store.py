@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -76,10 +75,8 @@ async def sample(address: str, release: str) -> tuple[str, list[int]]:
 @pytest.mark.timeout(200)
 def test_a_store_of_the_first_release_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The processes that continue the store know a node type that the first release did not."""
-    packages = install(tmp_path / "packages")
-    monkeypatch.setenv(
-        "PYTHONPATH", os.pathsep.join([str(packages), os.environ.get("PYTHONPATH", "")]).strip(os.pathsep)
-    )
+    monkeypatch.chdir(install(tmp_path / "packages"))
+    monkeypatch.setattr(LocalNetwork, "main", "tests.released.with_packages")
     store = tmp_path / "store"
     unpack(STORE, store)
     with LocalNetwork(tmp_path / "home", 2, store=str(store)) as network, dcnr.connect(network.address) as client:
