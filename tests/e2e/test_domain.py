@@ -226,7 +226,7 @@ def test_failed_renewals_are_reported_and_retried_also_at_a_standby_and_an_answe
         world.inner.variables["XDG_STATE_HOME"] = str(server.state)
         return world.inner.run(f"dcnr status --network {invite}").screen
 
-    request = {"model": "base", "prompt": "a", "max_tokens": 1500, "ignore_eos": True, "stream": True}
+    request = {"model": "base", "prompt": "a", "max_tokens": 3000, "ignore_eos": True, "stream": True}
     with ExitStack() as stack:
         with rejecting(world.outside, f"tcp dport {ACME_PORT}"):
             until(lambda: failing() == [1, 1])

@@ -9,7 +9,6 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, fields, replace
 from functools import lru_cache, partial
-from operator import attrgetter
 from typing import Any
 
 from dcnr.devtools.sim import community, releases
@@ -330,11 +329,10 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     inference_clients = InferenceClients(world, machines.client, orchestrators, questions, faults.token)
     ended_us = [0]
     next_check_us = 0
-    ending_of = attrgetter("ended")
 
     def done() -> bool:
         nonlocal next_check_us
-        if not all(map(ending_of, clients)) or faults.resume_due or inference_clients.open:
+        if not all(client.ended for client in clients) or faults.resume_due or inference_clients.open:
             ended_us[0] = 0
             return False
         if ended_us[0] == 0:

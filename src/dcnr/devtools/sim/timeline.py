@@ -51,7 +51,7 @@ class Timeline(ABC):
 
     def at_us(self, time_us: int, act: Callable[[], None]) -> None:
         self._order += 1
-        heapq.heappush(self._heap, (time_us if time_us > self.now_us else self.now_us, self._order, act))
+        heapq.heappush(self._heap, (max(time_us, self.now_us), self._order, act))
 
     def after(self, delay_us: int, act: Callable[[], None], process: Process | None = None) -> None:
         """Schedule a call. With ``process``, it is dropped if the process has stopped meanwhile, and deferred while it is paused."""

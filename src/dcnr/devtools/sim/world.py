@@ -171,8 +171,6 @@ class World(Driver):
         self.checker.effect(process, effect)
         self.on_effect(process, effect)
         match effect:
-            case e.Send():  # Most effects are messages, which need not be compared with every other case.
-                super()._perform(process, effect)
             case e.Compute(task=task, what=what, worker=worker) if worker:
                 if isinstance(what, tasks.Open) and process.model is not None:
                     process.model.use_kernels(process.capabilities, worker)
