@@ -93,10 +93,21 @@ def test_messages_name_rows_and_no_temporary_file(llm, tmp_path, caplog):
     llm.finetune({"train": [*RECORDS, {"question": "day 2?", "answer": ""}], "test": RECORDS}, tmp_path, **TRAINING)
     assert "no answer: data['train'][2]" in caplog.text
     assert "data['test'][0]; data['test'][1]" in caplog.text
+    assert ".jsonl" not in caplog.text
 
 
 def manifest(data, **options):
     return TOOLKIT.prepare(data, ReadOptions(**options), lambda *_: None).manifest
+
+
+def test_a_client_names_the_splits_as_they_were_given():
+    texts, reading = [{"text": question} for question in QUESTIONS], ReadOptions(tokenizer="bytes")
+    prepared = TOOLKIT.prepare({"train": texts, "test": texts}, reading, lambda *_: None)
+    assert "validation rows from data['test']" in prepared.understood["read as"]
+    with pytest.raises(InvalidData, match=r"^data\['test'\]\[0\]"):
+        manifest({"train": texts, "test": [{"text": object()}]}, tokenizer="bytes")
+    with pytest.raises(InvalidData, match=r"^data\['train'\]\[3\]"):
+        manifest({"train": [*texts, {"other": "day 4?"}]}, tokenizer="bytes")
 
 
 def test_a_client_reads_a_table_of_texts_like_its_records(table):

@@ -82,5 +82,5 @@ def read_chat_data(
     obvious = ("kind", "chat template") if model.chat_template else ("kind",)
     for heading, text in prepared.understood.items():
         if heading not in obvious:
-            logger.warning("%s: %s", heading, with_row_indices(text))
+            logger.warning("%s: %s", heading, with_row_indices(text, source, given))
     return ChatData(Manifest.from_bytes(prepared.manifest), prepared.objects)

@@ -127,13 +127,9 @@ def _prepare(
     source: DataSource, reading: ReadOptions, progress: Progress, *, data_from: Sequence[str] = ()
 ) -> Prepared:
     # Load the tokenizers library only when data are added.
-    from dcnr.data import text
-    from dcnr.data.chat.fields import ADVICE
-    from dcnr.data.chat.record_lists import as_paths
-    from dcnr.data.chat.records import is_chat
+    from dcnr.data.chat.record_lists import as_paths, with_row_indices
     from dcnr.data.remote.opening import open_sources
     from dcnr.data.tables.prepare import prepare_columns, table_of
-    from dcnr.data.tables.series import TableOptions
 
     if isinstance(source, ChatSplits):
         return _prepare_splits(source, reading, progress)
@@ -150,22 +146,36 @@ def _prepare(
             labels=table.labels,
             notes=table.notes,
         )
+    with as_paths(source) as given, open_sources(data_from).as_files(given, progress) as paths:
+        prepared = _prepare_files(given, paths, reading, progress)
+    understood = {heading: with_row_indices(note, source, given) for heading, note in prepared.understood.items()}
+    return replace(prepared, understood=understood)
+
+
+def _prepare_files(
+    given: Sequence[str | Path], paths: Files, reading: ReadOptions, progress: Progress
+) -> PreparedDataset:
+    """Prepares chats, texts or tables, whichever the files have. ``given``: the user's paths."""
+    from dcnr.data import text
+    from dcnr.data.chat.fields import ADVICE
+    from dcnr.data.chat.records import is_chat
+    from dcnr.data.tables.series import TableOptions
+
     wanted = {**reading.columns, **reading.chat_columns}
     parts = {part: given if isinstance(given, str) else ",".join(given) for part, given in wanted.items()}
     # Options for plain text or for numbers say that the files are not meant as chats.
-    may_be_chat = not reading.text_field and replace(choice, columns={}) == TableOptions()
-    with as_paths(source) as given, open_sources(data_from).as_files(given, progress) as paths:
-        files = text.data_files(paths.train)
-        reading = replace(reading, name=reading.name or paths.name or text.default_name(given[0]))
-        if not (may_be_chat and is_chat(files, parts)):
-            return _prepare_plain(given, files, paths, reading, progress)
-        if reading.tokenizer_data:
-            return _prepare_chats(files, paths, parts, reading, progress)
-        try:  # The files may also have numbers or a text, which can be used without a release.
-            prepared = _prepare_plain(given, files, paths, reading, progress)
-        except InvalidData as error:
-            raise InvalidData(f"{str(error).removesuffix(f'. {ADVICE}')}. {ADVICE}") from error
-        return replace(prepared, understood={**prepared.understood, "looks like": f"chat data. {ADVICE}"})
+    may_be_chat = not reading.text_field and replace(_table_options(reading), columns={}) == TableOptions()
+    files = text.data_files(paths.train)
+    reading = replace(reading, name=reading.name or paths.name or text.default_name(given[0]))
+    if not (may_be_chat and is_chat(files, parts)):
+        return _prepare_plain(given, files, paths, reading, progress)
+    if reading.tokenizer_data:
+        return _prepare_chats(files, paths, parts, reading, progress)
+    try:  # The files may also have numbers or a text, which can be used without a release.
+        prepared = _prepare_plain(given, files, paths, reading, progress)
+    except InvalidData as error:
+        raise InvalidData(f"{str(error).removesuffix(f'. {ADVICE}')}. {ADVICE}") from error
+    return replace(prepared, understood={**prepared.understood, "looks like": f"chat data. {ADVICE}"})
 
 
 def _means_text(columns: Mapping[str, Any], reading: ReadOptions) -> bool:
@@ -221,16 +231,13 @@ def _prepare_plain(
 def _prepare_chats(
     files: Sequence[Path], paths: Files, columns: Mapping[str, str], reading: ReadOptions, progress: Progress
 ) -> PreparedDataset:
-    from dcnr.data.chat.record_lists import with_row_indices
     from dcnr.data.chat.records import read_conversations
     from dcnr.data.text import data_files
 
     notes: dict[str, str] = {}
     read = partial(read_conversations, columns=columns, invalid_utf8=reading.invalid_utf8, notes=notes)
     validation = read(data_files(paths.validation)) if paths.validation else None
-    prepared = _tokenized(read(files), validation, reading, progress, notes)
-    understood = {heading: with_row_indices(text) for heading, text in prepared.understood.items()}
-    return _split_by_names(replace(prepared, understood=understood), paths)
+    return _split_by_names(_tokenized(read(files), validation, reading, progress, notes), paths)
 
 
 def _prepare_splits(splits: ChatSplits, reading: ReadOptions, progress: Progress) -> PreparedDataset:

@@ -9,6 +9,7 @@ import re
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,6 @@ from dcnr.data.in_memory import SPLITS, has_splits, rows_of, split_needed
 from dcnr.errors import InvalidData, UsageError
 
 _FOLDER_PREFIX = "dcnr-records-"
-_UNSPLIT = "records"
-"""Stem of the temporary file of data without splits."""
 
 
 @contextmanager
@@ -41,27 +40,34 @@ def as_paths(source: Any) -> Iterator[list[str | Path]]:
         splits = {"train": given}
     with tempfile.TemporaryDirectory(prefix=_FOLDER_PREFIX, ignore_cleanup_errors=True) as folder:
         paths: list[str | Path] = []
-        for name, records in splits.items():
+        for (name, records), label in zip(splits.items(), _labels(source), strict=True):
             # The readers recognize splits by the names of their files.
-            path = Path(folder, f"{name}.jsonl" if len(splits) > 1 else f"{_UNSPLIT}.jsonl")
-            _write_records(path, records)
+            path = Path(folder, f"{name}.jsonl" if len(splits) > 1 else "records.jsonl")
+            _write_records(path, records, label)
             paths.append(path)
         try:
             yield paths
         except InvalidData as error:
-            error.args = (with_row_indices(str(error)),)
+            error.args = (with_row_indices(str(error), source, paths),)
             raise
 
 
-def with_row_indices(message: str) -> str:
-    """Replaces the temporary files of :func:`as_paths` and their line numbers in a message by the user's rows, as in ``data[0]``."""
+def with_row_indices(message: str, source: Any, paths: Sequence[str | Path]) -> str:
+    """Replaces the temporary ``paths`` of :func:`as_paths` and their line numbers in a message by rows of ``source``, as in ``data[0]``."""
+    for label, path in zip(_labels(source), map(Path, paths), strict=False):
+        if path.parent.name.startswith(_FOLDER_PREFIX):
+            file = rf"{re.escape(str(path))}|\b{re.escape(path.name)}"
+            message = re.sub(rf"({file})([,:] line (?P<line>\d+))?", partial(_row_label, label), message)
+    return message
 
-    def rows(place: re.Match[str]) -> str:
-        table = "data" if place["split"] == _UNSPLIT else f"data[{place['split']!r}]"
-        return f"{table}[{int(place['line']) - 1}]" if place["line"] else table
 
-    folder = re.escape(os.path.join(tempfile.gettempdir(), _FOLDER_PREFIX))
-    return re.sub(rf"{folder}\w+[/\\](?P<split>\w+)\.jsonl([,:] line (?P<line>\d+))?", rows, message)
+def _labels(source: Any) -> list[str]:
+    """Returns the Python expression for each table of the argument ``data``."""
+    return [f"data[{str(name)!r}]" for name in source] if has_splits(source) else ["data"]
+
+
+def _row_label(table: str, place: re.Match[str]) -> str:
+    return f"{table}[{int(place['line']) - 1}]" if place["line"] else table
 
 
 def _is_column_of_texts(source: object, first: str | Path) -> bool:
@@ -72,10 +78,10 @@ def _is_column_of_texts(source: object, first: str | Path) -> bool:
     return "://" not in path and not (os.path.exists(path) or glob.glob(path, recursive=True))
 
 
-def _write_records(path: Path, records: Sequence[Any]) -> None:
+def _write_records(path: Path, records: Sequence[Any], label: str) -> None:
     with path.open("w", encoding="utf-8", newline="\n") as file:
         for number, record in enumerate(records):
             try:
                 file.write(f"{json.dumps(record, default=as_json)}\n")
             except (TypeError, ValueError) as error:
-                raise InvalidData(f"data[{number}]: {error}; expected a dict of texts and lists") from error
+                raise InvalidData(f"{label}[{number}]: {error}; expected a dict of texts and lists") from error
