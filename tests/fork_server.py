@@ -10,6 +10,7 @@ import gc
 import importlib
 import os
 import sys
+import threading
 from asyncio.base_subprocess import BaseSubprocessTransport
 from asyncio.subprocess import PIPE, Process, SubprocessStreamProtocol
 
@@ -19,6 +20,9 @@ from tests.sources import KERNEL_CACHE
 
 PLAIN = "PLAIN_PROCESSES"
 """Environment variable with which processes come from DCNR's own fork server."""
+MICROBATCH_DELAY = "PYTEST_MICROBATCH_DELAY"
+"""Environment variable of a slow PNode: the seconds that it idles before each data-parallel microbatch. Only the workers that this server
+forks obey it. With its prefix, it needs no further server."""
 READ_BUFFER_BYTES = 1 << 16
 SERVICES = (
     "dcnr.client.blocking",
@@ -112,6 +116,18 @@ def load_kernels():
     int8_engines(1)()
 
 
+def allow_slow_pnodes():
+    from dcnr.workers.data_parallel.executor import _OpenModel
+
+    compute = _OpenModel._on_cpu
+
+    def compute_after_delay(*arguments):
+        threading.Event().wait(float(os.environ.get(MICROBATCH_DELAY, 0)))
+        return compute(*arguments)
+
+    _OpenModel._on_cpu = compute_after_delay
+
+
 def main():
     gc.disable()
     server = importlib.import_module(SERVER)
@@ -127,6 +143,7 @@ def main():
         server._load(*COMMANDS, *WORKERS)
         load_kernels()
         children.start, children.start_async = start_worker, start_worker_async
+        allow_slow_pnodes()
 
     if sys.argv[1] == ORCHESTRATOR:
         server.load_orchestrator = load_services

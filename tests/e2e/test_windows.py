@@ -25,6 +25,7 @@ from tests.e2e.test_inference import as_long_as, failed_over, written
 from tests.e2e.test_int8_base import start_pnode, train
 from tests.e2e.test_misbehaving import found_community, processes
 from tests.e2e.test_releases import Half
+from tests.fork_server import MICROBATCH_DELAY
 from tests.sources import ROOT
 from tests.waiting import until
 from tests.wine import windows, windows_path
@@ -101,7 +102,9 @@ def test_a_windows_pnode_trains_and_serves_with_the_bits_of_linux_and_returns_af
             return await written(answers, enough, position, happens)
 
     with dcnr.connect(address) as client:
-        linux = start_pnode(processes, "linux", invite)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(MICROBATCH_DELAY, "0.3")
+            linux = start_pnode(processes, "linux", invite)
         trust(client, address, linux.peer)
         client.add_release(Half(TALKER, b""), name="words")
         undisturbed = asyncio.run(answer(as_long_as(30)))
@@ -112,9 +115,9 @@ def test_a_windows_pnode_trains_and_serves_with_the_bits_of_linux_and_returns_af
         peer = node.descriptor.peer
         assert node.capabilities.numeric_class == INT8_CLASS
 
-        # It is untrusted, so the Linux PNode recomputes its gradients. A step has many microbatches: the updater would finish a few
-        # before the slower PNode has loaded the step's weights, and that one would get work only by chance.
-        run = train(client, tmp_path, checkpoint_every=ENDLESS, batch_size=48, microbatches=48)
+        # It is untrusted, so the Linux PNode recomputes its gradients. That one is slow, because it would otherwise finish each step
+        # before the Windows PNode has loaded the weights, and take the processor while Wine starts.
+        run = train(client, tmp_path, checkpoint_every=ENDLESS, batch_size=12, microbatches=12)
         pnode.until(lambda: audits(client, peer, "passed"))
         assert len(pnode.pythons()) > 2  # The waiting parent, the PNode and its worker.
         pnode.process.kill()
