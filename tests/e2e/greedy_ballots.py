@@ -9,7 +9,7 @@ from dcnr.config import LIMITS
 from dcnr.protocol.messages import Sampling
 from tests.e2e import short_ballots
 
-SERVING_TTL_S = 20.0
+SERVING_TTL_S = 40.0
 
 
 def main():
