@@ -301,7 +301,7 @@ def test_what_a_model_cannot_serve_is_counted_and_named(form, record, heading, t
     template = FORMS.get(form) or FORMS["llama"].replace("{{ '{", "<call>{{ '{")
     dataset = prepared([answered("Yes."), record], template)
     assert targets(dataset) == [f"{text}<|im_end|>" for text in ("Yes.", *trained)]
-    assert re.match(r"1: .*, line 2\. ", dataset.understood[heading])
+    assert re.match(r"1: data\[1\]\. ", dataset.understood[heading])
 
 
 @pytest.mark.parametrize(
