@@ -271,6 +271,7 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
         format=WEIGHT_FORMATS["int8"],
         node_types=frozenset(),
         memory=None,
+        base="base",
         network=model.network.id,
     )
     full = SimpleNamespace(nodes=SimpleNamespace(free_bytes=lambda node, session: 0), may_preempt=lambda replica: False)

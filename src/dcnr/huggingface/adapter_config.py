@@ -14,6 +14,8 @@ from dcnr.errors import InvalidData
 from dcnr.huggingface.small_files import read_json
 
 ADAPTER_CONFIG = "adapter_config.json"
+SERVING_CONFIG = "dcnr_serving.json"
+"""The file that says how an exported adapter is served. peft warns of unknown fields in its own."""
 _REFUSED = {
     "use_dora": "DoRA",
     "modules_to_save": "training whole modules beside the adapter",

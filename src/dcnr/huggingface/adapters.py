@@ -20,7 +20,7 @@ from safetensors.numpy import save
 from dcnr.arrays import widened
 from dcnr.errors import InvalidData, InvalidNetwork, UnknownName, UsageError
 from dcnr.huggingface import hub_cache
-from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, AdapterConfig, read_adapter_config
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, SERVING_CONFIG, AdapterConfig, read_adapter_config
 from dcnr.huggingface.exporting import (
     FamilyMatch,
     match_family,
@@ -34,7 +34,7 @@ from dcnr.huggingface.hub import OnHub
 from dcnr.huggingface.importing import LAYOUT, ModelDescription, weight_object
 from dcnr.huggingface.layout import tensors
 from dcnr.huggingface.model_card import Provenance
-from dcnr.huggingface.small_files import TOKENIZER, file_in, read_licence, read_template, some
+from dcnr.huggingface.small_files import TOKENIZER, file_in, read_json, read_licence, read_template, some
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
 from dcnr.huggingface.weight_files import ADAPTER_WEIGHTS, DTYPES, INDEX, WEIGHTS, Array, FileTensor, finite, tensors_in
@@ -46,7 +46,16 @@ from dcnr.model.graph import Definition
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
-from dcnr.training.release_metadata import SAME_IDS, TOKENIZER_CONFIG, ReleaseMetadata, derived_origin
+from dcnr.training.release_metadata import (
+    ADAPTER,
+    MERGED,
+    SAME_IDS,
+    TOKENIZER_CONFIG,
+    UNMERGED,
+    ReleaseMetadata,
+    derived_origin,
+    is_unmerged,
+)
 
 _PREFIX = "base_model.model."
 _TENSOR = re.compile(rf"{re.escape(_PREFIX)}(.+)\.lora_([AB])\.weight")
@@ -157,6 +166,10 @@ def write_adapter(
         (staging / ADAPTER_WEIGHTS).write_bytes(save(arrays, {"format": "pt"}))
         write_tokenizer(staging, tokenizer, chat_template, generation or {}, match.written.positions)
         write_json(staging / ADAPTER_CONFIG, config)
+        if is_unmerged(provenance.origin):
+            write_json(staging / SERVING_CONFIG, {ADAPTER: UNMERGED})
+        else:
+            (folder / SERVING_CONFIG).unlink(missing_ok=True)  # It is left of an earlier export.
         write_card(folder, provenance, licence, library="peft")
 
 
@@ -369,6 +382,15 @@ def read_adapter(folder: Path, *, origin: Mapping[str, str | int] | None = None)
             f"{path}: found {some(others) or 'no tensors of a language model'}, expected only lora_A and lora_B of linear layers, below {_PREFIX[:-1]}: "
             "embeddings, biases and whole modules are not supported"
         )
-    return AdapterFolder(
-        folder=folder, origin=origin or hub_cache.origin_of(folder), config=config, skipped=skipped, _stored=stored
-    )
+    origin = {**(origin or hub_cache.origin_of(folder)), **_read_serving(file_in(folder, SERVING_CONFIG))}
+    return AdapterFolder(folder=folder, origin=origin, config=config, skipped=skipped, _stored=stored)
+
+
+def _read_serving(path: Path) -> dict[str, str]:
+    """Returns the part of an exported release's origin that says how it is served. Other folders have no such file."""
+    if not path.is_file():
+        return {}
+    form = read_json(path).get(ADAPTER)
+    if form not in (MERGED, UNMERGED):
+        raise InvalidData(f"{path}: {ADAPTER}: found {form!r:.40}, expected {MERGED!r} or {UNMERGED!r}")
+    return {ADAPTER: str(form)}

@@ -23,7 +23,7 @@ from urllib.parse import unquote
 
 from dcnr.errors import DCNRError, InvalidData, Refused, Unavailable, UnknownName, UsageError
 from dcnr.huggingface import hub_cache
-from dcnr.huggingface.adapter_config import ADAPTER_CONFIG
+from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, SERVING_CONFIG
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf.variants import LATEST, choose, is_gguf_name, model_files, variants_of
 from dcnr.huggingface.small_files import (
@@ -50,6 +50,7 @@ DESCRIPTION = frozenset(
     {
         "README.md",
         ADAPTER_CONFIG,
+        SERVING_CONFIG,
         MODULES,
         POOLING,
         "chat_template.jinja",

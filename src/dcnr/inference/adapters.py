@@ -23,7 +23,7 @@ from dcnr.model.declarations import AdapterPart
 from dcnr.model.network import Network
 
 KNOWN_ANSWER: Final = "774073e823e1"
-"""Digest of the known-answer test of the adapters' kernels. The serving class of GGUF weights stands for it, so it never changes."""
+"""Digest of the known-answer test of the adapters' kernels. The fingerprints of unmerged adapters stand for it, so it never changes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -156,10 +156,14 @@ class Decoder:
         """Makes an adapter available to :meth:`step`. Number 0 applies by default. Raises :class:`ComputeError` if it does not fit, or
         if its kernels compute wrongly on this machine."""
         target = self.backend.target
-        assert target is not None, "only GGUF weights have unmerged adapters, and they need the kernels"
-        if adapter and known_answer(target) != KNOWN_ANSWER:
+        if not adapter:
+            self._adapters[number] = []
+        elif target is None:
+            raise ComputeError(f"an unmerged adapter needs the native kernels: {self.backend.fallback}")
+        elif known_answer(target) != KNOWN_ANSWER:
             raise ComputeError(f"the kernels of adapters fail their known-answer test on this CPU ({target.cpu})")
-        self._adapters[number] = [*adapter_operations(adapter, self._sites, self._owners, number, target)]
+        else:
+            self._adapters[number] = [*adapter_operations(adapter, self._sites, self._owners, number, target)]
         self._programs.clear()
 
     def remove_adapter(self, number: int) -> None:

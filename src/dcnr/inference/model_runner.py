@@ -7,6 +7,7 @@ import logging
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,7 @@ from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
 from dcnr.inference.serving_class import backend_for, serving_class
-from dcnr.inference.stored_weights import StoredWeights, WeightFile, packed_file
+from dcnr.inference.stored_weights import StoredWeights, packed_file, packed_rewrites
 from dcnr.installation import require_torch
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.packing import CacheFile
@@ -72,7 +73,7 @@ class ModelRunner:
     stateful: bool = False
     """Whether a VNode of any stage has state per sequence, which cannot be truncated to a prefix."""
     shared_base: Network | None = None
-    """The model as in its file, if this is a GGUF base that replicas share."""
+    """The model as in its file, if this is a base that replicas share."""
     vocabularies: dict[int, int] = field(default_factory=dict)
     """The :attr:`vocabulary` of each replica that shares the base, by its number."""
     failures: dict[int, str] = field(default_factory=dict)
@@ -111,6 +112,35 @@ class ModelRunner:
         return sampled
 
 
+class StoredModel:
+    """The weight files of the replica with these ``settings``. ``written``: its model as in its file."""
+
+    def __init__(self, written: Network, settings: dict[str, Any]) -> None:
+        self._written, self._settings = written, settings
+        self._trained = trained = rewritten(written, settings["rewrites"])
+        self._merged = trained if trained.merges_adapters else None
+        self.weights = StoredWeights(self._merged or replace(trained, adapters={}), settings["files"])
+        """The weights to pack, which include the adapter if it is merged."""
+
+    def adapter(self, skipped: Collection[VNodeId] = ()) -> ServedAdapter:
+        """Reads the unmerged adapter, which is empty if there is none. ``skipped``: the VNodes of other stages."""
+        return {} if self._merged else read_adapter(self._trained, self.weights, skipped)
+
+    @cached_property
+    def _rewrites(self) -> tuple[str, ...]:
+        return packed_rewrites(self._written, self._merged)
+
+    def packed_file(self, vnodes: Sequence[str]) -> CacheFile | None:
+        """The cache file of the packed weights of ``vnodes``, or of the matrix with this key; ``None`` = there is no folder for it."""
+        settings = self._settings
+        if not (folder := settings.get("packed_folder")):
+            return None
+        beside = () if self._merged else self._trained.adapter_vnodes
+        files = {vnode: file for vnode, file in settings["files"].items() if vnode not in beside}
+        precision, most_bytes = settings["precision"], settings.get("packed_bytes_most", math.inf)
+        return packed_file(self._written, self._rewrites, files, vnodes, precision, Path(folder), most_bytes)
+
+
 def load(
     written: Network,
     settings: dict[str, Any],
@@ -126,10 +156,10 @@ def load(
     kv_tokens = settings["positions"] or cache_cost(network, precision, vnodes).tokens(settings["cache_bytes"])
     stateful = cache_cost(network, precision).sequence > 0
     slots = state_slots(kv_tokens) if stateful else KV_SLOTS
-    weights, files = stored_base(written, settings)
+    stored = StoredModel(written, settings)
     decoder = Decoder(
         network,
-        weights,
+        stored.weights,
         vnodes=vnodes,
         precision=precision,
         backend=backend,
@@ -137,11 +167,11 @@ def load(
         # An older first stage miscounts the slots that it takes over. Pages that are never used take no memory.
         # A signing one is not that old, but could fill them on purpose.
         kv_tokens=2 * kv_tokens if stage and not settings.get("pipeline") else kv_tokens,
-        packed=_packed_file(written, settings | {"files": files}, vnodes),
+        packed=stored.packed_file(vnodes),
         on_progress=on_progress,
     )
-    if written.gguf and not shared:
-        decoder.add_adapter(0, stored_adapter(written, settings, network.vnodes.keys() - vnodes))
+    if not shared:
+        decoder.add_adapter(0, stored.adapter(network.vnodes.keys() - vnodes))
     vocabulary, embedded = vocabulary_sizes(network, 0 if shared else settings["vocabulary"])
     return ModelRunner(
         decoder=decoder,
@@ -173,15 +203,6 @@ def prepared_backend(
     return backend, serving_class(network, precision, backend, numeric_class)
 
 
-def stored_base(written: Network, settings: dict[str, Any]) -> tuple[StoredWeights, Mapping[VNodeId, WeightFile]]:
-    """Returns the weights to pack, and their files. An adapter is merged into them, unless they are GGUF weights."""
-    trained, files = rewritten(written, settings["rewrites"]), settings["files"]
-    if written.gguf:  # Merging would round the weights again.
-        files = {vnode: path for vnode, path in files.items() if vnode not in trained.adapter_vnodes}
-        trained = replace(trained, adapters={})
-    return StoredWeights(trained, files), files
-
-
 def vocabulary_sizes(network: Network, tokenizer_size: int) -> tuple[int, int]:
     """The numbers of token ids that may be sampled, and that a prompt may contain. ``tokenizer_size``: 0 = unknown."""
     result = network.results[0]
@@ -202,12 +223,6 @@ def _row_bytes(network: Network, values: Collection[Value]) -> int:
     return sum(4 * math.prod(network.vnodes[vnode].outputs[slot].shape[1:]) for vnode, slot in values)
 
 
-def stored_adapter(written: Network, settings: dict[str, Any], skipped: Collection[VNodeId] = ()) -> ServedAdapter:
-    """Reads the adapter of the replica with these ``settings``, which is empty for a base. ``skipped``: the VNodes of other stages."""
-    trained = rewritten(written, settings["rewrites"])
-    return read_adapter(trained, StoredWeights(replace(trained, adapters={}), settings["files"]), skipped)
-
-
 def _load_torch(backend: Backend) -> str:
     """Imports torch, and returns its numeric class. Beside the kernels it gets one thread, because idle ones would spin on their cores."""
     threads = backend.threads if backend.target is None else 1
@@ -216,13 +231,6 @@ def _load_torch(backend: Backend) -> str:
     from dcnr.compute.numeric_class import measure
 
     return measure(threads)[0]
-
-
-def _packed_file(written: Network, settings: dict[str, Any], vnodes: Sequence[VNodeId]) -> CacheFile | None:
-    if not (folder := settings.get("packed_folder")):
-        return None
-    rewrites, files, most_bytes = settings["rewrites"], settings["files"], settings.get("packed_bytes_most", math.inf)
-    return packed_file(written, rewrites, files, vnodes, settings["precision"], Path(folder), most_bytes)
 
 
 def threads_for(written: Network, most: int) -> int:

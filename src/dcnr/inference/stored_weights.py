@@ -20,7 +20,7 @@ from dcnr.kernels.packing import CacheFile, matrix_class
 from dcnr.model import state_format
 from dcnr.model.network import Network
 from dcnr.model.node_type import ParameterSpec
-from dcnr.model.rewrite import as_nodes
+from dcnr.model.rewrite import TRAINING, as_nodes, rewritten
 from dcnr.model.weight_formats import PACKED, WEIGHT_FORMATS
 
 Array = np.ndarray[Any, Any]
@@ -127,18 +127,25 @@ def _elements(file: str | bytes, dtype: str, count: int, offset: int) -> Array:
     return np.frombuffer(file, dtype, count, offset)
 
 
+def packed_rewrites(written: Network, merged: Network | None = None) -> tuple[str, ...]:
+    """The rewrites that name a model's packed weights: those of a ``merged`` adapter, or else the same for all that use the base."""
+    if merged is not None:
+        return merged.rewrites
+    return () if written.gguf else rewritten(written, TRAINING).rewrites
+
+
 def packed_file(
     written: Network, rewrites: Sequence[str], files: Mapping[VNodeId, WeightFile], vnodes: Sequence[str], precision: str, folder: Path,
     most_bytes: float,
 ) -> CacheFile:  # fmt: skip
-    """The cache file of the packed weights of ``vnodes`` or of one matrix, named by a hash of all that they depend on. ``files`` belong to
-    the model ``written`` after ``rewrites``. Paths are named by their content; without paths, ``folder`` must be for these weights alone."""
+    """The cache file of the packed weights of ``vnodes`` or of one matrix, named by a hash of all that they depend on. ``rewrites``: from
+    :func:`packed_rewrites`. Paths are named by their content; without paths, ``folder`` must be for these weights alone."""
     names = sorted((vnode, Path(path).name) for vnode, path in files.items() if isinstance(path, str))
     facts = [
         WEIGHT_FORMATS[precision].known_answer,
         matrix_class(precision).LAYOUT,
         written.id,
-        () if written.gguf else rewrites,  # All releases and sessions of a GGUF base map one file.
+        rewrites,
         names,
         vnodes,
     ]

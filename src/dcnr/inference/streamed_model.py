@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -12,8 +11,7 @@ from typing import Any, Final
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Backend, Weights
 from dcnr.inference.decoder import Decoder, served_vnodes
-from dcnr.inference.model_runner import prepared_backend, stored_adapter, stored_base, vocabulary_sizes
-from dcnr.inference.stored_weights import packed_file
+from dcnr.inference.model_runner import StoredModel, prepared_backend, vocabulary_sizes
 from dcnr.kernels.matrix import Matrix, Parameter
 from dcnr.kernels.packing import CacheFile, load_matrices
 from dcnr.model.audit_memory import Blocks
@@ -27,33 +25,31 @@ class StreamedModel:
     """The model ``written`` (as in its file), with the ``settings`` of :func:`~dcnr.inference.model_runner.load`."""
 
     def __init__(self, written: Network, settings: dict[str, Any], backend: Backend) -> None:
-        self._written, self._settings, self._precision = written, settings, settings["precision"]
+        self._stored, self._precision = StoredModel(written, settings), settings["precision"]
         self.network = network = rewritten(written, SERVING)
         self.blocks = Blocks(network, self._precision)
         self.backend, self.serving_class = prepared_backend(
             network, served_vnodes(network, None), self._precision, backend
         )
         self.vocabulary, self.prompt_vocabulary = vocabulary_sizes(network, settings["vocabulary"])
-        self._weights, self._files = stored_base(written, settings)
         self._packed: dict[str, CacheFile] = {}
 
     def _sources(self, vnodes: Sequence[VNodeId]) -> dict[str, list[Parameter]]:
-        return Weights(self.network, self._weights).matrices(self.network.vnodes[vnode] for vnode in vnodes)
+        return Weights(self.network, self._stored.weights).matrices(self.network.vnodes[vnode] for vnode in vnodes)
 
     def pack(self, on_progress: Callable[[float], None] = lambda share: None) -> None:
         """Caches the packed matrices, as far as the disk and its limit allow. The others are packed for each use."""
-        settings, sources = self._settings, self._sources(self.blocks.vnodes)
-        folder, left_bytes = Path(settings["packed_folder"]), settings.get("packed_bytes_most", math.inf)
+        sources, written_bytes = self._sources(self.blocks.vnodes), 0
         for done, (key, parts) in enumerate(sources.items(), 1):
-            file = packed_file(
-                self._written, settings["rewrites"], self._files, [key], self._precision, folder, left_bytes
-            )
+            file = self._stored.packed_file([key])
+            assert file is not None
+            file = file._replace(most_bytes=file.most_bytes - written_bytes)
             is_new = not file.path.exists()
             load_matrices({key: parts}, self._precision, file)
             if not file.path.exists():
                 return
             if is_new:
-                left_bytes -= file.path.stat().st_size
+                written_bytes += file.path.stat().st_size
             self._packed[key] = file
             on_progress(done / len(sources))
 
@@ -64,7 +60,7 @@ class StreamedModel:
             matrices |= load_matrices({key: parts}, self._precision, self._packed.get(key))
         decoder = Decoder(
             self.network,
-            self._weights,
+            self._stored.weights,
             vnodes=vnodes,
             precision=self._precision,
             backend=self.backend,
@@ -72,8 +68,7 @@ class StreamedModel:
             kv_tokens=kv_tokens,
             matrices=matrices,
         )
-        if self._files != self._settings["files"]:  # The others are those of an unmerged adapter.
-            decoder.add_adapter(0, stored_adapter(self._written, self._settings, self.network.vnodes.keys() - vnodes))
+        decoder.add_adapter(0, self._stored.adapter(self.network.vnodes.keys() - vnodes))
         return decoder
 
     def prefetch(self, vnodes: Sequence[VNodeId]) -> None:

@@ -23,6 +23,7 @@ from dcnr.llm.cache import packed_folder
 from dcnr.llm.model_files import ModelFiles
 from dcnr.model.inference_memory import kv_capacity, memory
 from dcnr.model.kv_cache_support import precision_for
+from dcnr.model.lora import as_unmerged
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.platform.allocator import return_freed_memory
@@ -76,15 +77,16 @@ class ModelLoader:
         files.check_unchanged()
         written = files.network
         kv_tokens = self._needs.cache.tokens(self._needs.cache_bytes(available_bytes()))
-        # Unless the weights are GGUF, an adapter is merged into them. Caching that would take the size of the model for each adapter.
-        merged = files.lora is not None and not written.gguf
+        rewrites = TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite)
+        # Caching merged weights would take the size of the model for each adapter.
+        merged = files.lora is not None and not files.unmerged and not written.gguf
         folder = None if merged else packed_folder(written.definition.name, files.base.paths, files.version)
         with files.weight_files() as weights, ThreadPoolExecutor(1) as beside, lazy_progress_bar() as update:
             # The checksum of the packed weights releases the GIL, so the tokenizer loads meanwhile.
             reading = beside.submit(load_tokenizer, files.tokenizer)
             settings: dict[str, Any] = {
                 "files": weights,
-                "rewrites": TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite),
+                "rewrites": as_unmerged(rewrites) if files.unmerged else rewrites,
                 "precision": self._precision,
                 "vocabulary": 0,  # No limit until the tokenizer has loaded.
                 "positions": max(kv_tokens, kv_capacity(self._context)),

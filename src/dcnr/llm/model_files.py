@@ -23,6 +23,7 @@ from dcnr.llm.cache import version_of
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 from dcnr.platform.progress_bar import Update, lazy_progress_bar
+from dcnr.training.release_metadata import is_unmerged
 
 if TYPE_CHECKING:
     from dcnr.huggingface.gguf.importing import GgufImport
@@ -48,6 +49,8 @@ class ModelFiles:
     lora: LoRA | None = None
     adapters: Mapping[VNodeId, bytes] = field(default_factory=dict)
     """The state objects of the adapter VNodes."""
+    unmerged: bool = False
+    """Whether the adapter is the export of a release that is served beside its base."""
     id: str = ""
     base_id: str = ""
 
@@ -67,6 +70,7 @@ class ModelFiles:
             self,
             lora=lora,
             adapters=dict(fitted.weights()),
+            unmerged=is_unmerged(fitted.origin),
             tokenizer=fitted.tokenizer,
             chat_template=fitted.chat_template,
             generation=fitted.generation,

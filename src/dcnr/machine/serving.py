@@ -27,7 +27,7 @@ class Serve(Effect):
     parser_bytes: int = 0
     """Memory for the parsers of grammars, beyond the least that every replica has."""
     base: str = ""
-    """Id of the GGUF base whose replicas share one process; '' = the replica has its own. If that process has other sizes, all its
+    """Id of the base whose replicas share one process; '' = the replica has its own. If that process has other sizes, all its
     replicas have been stopped, and this one waits for its end."""
 
 

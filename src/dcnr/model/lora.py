@@ -31,6 +31,9 @@ ALPHA_MOST = 1e6
 SUFFIX = "_lora"
 """What the id of an adapter VNode adds to that of its layer."""
 _PREFIX = "lora:"
+_UNMERGED = ",unmerged"
+"""Ending of the rewrite's name in the orders and evidence of replicas that serve the adapter beside its base. Older versions refuse
+it, whereas they would ignore a further rewrite or field, and compute other tokens."""
 INT8, FLOAT32 = BASE_PRECISIONS = "int8", "float32"
 """The precisions in which training reads the frozen weights: the packed ones that serve, with native kernels; or the originals, in torch."""
 INT8_BASE = "int8_base"
@@ -154,11 +157,22 @@ def is_lora(rewrite: str) -> bool:
     return rewrite.startswith(_PREFIX)
 
 
+def as_unmerged(rewrites: Iterable[str]) -> tuple[str, ...]:
+    """Returns ``rewrites`` in the form with which their adapter is served beside its base."""
+    return tuple(name + _UNMERGED if is_lora(name) else name for name in rewrites)
+
+
+def asks_unmerged(rewrites: Iterable[Rewrite]) -> bool:
+    """Whether ``rewrites`` have the form of :func:`as_unmerged`."""
+    return any(isinstance(name, str) and is_lora(name) and name.endswith(_UNMERGED) for name in rewrites)
+
+
 def lora_in(rewrites: Iterable[Rewrite]) -> LoRA | None:
     """Returns the LoRA settings among ``rewrites``, if any. Raises :class:`UsageError` if their stored name is malformed."""
     name = next((each for each in rewrites if isinstance(each, LoRA) or is_lora(each)), None)
     if not isinstance(name, str):
         return name
+    name = name.removesuffix(_UNMERGED)
     with suppress(ValueError, KeyError):
         values = dict(part.split("=") for part in name.removeprefix(_PREFIX).split(","))
         lora = LoRA(int(values["rank"]), float(values["alpha"]), values["targets"].split("+"))

@@ -118,6 +118,8 @@ class Network:
     """The settings of the LoRA rewrite, if it was applied."""
     adapters: Mapping[VNodeId, Adapter] = field(default_factory=dict, repr=False)
     """The adapter of each layer that LoRA adapts."""
+    unmerged: bool = False
+    """Whether the LoRA rewrite has asked that the adapters are served beside the frozen weights."""
     frozen: frozenset[VNodeId] = field(default=frozenset(), repr=False)
     """With LoRA, the VNodes whose weights stay those of the base release: all with parameters, except the adapters."""
     int8_base: bool = False
@@ -140,6 +142,11 @@ class Network:
     def adapter_vnodes(self) -> frozenset[VNodeId]:
         """The VNodes that hold the matrices of LoRA adapters."""
         return frozenset(adapter.vnode for adapter in self.adapters.values())
+
+    @property
+    def merges_adapters(self) -> bool:
+        """Whether there are adapters that serving merges into the weights. That would round GGUF weights again."""
+        return bool(self.adapters) and not self.unmerged and not self.gguf
 
     @property
     def tensor_types(self) -> list[str]:

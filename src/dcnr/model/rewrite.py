@@ -29,7 +29,7 @@ from dcnr.model.adapters import with_adapters
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import ConfigValue, Definition, Edge, Node
 from dcnr.model.int8_base import on_int8_base, with_head_beside_loss
-from dcnr.model.lora import INT8_BASE, Rewrite, is_lora, lora_in
+from dcnr.model.lora import INT8_BASE, Rewrite, asks_unmerged, is_lora, lora_in
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import ParameterSpec
 from dcnr.model.positions import trimming, with_context
@@ -96,7 +96,7 @@ def rewritten(network: Network, names: Collection[Rewrite]) -> Network:
         run = with_adapters(run, lora)
     if "trim_padding" in names:
         run = replace(trimming(run), rewrites=(*run.rewrites, "trim_padding"))
-    return run
+    return replace(run, unmerged=True) if asks_unmerged(names) else run
 
 
 def for_serving(rewrites: Iterable[str]) -> tuple[str, ...]:

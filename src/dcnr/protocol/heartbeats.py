@@ -56,7 +56,7 @@ class ServingState(Message):
     spare_bytes: int = 0
     """The part of ``reserved_bytes`` that the replica gives up if training on an int8 base needs it."""
     base: str = ""
-    """Digest of the GGUF base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
+    """Digest of the base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
     preemptible: bool = False
     """Whether the PNode ends the replica if the store's orchestrator needs its memory: only standbys lease it, or it is a split for speed."""
     prefill_per_s: float = 0.0

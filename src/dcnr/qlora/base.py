@@ -13,7 +13,7 @@ from dcnr.compute.state_object import StateObject
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.compiler import Weights
-from dcnr.inference.stored_weights import StoredWeights, packed_file
+from dcnr.inference.stored_weights import StoredWeights, packed_file, packed_rewrites
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.matrix import Matrix, Parameter, read_rows
 from dcnr.kernels.packing import load_matrices, pack
@@ -21,7 +21,7 @@ from dcnr.model.int8_base import FUSED_HEAD
 from dcnr.model.kv_cache_support import matrices_of, precision_for
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network
-from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.rewrite import SERVING, rewritten
 
 
 @dataclass(eq=False)
@@ -54,10 +54,8 @@ class FrozenBase:
         served = rewritten(written, [name for name in SERVING if name in network.rewrites])
         whole, loss = files.keys() == network.frozen, network.definition.costs[0].node_id
         vnodes = [vnode for vnode in served.order if vnode != loss and (whole or vnode in files)]
-        rewrites = rewritten(written, [name for name in TRAINING if name in network.rewrites]).rewrites
-        cache = packed_file(
-            written, rewrites, files, vnodes, base.precision, Path(next(iter(files.values()))).parent, most_bytes
-        )
+        folder = Path(next(iter(files.values()))).parent
+        cache = packed_file(written, packed_rewrites(written), files, vnodes, base.precision, folder, most_bytes)
         with _refusing():
             stored = StoredWeights(replace(network, adapters={}), files)
             sources = Weights(served, stored).matrices(served.vnodes[vnode] for vnode in vnodes)

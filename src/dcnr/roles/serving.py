@@ -1,4 +1,4 @@
-"""Entry point of a serving process, which runs the inference engine for one model, one pipeline stage of it, or a GGUF base and its adapters.
+"""Entry point of a serving process, which runs the inference engine for one model, one pipeline stage of it, or a base and its adapters.
 
 ``python -m dcnr.roles.serving THREADS``; small models use fewer threads. The PNode (:mod:`dcnr.workers.serving.processes`) closes its standard
 input to end it. It is a separate process so that a token never waits for a training task, and a crash of a kernel ends nothing else.

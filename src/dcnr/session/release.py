@@ -30,7 +30,9 @@ from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.training.columns import Pairs
 from dcnr.training.dataset import TokenizerRef
 from dcnr.training.release_metadata import (
+    ADAPTER,
     BASE_ID,
+    UNMERGED,
     derived_origin,
 )
 
@@ -250,6 +252,7 @@ def trained_origin(session: str, record: Record, step: int, parent: Release | No
         "session": session,
         "step": step,
         **({} if parent is None else derived_origin(parent, adapter=record.recipe.lora is not None)),
+        **({ADAPTER: UNMERGED} if record.recipe.int8_base else {}),
         "data": data or record.dataset[:12],
         "examples": record.rows_train,
         "recipe": json_bytes(record.recipe.to_json()).decode(),

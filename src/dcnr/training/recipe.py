@@ -51,6 +51,8 @@ LORA = "lora"
 """Name of the PNode feature of training and serving models with LoRA adapters."""
 LORA_INT8 = "lora-int8"
 """Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
+UNMERGED_ADAPTERS = "unmerged-adapters"
+"""The PNode feature of serving and auditing a LoRA adapter beside any base, and not only beside GGUF weights."""
 RELEASES = "releases"
 """Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
 _COSINE_DEGREE = 24
@@ -516,6 +518,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     PIPELINED_PREFILL: lambda *_: False,
     SIGNED_TOKENS: lambda *_: False,
     STREAMED_AUDITS: lambda *_: False,
+    UNMERGED_ADAPTERS: lambda *_: False,
     **{each.feature: lambda *_: False for each in WEIGHT_FORMATS.values() if each.feature},
 }
 """Features that PNodes of the first version lack, each with a test of whether a recipe needs it, given all optimizers in use. A session is

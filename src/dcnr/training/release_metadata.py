@@ -10,6 +10,8 @@ from dcnr.training.recipe import MIXED, Recipe
 
 BASE_ID = "base_id"
 """Key in :attr:`ReleaseMetadata.origin` of the id of the release to which a LoRA adapter applies."""
+ADAPTER, MERGED, UNMERGED = "adapter", "merged", "unmerged"
+"""Key in :attr:`ReleaseMetadata.origin` of how a LoRA adapter is served, and its values. Without it, only GGUF weights stay unmerged."""
 TOKENIZER_CONFIG = "tokenizer_config"
 """Key in :attr:`ReleaseMetadata.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
 but passes this key on."""
@@ -54,6 +56,11 @@ def derived_origin(parent: ReleaseMetadata, *, adapter: bool) -> dict[str, str |
     if adapter:
         origin |= {BASE_ID: parent.base_id or parent.id, "base_name": parent.origin.get("base_name", parent.name)}
     return origin
+
+
+def is_unmerged(origin: Mapping[str, str | int]) -> bool:
+    """Whether the :attr:`ReleaseMetadata.origin` records that the adapter is served beside its base."""
+    return origin.get(ADAPTER) == UNMERGED
 
 
 def is_mixed(origin: Mapping[str, str | int]) -> bool:

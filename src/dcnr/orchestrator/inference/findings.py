@@ -88,7 +88,7 @@ class Finding:
                     receipt=self.signed,
                     auditors=agreeing,
                     definition=weights.definition,
-                    rewrites=weights.source.record.rewrites,
+                    rewrites=weights.rewrites,
                     precision=weights.precision,
                     source=weights.origin,
                     states=weights.states,

@@ -11,6 +11,7 @@ from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import kernel_families
+from dcnr.model.lora import as_unmerged
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.shared_base import adapter_bytes, base_id
@@ -41,6 +42,8 @@ class ModelVersion:
     """Whether the weights are those of the release, which never change."""
     dataset_deleted: bool = False
     """Whether the session's dataset is gone, so that its vocabulary is taken to be that of the model."""
+    unmerged: bool = False
+    """Whether PNodes are told to serve the adapter beside its base. With GGUF weights they need not be."""
     _precisions: dict[str, ModelVersion] = field(default_factory=dict, init=False)
 
     def in_precision(self, precision: str) -> ModelVersion:
@@ -52,7 +55,17 @@ class ModelVersion:
     @cached_property
     def id(self) -> str:
         """Hash of everything that determines the responses. Releases with equal weights can differ in tokenizer and chat template."""
-        return served_id(self.source.written.id, self.source.record.rewrites, self.states, self.precision, self.origin)
+        return served_id(self.source.written.id, self.rewrites, self.states, self.precision, self.origin)
+
+    @property
+    def rewrites(self) -> tuple[str, ...]:
+        """The graph rewrites as replicas and evidence name them."""
+        return as_unmerged(self.source.record.rewrites) if self.unmerged else self.source.record.rewrites
+
+    @cached_property
+    def trained(self) -> Network:
+        """The model after :attr:`rewrites`, to whose VNodes the states belong."""
+        return replace(self.source.network, unmerged=self.unmerged)
 
     @property
     def origin(self) -> str:
@@ -87,16 +100,17 @@ class ModelVersion:
         return ReplicaNeeds(
             serving=self.id,
             model=f"{network.id} {self.precision}",
-            size_bytes=size.fixed + size.least + adapter_bytes(self.source.network),
+            size_bytes=size.fixed + size.least + adapter_bytes(self.trained),
             older_extra_bytes=max(0, older_bytes - size.fixed - size.least),
-            lora=bool(self.source.network.adapters),
+            lora=bool(self.trained.adapters),
+            unmerged=self.unmerged,
             torch=not all(kernel_families(network.vnodes[v]) for v in network.upstream([network.results[0].node_id])),
             format=WEIGHT_FORMATS[self.precision],
             flops=2 * network.active_parameter_count,
             node_types=required((network,), self.source.record.catalogue, self.source.record.node_types),
             memory=size,
             network=network.id,
-            base=base_id(self.source.network, self.states),
+            base=base_id(self.trained, self.states, self.precision),
         )
 
     @cached_property
@@ -104,11 +118,11 @@ class ModelVersion:
         """The least memory of a streaming auditor."""
         largest = max((state.size_bytes for state in self.manifest.states.values()), default=0)
         least = least_auditor_bytes(self.network, self.precision, self.effects.limits, object_bytes=largest)
-        return least + adapter_bytes(self.source.network)
+        return least + adapter_bytes(self.trained)
 
     @cached_property
     def layout(self) -> ModelLayout:
-        return layout_of(self.network, self.precision, self.source.network)
+        return layout_of(self.network, self.precision, self.trained)
 
     @property
     def name(self) -> str:

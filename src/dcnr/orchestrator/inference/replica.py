@@ -115,7 +115,7 @@ class Replica:
                 serving=self.serving,
                 token=self.token,
                 definition=weights.definition,
-                rewrites=weights.source.record.rewrites,
+                rewrites=weights.rewrites,
                 session=weights.source.id,
                 states=tuple(
                     m.StateRef(vnode=vnode, sha256=state.sha256, size_bytes=state.size_bytes, token=token)

@@ -10,11 +10,11 @@ from dcnr.ids import NetworkId, PeerId
 from dcnr.membership.roster import Node, packed_bytes
 from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
-from dcnr.model.lora import INT8
 from dcnr.model.memory import mb
 from dcnr.model.weight_formats import FALLBACK_FORMAT, GGUF_FORMAT, PAGED_KV_CACHE, WeightFormat
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.merging import serves_unmerged
 from dcnr.protocol.heartbeats import ServingState
 from dcnr.protocol.registration import NO_TORCH
 from dcnr.session.light_pnodes import is_light
@@ -45,6 +45,8 @@ class ReplicaNeeds:
     """Floating-point operations per token."""
     lora: bool = False
     """Whether the weights include a LoRA adapter, which an older PNode would ignore."""
+    unmerged: bool = False
+    """Whether the adapter is served beside weights into which an older PNode would merge it."""
     torch: bool = False
     """Whether some of the model's VNodes have no native kernels."""
     format: WeightFormat
@@ -52,7 +54,7 @@ class ReplicaNeeds:
     memory: InferenceMemory
     network: NetworkId
     base: str = ""
-    """Id of the GGUF base, whose replicas on a PNode share a process; '' = the weights are of another kind."""
+    """Id of the base, whose replicas on a PNode share a process; '' = this one shares nothing."""
 
     def sharing_on(self, node: Node) -> list[ServingState]:
         """The replicas on a PNode whose process this one would join."""
@@ -63,9 +65,8 @@ class ReplicaNeeds:
         if sharing := self.sharing_on(node):
             process_bytes = self.memory.fixed + self.memory.least + sum(state.spare_bytes for state in sharing)
             return room_on(node, effects, self.serving) + process_bytes
-        shares = self.base or (self.format.name == INT8 and not self.lora)
         # Other replicas of the model have other weights.
-        mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if shares else 0
+        mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if self.base else 0
         return room_on(node, effects, self.serving) + mapped
 
     def longest_on(self, node: Node) -> int:
@@ -159,6 +160,8 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
         return "too old to serve models, upgrade it"
     if need.lora and LORA not in node.capabilities.features:
         return "too old to serve LoRA adapters, upgrade it"
+    if need.unmerged and not serves_unmerged(node):
+        return "too old to serve unmerged adapters or without the native kernels, upgrade it or see `dcnr doctor` there"
     if need.torch and is_light(node.capabilities):
         return NO_TORCH
     if need.format.feature not in ("", *node.capabilities.features):

@@ -453,7 +453,7 @@ class ReplicaSet:
         return self.untrusted.place(omitted, former.replica.parts if former else ()) or candidate
 
     def _split_like_others(self, free: Mapping[PeerId, int]) -> Split | None:
-        """The stages of another replica of the same GGUF base, if this one fits beside them: equal stages map the same weights."""
+        """The stages of another replica of the same base, if this one fits beside them: equal stages map the same weights."""
         need = self.weights.need
         alike = (other for other in self.others if need.base and other.weights.need.base == need.base)
         replicas = (replica for other in alike for replica in other.replicas.values() if replica.parts)

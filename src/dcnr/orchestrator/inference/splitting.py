@@ -248,7 +248,7 @@ def beside_stages(
     effects: Effects,
     free: Mapping[PeerId, int],
 ) -> Split | None:
-    """Splits a replica like the ``parts`` of another one with its GGUF base, whose weights it shares; ``None`` = the rest does not fit."""
+    """Splits a replica like the ``parts`` of another one with its base, whose weights it shares; ``None`` = the rest does not fit."""
     rooms = {}
     ends = list(accumulate(len(part.vnodes) for part in parts))
     for part, (first, last) in zip(parts, pairwise((0, *ends)), strict=True):

@@ -10,11 +10,13 @@ from dcnr.ids import NetworkId
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.merging import must_merge
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.session.release import Release
+from dcnr.training.release_metadata import is_unmerged
 
 _SUGGESTED_RELEASES = 3
 """Number of a model's newest releases that an error message suggests."""
@@ -62,6 +64,10 @@ class InferenceTargets:
         step, manifest = kept[wanted] if pinned else readable[-1]
         tokenizer = await releases.tokenizer(source.record, source.written) if release is None else release.tokenizer
         from_dataset = release is None and tokenizer is not None
+        if release is None:
+            unmerged = source.record.recipe.int8_base and not must_merge(source.written, self._effects)
+        else:
+            unmerged = is_unmerged(release.origin)
         return ModelVersion(
             effects=self._effects,
             source=source,
@@ -72,6 +78,7 @@ class InferenceTargets:
             dataset_deleted=from_dataset and await self._effects.dataset(source.record.dataset) is None,
             release=release or releases.base(source.record),
             released=release is not None,
+            unmerged=unmerged and not source.written.gguf,
         )
 
     async def _resolve(self, target: str, find: Callable[[str], ModelSource]) -> ModelSource:

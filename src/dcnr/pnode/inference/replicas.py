@@ -15,7 +15,7 @@ from dcnr.model.graph import from_canonical_json
 from dcnr.model.inference_memory import InferenceMemory, max_context
 from dcnr.model.inference_memory import memory as memory_needs
 from dcnr.model.kv_cache_support import why_no_kv_cache
-from dcnr.model.lora import INT8, is_lora
+from dcnr.model.lora import is_lora
 from dcnr.model.memory import mb
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
@@ -39,13 +39,13 @@ _LEAST_GROWTH = 1.25
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class _Reservation:
-    """The memory of a serving process without adapters. The replicas of one GGUF base share it."""
+    """The memory of a serving process without adapters. The replicas of one base share it."""
 
     needs: InferenceMemory
     message: m.ServeModel
     """The command that started the replica for which the process was sized."""
     base: str
-    """Id of the GGUF base by which further replicas find the process; '' = it is not shared."""
+    """Id of the base by which further replicas find the process; '' = it is not shared."""
     packed: PackedFile | None
     """The file of packed weights that ``reserved_bytes`` includes, if training or another process could map it too."""
     reserved_bytes: int = 0
@@ -295,8 +295,7 @@ class LocalReplicas:
         try:
             written = analyse(from_canonical_json(message.definition))
             network = rewritten(written, SERVING)
-            # Only adapters that are not merged take memory.
-            trained = rewritten(written, message.rewrites) if written.gguf else network
+            trained = rewritten(written, message.rewrites) if any(map(is_lora, message.rewrites)) else network
             reason = why_no_kv_cache(network)
             part = next((part for part in message.parts if part.host.peer == self._peer), None)
             own = None if part is None else part.vnodes
@@ -325,14 +324,13 @@ class LocalReplicas:
             needs = auditor_memory(network, message.precision, self._limits, object_bytes=largest)
             return _Reservation(needs=needs, message=message, base="", packed=None)
         states = {ref.vnode: ref.sha256 for ref in message.states if ref.vnode not in trained.adapter_vnodes}
-        base = "" if message.parts else base_id(trained, states)
+        mapped_base = base_id(trained, states, message.precision)
+        base = "" if message.parts else mapped_base
         if base and (shared := next((each for each in self._reservations().values() if each.base == base), None)):
             return shared
         longest = min(message.context or declared_length(network.definition), max_context(network))
         needs, packed = memory_needs(network, message.precision, self._limits, own, message.positions, longest), None
-        if network.gguf or (
-            message.precision == INT8 and not message.parts and not any(map(is_lora, message.rewrites))
-        ):
+        if mapped_base:
             size_bytes = needs.fixed - self._limits.serving_overhead_bytes
             packed = PackedFile(
                 network=network.id, objects=frozenset(states.values()), stage=own, size_bytes=size_bytes

@@ -3,7 +3,7 @@
 If a model is split into pipeline stages, the first stage schedules and the last one samples. The engine then keeps several numbered
 steps in flight, so that all stages compute at the same time. A result out of order means that a batch was lost, and ends the replica.
 
-Replicas with the same GGUF base share a process, and so its engine. The PNode adds and removes them by number. In any other process, the
+Replicas with the same base share a process, and so its engine. The PNode adds and removes them by number. In any other process, the
 only replica has the number 0.
 """
 
@@ -31,7 +31,7 @@ from dcnr.inference.compiler import MAX_TOKENS
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
-from dcnr.inference.model_runner import ModelRunner, stored_adapter
+from dcnr.inference.model_runner import ModelRunner, StoredModel
 from dcnr.inference_types import LENGTH, Answered, Ask
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
@@ -299,8 +299,9 @@ class EngineLoop:
     # --- replicas ----------------------------------------------------------------------------------------------
 
     def _read_replica(self, number: int, settings: dict[str, Any]) -> None:
-        assert self._runner.shared_base is not None
-        adapter = self._compiler.submit(stored_adapter, self._runner.shared_base, settings)
+        written = self._runner.shared_base
+        assert written is not None
+        adapter = self._compiler.submit(lambda: StoredModel(written, settings).adapter())
         self._joining[number] = settings, adapter
         self._wake_after(adapter, number)
 

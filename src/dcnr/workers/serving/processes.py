@@ -1,6 +1,6 @@
 """Starts and supervises a PNode's serving processes, and relays requests and responses to and from them.
 
-The replicas of one GGUF base share a process; any other has its own. Each process has its own threads and kernels, so a token never waits for a
+The replicas of one base share a process; a merged adapter or a stage has its own. Each process has its own threads and kernels, so a token never waits for a
 training task. While one exists, training yields the processor.
 """
 
@@ -130,7 +130,7 @@ class ServingProcesses:
         self._sign, self._settings = sign, settings or {}
         self._running: dict[str, _Replica] = {}
         self._shared = WeakValueDictionary[str, ServingProcess]()
-        """The newest process of each GGUF base."""
+        """The newest process of each base."""
         self._numbers = count(1)
         """The numbers of requests, and of replicas in shared processes."""
         self._requests = 0

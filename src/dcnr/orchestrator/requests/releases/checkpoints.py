@@ -69,6 +69,7 @@ class CheckpointReleases:
             record = json_bytes(await training_record(self._effects, self._ledger, owner, step))
             weights = await self._weights(request, owner, commit)
             release = await self._of_session(owner, step, name, weights, validated)
+            release = self._creation.servable(release, owner.written)
             await self._effects.write(training_key(release.id), record)
             again = release.id in self._releases.state.deleted
             if await self._creation.add(release) or again:

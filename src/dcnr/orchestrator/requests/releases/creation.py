@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from dcnr.errors import CorruptObject, InvalidData, Unavailable, UsageError
+from dcnr.model.int8_base import why_no_int8_base
 from dcnr.model.network import Network
 from dcnr.model.rewrite import of_weights, rewritten
 from dcnr.orchestrator.community.rules import check_charter, check_limit
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.merging import must_merge
 from dcnr.orchestrator.naming import PREFIX_LEAST
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.releases import StoredReleases
@@ -14,7 +18,7 @@ from dcnr.orchestrator.requests.releases.deletion import ReleaseDeletion
 from dcnr.protocol import messages as m
 from dcnr.session.release import VALIDATION, Release, check_release_name, description_key, weights_key
 from dcnr.training.dataset import tokenizer_key
-from dcnr.training.release_metadata import TEMPLATE_CHARACTERS
+from dcnr.training.release_metadata import ADAPTER, MERGED, TEMPLATE_CHARACTERS, is_unmerged
 
 
 class ReleaseCreation:
@@ -63,6 +67,7 @@ class ReleaseCreation:
             raise InvalidData("origin: releases of sessions are made by promoting them")
         network = await self.check_new(release.name, release.network, release.dataset)
         self._check_adapter(release)
+        release = self.servable(release, network)
         stateful = {v for v, info in rewritten(network, release.rewrites).vnodes.items() if info.parameters}
         if mismatched := sorted(stateful ^ release.weights.keys()):
             what = "has no weights" if mismatched[0] in stateful else "is not a VNode with weights"
@@ -71,6 +76,15 @@ class ReleaseCreation:
         if await self.add(release):
             await self._check_objects(request, release)
         return self._releases.final_progress(release)
+
+    def servable(self, release: Release, written: Network) -> Release:
+        """Returns a new release as it is, or as a merged one if it could not be served unmerged. A retry gets the same result."""
+        if not is_unmerged(release.origin) or release.id in self._state.known:
+            return release
+        merged = replace(release, origin={**release.origin, ADAPTER: MERGED})
+        if merged.id in self._state.known or why_no_int8_base(written) or must_merge(written, self._effects):
+            return merged
+        return release
 
     def _check_adapter(self, release: Release) -> None:
         """Raises :class:`InvalidData` unless an uploaded release is a complete model, or an adapter with exactly the weights of its base."""

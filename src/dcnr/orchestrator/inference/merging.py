@@ -1,0 +1,39 @@
+"""Decides whether a new LoRA adapter is served beside its base, in a network that may have PNodes which can only merge it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dcnr.membership.roster import Node
+from dcnr.model.inference_memory import memory
+from dcnr.model.lora import INT8
+from dcnr.model.network import Network
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.effects import Effects
+from dcnr.training.recipe import LORA, LORA_INT8, UNMERGED_ADAPTERS
+
+
+def serves_unmerged(node: Node) -> bool:
+    """Whether a PNode is recent enough for unmerged adapters, and has the native kernels."""
+    return {UNMERGED_ADAPTERS, LORA_INT8}.issubset(node.capabilities.features)
+
+
+def must_merge(written: Network, effects: Effects) -> bool:
+    """Whether only PNodes that merge could serve or audit an adapter of this model; trusted PNodes count first. A release keeps the
+    decision, so it goes by the memory that PNodes offer, and not by what is free at the moment."""
+    nodes = [node for node in effects.nodes.values() if node.usable and LORA in node.capabilities.features]
+    if written.gguf or all(map(serves_unmerged, nodes)):
+        return False
+    trusted = [node for node in nodes if trusts(effects, node)]
+    if trusted and not any(map(serves_unmerged, trusted)):
+        return True
+    needs = memory(rewritten(written, SERVING), INT8, effects.limits)
+    process_bytes = effects.limits.serving_overhead_bytes
+
+    def fits(hosts: Iterable[Node]) -> bool:
+        pooled_bytes = sum(max(node.capabilities.memory_bytes - process_bytes, 0) for node in hosts)
+        return process_bytes + pooled_bytes >= needs.fixed + needs.least
+
+    hosts = trusted if fits(trusted) else nodes
+    return fits(hosts) and not fits(filter(serves_unmerged, hosts))
