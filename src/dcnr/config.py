@@ -451,6 +451,8 @@ class Limits:
     """Time without training after which a replica gets back the memory that training took. It outlasts a new placement of a session."""
     serving_restarts: int = 3
     """Most restarts of a serving process that was ready and has ended. After that, something is wrong with the machine."""
+    training_pause_s: float = 120.0
+    """Longest uninterrupted pause of training for inference requests. A response of a 3B model takes up to 90 s on two slow cores."""
     serving_slowdown: float = 10.0
     """Slowdown of training that is tolerated on a PNode that also serves inference, before its tasks count as hanging: training gets a
     tenth of the CPU where both need it."""
@@ -600,7 +602,7 @@ class Limits:
     receipt_patience_s: float = 30.0
     """Time after a step is stored from which a host's missing receipts count as withheld. Hosts send them with the updates."""
     audit_silence_s: float = 300.0
-    """Silence after which an auditor is replaced. A microbatch takes seconds, and its tensors a minute on a slow connection."""
+    """Least silence after which an auditor is replaced: the tensors of a microbatch take a minute on a slow connection."""
     audit_slowness: float = 10.0
     """Multiple of the session's own time that an audit may take, plus ``audit_silence_s`` to begin. Home connections upload up to ten times
     more slowly than they download, and an auditor only computes while it has nothing else to do."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -77,6 +78,20 @@ def files_mapped_by_children(pnode: Child, program: str) -> list[str]:
     return files
 
 
+def assert_a_request_pauses(worker: psutil.Process, client: Client, pnode: Child) -> None:
+    """Keeps a request open, by stopping the replica's process, until the training worker has stopped too."""
+    (serving,), base = children_running("dcnr.roles.serving", pnode.pid), client.add_release(BASE).release.name
+    with ThreadPoolExecutor(1) as pool:
+        serving.suspend()
+        try:
+            response = pool.submit(lambda: list(client.generate(base, "1 x", max_tokens=4)))
+            until(lambda: response.done() or worker.status() == psutil.STATUS_STOPPED)
+            assert not response.done()
+        finally:
+            serving.resume()
+        assert response.result()
+
+
 @pytest.mark.trial
 @pytest.mark.timeout(150)
 def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of_one(
@@ -119,7 +134,11 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
             files = files_mapped_by_children(pnode, program)
             assert str(packed) in files
             assert not [file for file in files if "libtorch" in file]
-        os.kill(child_of(pnode, process_worker.PROGRAM).pid, signal.SIGSEGV)
+        worker = child_of(pnode, process_worker.PROGRAM)
+        assert_a_request_pauses(worker, client, pnode)
+        following.until_further_step()
+        assert not {"worker_restarted", "task_failed"} & {event.kind for event in client.events()}
+        os.kill(worker.pid, signal.SIGSEGV)
         following.until_further_step()
         following.suspend()
         assert pnode.process.poll() is None

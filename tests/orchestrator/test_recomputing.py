@@ -20,9 +20,9 @@ class WithoutTicket(Recomputation):
 
 
 class Clock:
-    """A recomputation of :data:`STEPS` steps for which the session has needed 30 seconds."""
+    """A recomputation of :data:`STEPS` steps for which the session has needed ``took_s``."""
 
-    def __init__(self) -> None:
+    def __init__(self, took_s: float = 30.0, **nodes: Any) -> None:
         self.sent: list[Any] = []
         self.timers: list[tuple[float, Any]] = []
         self.outcomes: list[AuditorOutcome] = []
@@ -33,14 +33,17 @@ class Clock:
             after=lambda seconds, call, session: self.timers.append((self.effects.awake + seconds, call)),
             cancel_timers=lambda session: self.timers.clear(),
             limits=LIMITS,
+            nodes=nodes,
         )
         audit: Any = SimpleNamespace(
-            interval=SimpleNamespace(first=1, instance=Instance(2), state=SimpleNamespace(window=2)),
+            interval=SimpleNamespace(
+                first=1, instance=Instance(2), state=SimpleNamespace(window=2), step_s=took_s / STEPS
+            ),
             claims=(SimpleNamespace(received={}, grad_scale=0.5),) * STEPS,
             microbatches=1,
             segments=1,
             host=SimpleNamespace(peer=PeerId("audited")),
-            took_s=30.0,
+            took_s=took_s,
         )
         feed: Any = SimpleNamespace(messages=lambda state, step, microbatch: {})
         self.recomputation = WithoutTicket(
@@ -91,3 +94,16 @@ def test_an_auditor_may_be_slower_than_the_session_was_but_not_much(pause_s: flo
     assert late == ([] if STEPS * pause_s < 600.0 else [True])
     if late:
         assert clock.outcomes[0].reason.endswith("and the session had needed 30 s")
+
+
+@pytest.mark.parametrize(
+    ("microbatch_s", "servings", "operator", "silence_s"),
+    [(400.0, (), "key", 4000.0), (3.0, ("replica",), "", 420.0), (3.0, ("replica",), "key", 3120.0)],
+    ids=["a large model", "an untrusted PNode that serves", "a trusted one"],
+)
+def test_long_microbatches_and_pauses_extend_the_silence(microbatch_s, servings, operator, silence_s) -> None:
+    clock = Clock(STEPS * microbatch_s, auditor=SimpleNamespace(servings=servings, operator=operator))
+    clock.wait(silence_s - 1)
+    assert clock.outcomes == []
+    clock.wait(1)
+    assert [outcome.reason for outcome in clock.outcomes] == ["the auditor does not answer"]

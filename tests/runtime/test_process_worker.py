@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import sys
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -27,10 +28,12 @@ pytestmark = pytest.mark.trial
 class Asked:
     """A PNode that waits for the results of its tasks."""
 
-    def __init__(self, home, limits=LIMITS):
+    def __init__(self, home, limits=LIMITS, paused=lambda: False):
         self.table = CountedTable(TorchBackend())
         self.processes = []
-        self.worker = ProcessWorker(partial(self.start, home), partial(t.pack, content=self.content), t.unpack, limits)
+        self.worker = ProcessWorker(
+            partial(self.start, home), partial(t.pack, content=self.content), t.unpack, limits, paused
+        )
         self.worker.start(asyncio.get_running_loop(), self.post)
         self.results = {}
 
@@ -117,6 +120,24 @@ async def test_a_process_that_hangs_is_replaced(tmp_path):
         assert failed.reason == f"{HUNG}: it used no CPU time for 2 s"
     assert await asyncio.to_thread(pnode.processes[0].wait) == -signal.SIGKILL
     assert await pnode.run(t.Close()) == t.Closed()
+
+
+async def test_a_paused_process_does_not_count_as_hanging(tmp_path):
+    limits, checks = replace(IMPATIENT, worker_idle_s=5 * IMPATIENT.worker_check_s), asyncio.Queue()
+
+    def paused():
+        checks.put_nowait(None)
+        return True
+
+    pnode = Asked(tmp_path, limits, paused)
+    await pnode.submit(t.WriteSum(step=1, slices=2))
+    pnode.processes[0].send_signal(signal.SIGSTOP)
+    closed = pnode.submit(t.Close())
+    assert (pnode.worker.runs_only(t.Close), pnode.worker.runs_only(t.Microbatch)) == (True, False)
+    for _ in range(checks.qsize() + 15):
+        await asyncio.wait_for(checks.get(), 60)
+    pnode.processes[0].send_signal(signal.SIGCONT)
+    assert (await closed).result == t.Closed()
 
 
 async def test_a_process_that_cannot_start_fails_its_tasks():

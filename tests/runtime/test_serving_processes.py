@@ -147,8 +147,16 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     store = Store()
     effect = Serve(model=model_of(store), peer=PeerId("o"), cache_bytes=8 << 20)
     effect = replace(effect, parser_bytes=(4 << 20) - LIMITS.parser_least_bytes)  # 4 MiB in all.
-    yielded, served = [], Served()
-    servings = ServingProcesses(home, LIMITS, start, yielded.append, partial(sign, home.key))
+    yielded, answering, served = [], [], Served()
+    servings = ServingProcesses(
+        home,
+        LIMITS,
+        start,
+        yielded.append,
+        partial(sign, home.key),
+        None,
+        lambda: answering.append(servings.is_answering()),
+    )
     serving = asyncio.create_task(servings.serve(effect, store, Links(), served.post))
     servings.permit("one", ("t",))
     questions = asks()
@@ -164,6 +172,10 @@ async def test_a_process_answers_is_killed_and_starts_again(home, start):
     together = await asyncio.gather(*(answer(servings, ask) for ask in questions))
     assert [len(tokens) for tokens in together] == [20, 20, 20]
     assert max(map(max, together)) < 80
+    assert (answering[0], servings.is_answering()) == (True, False)
+    answering.clear()
+    await answer(servings, replace(questions[0], max_tokens=0, logprobs=1, prompt_logprobs=True))
+    assert not any(answering), "an evaluation does not pause training"
     with pytest.raises(Refused, match="permission"):
         await answer(servings, replace(questions[0], token="x"))
     with pytest.raises(UsageError, match="200 tokens together, found 203"):

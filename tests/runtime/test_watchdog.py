@@ -12,7 +12,7 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.machine import HUNG, Computed, WorkerActive
+from dcnr.machine import HUNG, Computed, Throttled, WorkerActive
 from dcnr.roles import compute_child
 from dcnr.runtime import worker as worker_module
 from dcnr.runtime.watchdog import Backoff, Watchdog, WatchedExecutor
@@ -83,7 +83,7 @@ def test_a_hang_of_one_thread_is_found_in_a_member_of_a_group():
         release.set()
 
 
-async def test_the_compute_thread_says_when_a_long_task_uses_the_cpu(monkeypatch):
+async def test_the_compute_thread_says_when_a_long_task_uses_the_cpu_or_is_paused(monkeypatch):
     monkeypatch.setattr(worker_module, "LIMITS", IMPATIENT)
     events, enough = asyncio.Queue(), threading.Event()
 
@@ -92,11 +92,16 @@ async def test_the_compute_thread_says_when_a_long_task_uses_the_cpu(monkeypatch
             while not enough.is_set():
                 pass
 
-    worker = ThreadWorker(Spinning())
+    paused = threading.Event()
+    worker = ThreadWorker(Spinning(), paused=paused.is_set)
     worker.start(asyncio.get_running_loop(), events.put_nowait)
     worker.submit(1, "task")
     try:
         assert await asyncio.wait_for(events.get(), 60) == WorkerActive()
+        paused.set()
+        async with asyncio.timeout(60):
+            while await events.get() != Throttled(seconds=IMPATIENT.worker_check_s):
+                pass
     finally:
         enough.set()
     while not isinstance(await events.get(), Computed):

@@ -48,6 +48,43 @@ async def throttled():
     throttle.processor_time()  # It closes the files of ended processes.
 
 
+def test_a_pause_stops_only_training_and_outlasts_a_budget():
+    asyncio.run(paused_and_throttled())
+
+
+async def paused_and_throttled():
+    async def until_stopped(*expected):
+        def stopped():
+            return tuple(psutil.Process(child.pid).status() == psutil.STATUS_STOPPED for child in (training, serving))
+
+        await asyncio.to_thread(until, lambda: stopped() == expected)
+
+    throttle, pausable = Throttle(), True
+    training = throttle.track(await asyncio.to_thread(subprocess.Popen, SPIN), lambda: pausable)
+    serving = throttle.track(await asyncio.to_thread(subprocess.Popen, SPIN))
+    running = asyncio.create_task(throttle.run())
+    try:
+        throttle.pause_training(True)
+        await until_stopped(True, False)
+        throttle.limit(1e-6)
+        await until_stopped(True, True)
+        throttle.pause_training(False)
+        assert not throttle.gate.is_set()
+        throttle.pause_training(True)
+        throttle.limit(math.inf)
+        await until_stopped(True, False)
+        assert not throttle.gate.is_set()
+        pausable = False  # It has got a task for which others wait.
+        throttle.pause_training(True)
+        await until_stopped(False, False)
+    finally:
+        running.cancel()
+        for child in (training, serving):
+            child.kill()
+            await asyncio.to_thread(child.wait)
+    throttle.processor_time()
+
+
 THROTTLING = """
 import asyncio, sys, types
 from dcnr.system.throttle import Throttle

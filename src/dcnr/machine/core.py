@@ -185,7 +185,7 @@ class MemoryOffered(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Throttled(Event):
-    """The compute thread waits for ``seconds`` before its next task, to keep the volunteer's share of processor time."""
+    """The compute thread has waited for ``seconds``, to keep the volunteer's share of processor time or for inference requests."""
 
     seconds: float
 

@@ -50,6 +50,7 @@ from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, seed_of, stop_on_signals
 from dcnr.roles.state import standby_home
+from dcnr.roles.training_pause import TrainingPause
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time, warn_of_expiry
 from dcnr.runtime.driver import Driver, Ports
@@ -104,7 +105,9 @@ class PNodeProcess:
         self.security = None if self.member is None else self.member.security
         self.capabilities = capabilities if self.member is None else replace(capabilities, hostname=alias())
         self.throttle = Throttle()
-        kernels = KernelProcess(options.threads, self.throttle.track)
+        self._serving_threads = options.serving_threads or physical_cores()
+        self.pause = TrainingPause(self.throttle, options.threads + self._serving_threads)
+        kernels = KernelProcess(options.threads, lambda child: self.throttle.track(child, pausable=lambda: True))
         executor, self.liar = TorchExecutor(self.table, lambda: kernels, folder.weights.spare_bytes), None
         if options.misbehave:
             from dcnr.roles.misbehaving import Liar
@@ -116,6 +119,7 @@ class PNodeProcess:
             executor.use_idle_time,
             self.throttle.gate,
             kernels.cpu_seconds,
+            lambda: self.throttle.training_paused,
         )
         self.training = TrainingWorkers(options, folder.path, self._pack, self.throttle, folder.weights.spare_bytes)
         self.training_workers: Sequence[ProcessWorker] = ()
@@ -173,7 +177,7 @@ class PNodeProcess:
         mapper = PortMapper()
         self.reach = None if is_local(hub.listen) else self._reach(mapper)
         stop_on_signals(driver)
-        tasks = [asyncio.create_task(work) for work in self._background_work(machine, leader)]
+        tasks = [asyncio.create_task(work) for work in self._background_work(machine, leader, servings)]
         for task in tasks:
             task.add_done_callback(_log_failure)
         async with DataClient(
@@ -214,7 +218,7 @@ class PNodeProcess:
     # --- components ----------------------------------------------------------------------------------------
 
     def _serving_processes(self) -> ServingProcesses:
-        arguments, environment = [self.options.serving_threads or physical_cores()], dict(os.environ)
+        arguments, environment = [self._serving_threads], dict(os.environ)
 
         async def start() -> children.AsyncChild:
             # A new program, because the fork servers have loaded torch.
@@ -227,7 +231,9 @@ class PNodeProcess:
 
             kind = LyingServingProcesses
         settings = {"key_file": str(self.folder.key_file.absolute()), "misbehave": periods}
-        return kind(self.folder, LIMITS, start, self.worker.yield_processor, signing, settings)
+        return kind(
+            self.folder, LIMITS, start, self.worker.yield_processor, signing, settings, self.pause.request_arrived
+        )
 
     def _pack(self, task: Any) -> bytes:
         """Serializes a task for a data-parallel worker process."""
@@ -388,17 +394,22 @@ class PNodeProcess:
 
     # --- background tasks ----------------------------------------------------------------------------------
 
-    def _background_work(self, machine: PNodeMachine, leader: Leader | None) -> Iterator[Coroutine[Any, Any, None]]:
+    def _background_work(
+        self, machine: PNodeMachine, leader: Leader | None, servings: ServingProcesses
+    ) -> Iterator[Coroutine[Any, Any, None]]:
         options = self.options
         yield self._announce_when_joined()
         yield self.limiter.run()
         yield self.throttle.run()
+        yield self.pause.run(machine.activity, servings.is_answering)
         yield self._announce_offer()
         yield self._return_memory_when_idle()
         if self.reach is not None:
             yield self.reach.run()
         tell, tell_member = options.tell or logger.info, leader.note if leader else None
-        narrator = Narrator(machine, tell, self.security, tell_member, lambda: self.limiter.throttling)
+        narrator = Narrator(
+            machine, tell, self.security, tell_member, lambda: self.limiter.throttling or self.pause.status
+        )
         if options.tell is not None or leader is not None:
             self._has_volunteer.set()
         yield self._narrate(narrator)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from dcnr.compute import environment
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, Limits
 from dcnr.installation import has_torch
 from dcnr.machine import Computed
 from dcnr.model.lora import INT8
@@ -30,8 +30,8 @@ from dcnr.training.recipe import PORTABLE
 
 logger = logging.getLogger("dcnr.roles.pnode")
 
-_INT8_RESULT_S = 900.0
-"""Least timeout for the next result of the worker for an int8 base. One microbatch takes a second, and the next, a long one, minutes."""
+_INT8_LIMITS = replace(LIMITS, worker_result_s=LIMITS.worker_first_result_s)
+"""The timeouts of the worker for an int8 base. One microbatch takes a second, and the next, a long one, many minutes."""
 
 
 class TrainingWorkers:
@@ -55,13 +55,12 @@ class TrainingWorkers:
     def workers(self) -> tuple[ProcessWorker, ProcessWorker, ProcessWorker]:
         """Returns the workers in the order of :mod:`dcnr.pnode.data_parallel.worker_process`."""
         first = self._worker(environment.FIRST_PORTABLE if self._options.portable else "best")
-        limits = replace(LIMITS, worker_result_s=_INT8_RESULT_S)
-        return first, self._worker(PORTABLE), ProcessWorker(self._start_int8, self._pack, tasks.unpack, limits)
+        return first, self._worker(PORTABLE), self._throttled(self._start_int8, _INT8_LIMITS, has_gpu=False)
 
     def _start_int8(self) -> children.ChildProcess:
         # A new program, because the fork servers have loaded torch.
         arguments = self._options.threads, INT8, self._home, self._disk_bytes()
-        return self._throttle.track(children.start(PROGRAM, arguments, os.environ | environment.variables(1)))
+        return children.start(PROGRAM, arguments, os.environ | environment.variables(1))
 
     def _worker(self, kernels: str) -> ProcessWorker:
         options, portable = self._options, kernels.startswith(PORTABLE)
@@ -70,7 +69,21 @@ class TrainingWorkers:
         # The fork server has loaded torch with the PNode's own kernels.
         alike = portable == options.portable
         start = partial(FORK_SERVERS.popen_alike, *process) if alike else partial(FORK_SERVERS.popen, *process, None)
-        return ProcessWorker(lambda: self._throttle.track(start()), self._pack, tasks.unpack)
+        return self._throttled(start, LIMITS, has_gpu=self._device != "cpu")
+
+    def _throttled(self, start: Callable[[], children.ChildProcess], limits: Limits, *, has_gpu: bool) -> ProcessWorker:
+        """Returns a worker whose microbatches pause for inference requests. Its other tasks, such as sums and updates, do not: they are
+        short, and other PNodes wait for them. Nor does a worker that drives a GPU or a group, which would lose it."""
+        throttle, computes_alone = self._throttle, not (has_gpu or self._options.lead)
+
+        def pausable() -> bool:
+            return computes_alone and worker.runs_only(tasks.Microbatch)
+
+        def paused() -> bool:
+            return throttle.training_paused and pausable()
+
+        worker = ProcessWorker(lambda: throttle.track(start(), pausable), self._pack, tasks.unpack, limits, paused)
+        return worker
 
     async def offered(self, own: Capabilities) -> Capabilities:
         """Adds to the capabilities of the PNode's process what its workers offer."""

@@ -53,8 +53,11 @@ class ProcessWorker:
         pack: Callable[[Any], bytes],
         unpack: Callable[[bytes], Any],
         limits: Limits = LIMITS,
+        paused: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Create a worker. ``start`` spawns :data:`PROGRAM` on demand, ``pack`` serializes a task, ``unpack`` deserializes a result."""
+        """Create a worker. ``start`` spawns :data:`PROGRAM` on demand, ``pack`` serializes a task, ``unpack`` deserializes a result.
+        ``paused`` returns whether the process is stopped on purpose; that time counts toward no timeout."""
+        self._paused = paused
         self._start, self._pack, self._unpack = start, pack, unpack
         self._limits, self._backoff = limits, Backoff()
         self._child: _WorkerProcess | None = None
@@ -72,6 +75,10 @@ class ProcessWorker:
             child.watching = self._loop.create_task(self._watch(child), name="watchdog")
         self._child.pending[task] = type(what).__name__
         self._child.outbox.put(frames.pack(frames.DATA, task, self._pack(what)))
+
+    def runs_only(self, kind: type) -> bool:
+        """Whether the worker has unfinished tasks, and all are of this type."""
+        return self._child is not None and set(self._child.pending.values()) == {kind.__name__}
 
     def cancel(self, task: int) -> None:
         """Cancel a task that has not started. A running or finished one is not affected."""
@@ -100,7 +107,7 @@ class ProcessWorker:
         """Kill the process if it hangs. Its tasks fail at once, because a process that is stuck in the kernel may never end."""
         while child is self._child:
             await asyncio.sleep(self._limits.worker_check_s)
-            if (process := child.process) is not None:
+            if (process := child.process) is not None and not self._paused():
                 cpu_s = await asyncio.to_thread(cpu_seconds, process.pid)
                 if reason := child.watchdog.check(child.pending.values(), cpu_s):
                     process.kill()

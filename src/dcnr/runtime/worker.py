@@ -33,12 +33,13 @@ class ThreadWorker:
         use_idle_time: Callable[[], bool] = lambda: False,
         gate: threading.Event | None = None,
         child_cpu_s: Callable[[], float] = lambda: 0.0,
+        paused: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create a worker. ``use_idle_time`` is called while the queue is empty: it does a small part of a later task's work, returns False
         if there is none, and raises nothing. While ``gate`` is not set, no task begins. ``child_cpu_s`` returns the CPU time of a
-        process that computes for the tasks."""
+        process that computes for the tasks, and ``paused`` whether that process is stopped on purpose."""
         self._executor, self._gate, self._child_cpu_s = executor, gate, child_cpu_s
-        self._use_idle_time = use_idle_time
+        self._use_idle_time, self._paused = use_idle_time, paused
         self._order: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         self._waiting: dict[int, Any] = {}
         self._thread: threading.Thread | None = None
@@ -53,13 +54,16 @@ class ThreadWorker:
         self._check(None, 0.0)
 
     def _check(self, before: int | None, before_cpu_s: float) -> None:
-        """Post :class:`WorkerActive` if the task of the previous check is still computing."""
+        """Post :class:`WorkerActive` if the task of the previous check is still computing, or :class:`Throttled` if it is paused."""
         task, cpu_s = None, 0.0
         if (current := self._current) is not None:
             with contextlib.suppress(OSError):  # The thread has just ended.
                 task, cpu_s = current[0], current[1]() + self._child_cpu_s()
-        if task is not None and task == before and cpu_s > before_cpu_s:
-            self._post(WorkerActive())
+        if task is not None and task == before:
+            if self._paused():
+                self._post(Throttled(seconds=LIMITS.worker_check_s))
+            elif cpu_s > before_cpu_s:
+                self._post(WorkerActive())
         self._loop.call_later(LIMITS.worker_check_s, self._check, task, cpu_s)
 
     def _begin(self, *, yields: bool) -> None:

@@ -1,7 +1,7 @@
 """Measures the processor time of a PNode and its worker processes, and limits it.
 
 A token bucket decides. While it is empty, the worker processes are suspended, and the compute thread begins no task. The event
-loop always runs, so heartbeats are never late.
+loop always runs, so heartbeats are never late. A pause for inference requests does the same to training alone.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import math
 import os
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from queue import SimpleQueue
@@ -35,6 +36,8 @@ _COMPUTE_LEAST = 0.5
 @dataclass(slots=True, kw_only=True)
 class _Worker:
     process: psutil.Process
+    pausable: Callable[[], bool]
+    """Whether a pause of training applies to what the worker process computes at the moment."""
     times: tuple[float, float] = (0.0, 0.0)
     """User and system time of the worker process at the last measurement."""
     stopped: bool = False
@@ -51,16 +54,19 @@ class Throttle:
         self.gate.set()
         self.budget = math.inf
         """Number of cores that the PNode may keep busy on average."""
+        self.training_paused = False
+        self._holds_thread = self._holds_workers = False
+        """Whether the budget keeps the compute thread, and the worker processes, from running."""
         self._started: SimpleQueue[_Worker] = SimpleQueue()
         self._workers: list[_Worker] = []
         self._limited = asyncio.Event()
         self._user_s = self._system_s = 0.0
         """Processor time of the worker processes, including those that have ended."""
 
-    def track(self, child: _Child) -> _Child:
+    def track(self, child: _Child, pausable: Callable[[], bool] = lambda: False) -> _Child:
         """Measures and limits the processor time of a new worker process, and returns that process."""
         with suppress(psutil.Error):  # It has ended already.
-            self._started.put(_Worker(process=psutil.Process(child.pid)))
+            self._started.put(_Worker(process=psutil.Process(child.pid), pausable=pausable))
         return child
 
     def limit(self, budget: float) -> None:
@@ -68,14 +74,24 @@ class Throttle:
         if budget < math.inf:
             self._limited.set()
 
+    def pause_training(self, paused: bool) -> None:
+        """Stops or continues the compute thread and the pausable workers. Repeat it during a pause, because the workers change."""
+        if paused or self.training_paused:
+            self.training_paused = paused
+            self._add_started()
+            self._apply()
+
+    def _add_started(self) -> None:
+        while not self._started.empty():
+            self._workers.append(self._started.get())
+
     def pids(self) -> list[int]:
         """Returns the ids of this process and its workers."""
         return [os.getpid(), *(worker.process.pid for worker in self._workers)]
 
     def processor_time(self) -> tuple[float, float]:
         """Returns the user and system time of this process and its workers so far, in seconds."""
-        while not self._started.empty():
-            self._workers.append(self._started.get())
+        self._add_started()
         for worker in list(self._workers):
             try:
                 user_s, system_s, *_ = worker.process.cpu_times()
@@ -118,10 +134,16 @@ class Throttle:
         return time.monotonic(), sum(self.processor_time()), time.thread_time()
 
     def _hold(self, thread: bool, workers: bool) -> None:
-        (self.gate.clear if thread else self.gate.set)()
+        self._holds_thread, self._holds_workers = thread, workers
+        self._apply()
+
+    def _apply(self) -> None:
+        """Lets run what neither the budget nor a pause holds. Windows counts suspensions, so each process gets at most one."""
+        (self.gate.clear if self._holds_thread or self.training_paused else self.gate.set)()
         for worker in self._workers:
-            if worker.stopped != workers:
+            stop = self._holds_workers or (self.training_paused and worker.pausable())
+            if worker.stopped != stop:
                 with suppress(psutil.Error, OSError):  # It has ended.
                     worker.pipe = worker.pipe or processes.resume_at_exit(worker.process.pid)
-                    (worker.process.suspend if workers else worker.process.resume)()
-                    worker.stopped = workers
+                    (worker.process.suspend if stop else worker.process.resume)()
+                    worker.stopped = stop

@@ -313,6 +313,8 @@ class DataParallel(Strategy):
                 text += f"; its CPU has taken over from its GPU: {contributor.gpu_failure}"
             elif contributor.gpu is not None:
                 text += "; it computes on its GPU"
+            if any(serving.open and not serving.is_auditor for serving in node.servings):
+                text += "; it also answers inference requests, which come first"
         else:
             invited = "it gets the base model" if session.network.frozen else "it has not answered yet"
             text = self.why_unused(peer, node) or (invited if self.uses(peer) else "it was not asked yet")

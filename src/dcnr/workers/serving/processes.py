@@ -26,7 +26,7 @@ from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
-from dcnr.inference.validation import check, embeddable
+from dcnr.inference.validation import check, embeddable, only_scores
 from dcnr.inference_types import STEPS_PER_STAGE, TokenSignature
 from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children
@@ -121,12 +121,14 @@ class ServingProcesses:
         yield_processor: Callable[[bool], None] = lambda on: None,
         sign: Callable[[str, bytes], Signed] | None = None,
         settings: Mapping[str, Any] | None = None,
+        request_arrived: Callable[[], None] = lambda: None,
     ) -> None:
         """``start`` starts a process of :data:`PROGRAM`. ``yield_processor`` is called when the first one starts and the last one has
         ended. ``sign`` signs a receipt for a purpose; ``None`` = responses are not signed. ``settings``: further ones for each
-        process, such as the ``key_file`` with which a pipeline stage signs."""
+        process, such as the ``key_file`` with which a pipeline stage signs. ``request_arrived`` is called when :meth:`is_answering`
+        may have become true."""
         self._home, self._limits, self._start = home, limits, start
-        self._yield_processor = yield_processor
+        self._yield_processor, self._request_arrived = yield_processor, request_arrived
         self._sign, self._settings = sign, settings or {}
         self._running: dict[str, _Replica] = {}
         self._shared = WeakValueDictionary[str, ServingProcess]()
@@ -135,6 +137,8 @@ class ServingProcesses:
         """The numbers of requests, and of replicas in shared processes."""
         self._requests = 0
         """The number of people's open requests, to which audits yield."""
+        self._generating = 0
+        """The number of open requests that generate tokens. The others only score a text, as evaluations do."""
         self._busy, self._quiet = asyncio.Event(), asyncio.Event()
         self._backoff = Backoff()
         self._grammars = GrammarSandbox(limits, limits.replica_grammar_cpu_s)
@@ -155,6 +159,7 @@ class ServingProcesses:
         if replica.model.parts[message.part - 1].host.peer == peer:
             replica.queued_batches += 1
             replica.send(frames.PART, message.part, message.data)
+            self._request_arrived()
             self._slow_auditors()
 
     def stop(self, serving: str, patience_s: float) -> None:
@@ -296,7 +301,7 @@ class ServingProcesses:
             raise Unavailable(f"{NOT_SERVING}: it only audits")
         if not any(hmac.compare_digest(ask.token.encode(), token.encode()) for token in replica.tokens):
             raise Refused("the permission to ask this PNode is wrong or too old: ask the orchestrator for another one")
-        self._count_requests(1)
+        self._count_requests(ask, 1)
         try:
             async with aclosing(self._stream(replica, ask, frames.DATA, data)) as chunks:
                 async for chunk in chunks:
@@ -306,9 +311,16 @@ class ServingProcesses:
                     self._slow_auditors()
                     yield chunk
         finally:
-            self._count_requests(-1)
+            self._count_requests(ask, -1)
 
-    def _count_requests(self, change: int) -> None:
+    def is_answering(self) -> bool:
+        """Whether somebody waits for tokens of a replica here, or of a later pipeline stage, which only sees batches."""
+        return self._generating > 0 or any(replica.queued_batches > 0 for replica in self._running.values())
+
+    def _count_requests(self, ask: Ask, change: int) -> None:
+        if not only_scores(ask.max_tokens, ask.prompt_logprobs):
+            self._generating += change
+            self._request_arrived()
         self._requests += change
         begun, ended = (self._busy, self._quiet) if self._requests else (self._quiet, self._busy)
         begun.set()

@@ -13,6 +13,7 @@ from dataclasses import replace
 from dcnr.errors import ProtocolError
 from dcnr.ids import AUDIT, Epoch, Instance, PeerId, SessionId, Sha256
 from dcnr.membership.identity import is_signed, may_have
+from dcnr.orchestrator.audit.patience import with_pauses
 from dcnr.orchestrator.audit.pipeline.audit import Audit, audit_window
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
@@ -79,7 +80,7 @@ class Recomputation:
             neighbours=(),
             window=audit_window(audit.interval.state),
             trained=audit.ticket.session,
-            time_to_live_s=self._effects.limits.audit_silence_s,
+            time_to_live_s=self._silence_most_s(),
             authority=(),
             receipts=True,
             twins=(),
@@ -88,14 +89,21 @@ class Recomputation:
             preemptible=audit.idle,
         )
 
+    def _silence_most_s(self) -> float:
+        """The time that the auditor has for its next microbatch, which takes minutes with a large model."""
+        limits, microbatch_s = self._effects.limits, self.audit.interval.step_s / self.audit.microbatches
+        patience_s = max(limits.audit_silence_s, limits.audit_slowness * microbatch_s)
+        return with_pauses(self._effects, self.auditor, patience_s)
+
     def _check_timeout(self) -> None:
         """Give up an auditor that is silent, or much slower than the audited PNode was."""
         if self._over:
             return
         limits, now = self._effects.limits, self._effects.awake
         most_s = limits.audit_silence_s + limits.audit_slowness * self.audit.took_s
+        most_s, silence_most_s = with_pauses(self._effects, self.auditor, most_s), self._silence_most_s()
         silence_s, used_s = now - self._heard_at, now - self._began_at
-        if silence_s >= limits.audit_silence_s:
+        if silence_s >= silence_most_s:
             self._end(AuditorOutcome(auditor=self.auditor, reason="the auditor does not answer", late=True))
         elif used_s >= most_s:
             reason = (
@@ -103,7 +111,7 @@ class Recomputation:
             )
             self._end(AuditorOutcome(auditor=self.auditor, reason=reason, late=True))
         else:
-            self._effects.after(min(limits.audit_silence_s - silence_s, most_s - used_s), self._check_timeout, self.id)
+            self._effects.after(min(silence_most_s - silence_s, most_s - used_s), self._check_timeout, self.id)
 
     @property
     def session(self) -> SessionId:

@@ -13,6 +13,7 @@ from dcnr.flow import Flows
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
+from dcnr.orchestrator.audit.patience import with_pauses
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.audit.pipeline.disagreements import RETURNS
 from dcnr.orchestrator.steps.hosting import Hosting
@@ -136,7 +137,8 @@ class Twins:
     def _patience_s(self, host: PeerId) -> float:
         """Timeout for the missing receipts of the next step that a host and its twin are compared on. It grows with the step's duration."""
         took_s = self._effects.now - self._agreed_at.get(host, self._effects.now)
-        return self._effects.limits.receipt_patience_s + 2 * took_s
+        patience_s = self._effects.limits.receipt_patience_s + 2 * took_s
+        return max(with_pauses(self._effects, peer, patience_s) for peer in (host, self.pairs[host].peer))
 
     async def _decide(self, host: PeerId, twin: PeerId, step: int) -> None:
         """Resolves a step for which a host and its twin have signed different results."""

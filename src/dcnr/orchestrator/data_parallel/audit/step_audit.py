@@ -19,6 +19,7 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Asked, Flows
 from dcnr.ids import PeerId, shared
 from dcnr.machine import Instant
+from dcnr.orchestrator.audit.patience import with_pauses
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
 from dcnr.orchestrator.data_parallel.audit.comparison import Finding, SignedSum, agree, fetch, finding, measure, verdict
 from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
@@ -508,14 +509,14 @@ class StepAudit:
             trusted = (each for peer, each in self._speeds.items() if not self._trust.is_untrusted(peer))
             one_s = min((each.microbatch_s for each in trusted), default=0.0)
             duration_s = min(duration_s, max(size / least, SLOWER * one_s))
-        until = Instant(effects.awake + effects.limits.summing_patience_s + SLOWER * duration_s)
+        began_at, patience_s = effects.awake, effects.limits.summing_patience_s + SLOWER * duration_s
         audit.asked.append(auditor)
         audit.running, speed.progress_at = True, effects.now
         audit.computed, share = None, assignment.audit(auditor, claimed.microbatches)
         while audit.computed is None and assignment.audits(auditor, share):
             if audit.idle and self._must_yield(auditor):
                 break
-            if effects.reached(until):
+            if effects.reached(Instant(began_at + with_pauses(effects, auditor, patience_s))):
                 if audit.idle:  # The auditor may hang, and would delay the step again with each further sum.
                     self._backlog.clear()
                 else:
