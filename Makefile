@@ -1,7 +1,10 @@
 # The two commands of a fresh machine are `make demo` and `make test`; .venv is made on the way.
-.PHONY: demo test trials lint format
+.PHONY: demo test trials week lint format
 # Further options of pytest for `make test`.
 OPTIONS =
+# Where `make week` keeps its homes and logs, and its model if that is not the one that `dcnr init` proposes.
+FOLDER = build/week
+MODEL =
 # Containers often set this. Then pytest and its plugins would be compiled again in each process.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -18,6 +21,10 @@ test:
 trials:
 	@tools/bootstrap test
 	TRIALS=all .venv/bin/python -m pytest -m trial -n 3 --dist loadfile --no-loadscope-reorder
+
+week:
+	@tools/bootstrap test
+	.venv/bin/python -m tests.week "$(FOLDER)" $(MODEL)
 
 lint:
 	@tools/bootstrap test

@@ -62,11 +62,13 @@ class Machine:
             "HF_HUB_CACHE": str(folder / "hub"),
             "DCNR_JOIN_THREADS": "1",  # A PNode with more cannot be forked.
         }
-        self._logs, self._shared, self._numbers, self._terminals = folder / "logs", shared, itertools.count(), []
-        self._logs.mkdir(parents=True)
-        self.folder.mkdir()
-        for name in ("examples", "docs"):
-            (self.folder / name).symlink_to(ROOT / name)
+        self._logs, self._shared, self._terminals = folder / "logs", shared, []
+        self._logs.mkdir(parents=True, exist_ok=True)
+        self._numbers = itertools.count(len(list(self._logs.glob("*.err"))))  # An earlier run may have used the folder.
+        if not self.folder.exists():
+            self.folder.mkdir()
+            for name in ("examples", "docs"):
+                (self.folder / name).symlink_to(ROOT / name)
 
     def close(self):
         for file in self._terminals:

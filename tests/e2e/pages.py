@@ -41,6 +41,16 @@ class Page:
         assert kind or not self._left, f"commands that have not run: {[line for line, _ in self._left]}"
         assert kind or not self._unused, f"changes that no command needs: {self._unused}"
 
+    @property
+    def left(self):
+        """The number of commands that have not run."""
+        return len(self._left)
+
+    def skip_to_last(self, count):
+        """Continues an earlier run that had so many commands left."""
+        while self.left > count:
+            self._changed(self._left.popleft()[0])
+
     def start(self, machine, beginning, **placeholders):
         """Runs the commands before the next one with this beginning, each of which must succeed, and starts that one."""
         line, python = self._reach(machine, beginning)

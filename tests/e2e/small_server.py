@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -33,8 +32,9 @@ def limited_cgroup(name):
 class SmallServer(Machine):
     """``peak``: the anonymous memory in bytes of each process, at the sample with the largest sum. It is checked even without a cgroup."""
 
-    def __init__(self, host, folder, **options):
+    def __init__(self, host, folder, *, programs, **options):
         super().__init__(host, folder, **options)
+        self._programs = programs
         host.run("sysctl", "-w", "net.ipv4.ip_unprivileged_port_start=80")  # In place of systemd's capability.
         self.cgroup, self.peak = limited_cgroup(host.name), {}
         self._closed, self._sampler = threading.Event(), threading.Thread(target=self._sample, daemon=True)
@@ -44,16 +44,24 @@ class SmallServer(Machine):
         assert not python
         # A namespace has a /sys of its own, without cgroups.
         limit = f"echo $$ >/proc/{os.getpid()}/root{self.cgroup}/cgroup.procs; " if self.cgroup else ""
-        programs = shlex.quote(str(Path(sys.executable).parent))  # Without systemctl, services stay in the namespace.
+        programs = shlex.quote(str(self._programs))  # Without systemctl, services stay in the namespace.
         return super().start(f"{limit}exec unshare --map-user=1000 --map-group=1000 env PATH={programs} {line}")
+
+    def take_peak(self):
+        """Returns the peak since the previous call."""
+        peak, self.peak = self.peak, {}
+        return peak
 
     def check_memory(self):
         """Checks and prints the peak since the previous call."""
-        peak, self.peak = self.peak, {}
+        peak = self.take_peak()
         print(f"server: {sum(peak.values()) >> 20} MiB at most:", {name: size >> 20 for name, size in peak.items()})  # noqa: T201
         assert 0 < sum(peak.values()) < MEMORY_BYTES
+        self.check_no_kill()
+
+    def check_no_kill(self):
         if self.cgroup:
-            assert "oom_kill 0" in (self.cgroup / "memory.oom_control").read_text()
+            assert "oom_kill 0" in (self.cgroup / "memory.oom_control").read_text(), "the server ran out of memory"
 
     def close(self):
         self._closed.set()

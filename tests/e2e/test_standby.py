@@ -15,10 +15,10 @@ from tests.e2e.asking import wait_for_a_step
 from tests.e2e.club import JOIN, UP, Club, Gateway, newest_checkpoint, nodes, note, wait_for_nodes, wait_for_standbys
 from tests.e2e.following import ENDLESS
 from tests.e2e.namespaces import require_namespaces
-from tests.e2e.test_founder_tutorials import ask, press, visit
 from tests.e2e.test_tutorials import QUESTION, World
 from tests.released import python_path
 from tests.waiting import until
+from tests.week.phone import ask, press, visit
 
 ANSWER_WITHIN_S = 15
 TRAIN = "dcnr train base --data examples/club.csv --lora --lr 0.001 --schedule constant --warmup 0 --batch-size 4 --eval-every 0"

@@ -1,0 +1,132 @@
+"""The machines of the founders' tutorials, and the commands of the first: a server of 1 GiB, homes whose routers forward nothing, a phone."""
+
+import re
+import shutil
+from contextlib import asynccontextmanager
+from functools import partial
+
+from huggingface_hub import constants
+
+from dcnr.planning.recommended import FOR_COMMUNITIES
+from dcnr.retrieval.encoder import DEFAULT_ENCODER
+from tests.dashboard.browser import browser
+from tests.e2e.namespaces import run
+from tests.e2e.pages import Page
+from tests.e2e.pebble import Pebble
+from tests.e2e.small_server import SmallServer
+from tests.e2e.test_tutorials import TUTORIALS
+from tests.llama_cpp import program
+from tests.retrieval import tiny_encoder
+from tests.week import ballot_sides
+from tests.week.installation import HomeMachine, install
+from tests.week.phone import PHONE
+from tests.week.sizes import PROPOSED, PROPOSED_MEMORY_MIB
+from tests.week.texts import DOCUMENTS
+
+DOMAIN = "chat.example.org"
+REMOTE = f"ana@{DOMAIN}"
+FROM_CACHE = {"HF_HUB_CACHE": constants.HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
+
+
+class Club:
+    """``behind_nat``: the server has a private address, as in some clouds. ``forks``: see :class:`HomeMachine`."""
+
+    def __init__(self, world, folder, *, behind_nat=False, forks=True):
+        self._world, self._folder, self._behind_nat = world, folder, behind_nat
+        if behind_nat:
+            self.public, [host] = world.internet.home("cloud", "server")
+            for port in (80, 443, 50050):
+                self.public.forward(port, host)
+        else:
+            self.public = host = world.internet.host("server")
+        programs = install(folder / "installation")
+        self.server = server = world.machine(host, partial(SmallServer, programs=programs))
+        kind = partial(HomeMachine, programs=programs, forks=forks)
+        self.ana, self.ben, self.phone = (self._home(name, kind) for name in ("ana", "ben", "phone"))
+        authority = world.internet.host("authority")
+        world.internet.resolve({DOMAIN: [self.public.ipv4]})
+        pebble = Pebble(authority, folder / "pebble")
+        self.root_certificate, self.ballot_side = folder / "root.pem", server.folder / "ballot-side"
+        if not self.root_certificate.exists():  # In a continued run, the gateway has the first authority's certificate.
+            shutil.copy(pebble.issuing_root, self.root_certificate)
+        server.variables |= pebble.variables | {
+            "DCNR_INIT_ACME_DIRECTORY": pebble.directory,
+            "XDG_STATE_HOME": str(server.folder / ".local" / "state"),
+            ballot_sides.VARIABLE: str(self.ballot_side),
+        }
+        for name in ("club", "stick"):
+            (self.ana.folder / name).mkdir(exist_ok=True)
+        for name, text in DOCUMENTS.items():
+            (self.ana.folder / "club" / name).write_text(text)
+        self.page = Page(TUTORIALS["a-community-on-the-internet"], {"/media/stick": "stick"})
+
+    def _home(self, name, kind):
+        _, [host] = self._world.internet.home(f"{name}s", name)
+        machine = self._world.machine(host, kind)
+        # With low priority, a PNode would rest while the other machines use the same processor.
+        machine.variables |= {"DCNR_JOIN_NAME": name, "DCNR_JOIN_LOW_PRIORITY": "false"}
+        return machine
+
+    def offer_tiny_models(self, proposed=None):
+        """Gives the server a hub with a tiny encoder and a small chat model, by default that of the other tutorials."""
+        hub = self._world.offer_model(self.server)
+        hub.add(DEFAULT_ENCODER, tiny_encoder.write_folder(self._folder / "encoder"))
+        if proposed:
+            for name in FOR_COMMUNITIES:
+                hub.add(name, proposed)
+
+    def found(self):
+        """Runs `dcnr init`. Returns what it prints for copying: two links, and the commands of two machines."""
+        self._remotely("scp -r")
+        init = self.page.start(self.server, "dcnr init")
+        dialog = re.search(r"```text\n(Do you.*?)```", self.page.text, re.DOTALL)[1]
+        for line in dialog.splitlines():
+            question, answer = re.fullmatch(r"([^[]*[.?])(?: \[.*\])? ?(.*)", line).groups()
+            if not question.startswith("Which model"):
+                init.shows(question).type(f"{answer}\n")
+            elif "DCNR_INIT_MODEL" not in self.server.variables:
+                init.shows(question)
+                assert PROPOSED in init.screen, init.screen  # As the proposal, or in the warning about a full disk.
+                init.type(f"{PROPOSED}\n" if "of this disk are free" in init.screen else "\n")
+        volunteer, own = re.findall(r"dcnr service install join .*", init.finish().output)
+        for machine, printed in ((self.ana, own), (self.ben, volunteer)):
+            assert re.sub("'.*'", "", self.page.take(machine, "dcnr service")) == re.sub("'.*'", "", printed)
+        founder, members = re.findall(rf"https://{DOMAIN}/#\S+", init.output)
+        return {"founder": founder, "members": members, "own": own, "volunteer": volunteer}
+
+    def start_laptop(self, printed, threads, memory_mib=PROPOSED_MEMORY_MIB):
+        """Types the command that `dcnr init` has printed for the founder's machine, with these limits."""
+        proposed = f"--memory {PROPOSED_MEMORY_MIB}MiB --threads 4"
+        assert proposed in printed
+        self.ana.run(printed.replace(proposed, f"--memory {memory_mib}MiB --threads {threads}"))
+
+    def govern(self):
+        """Runs the rest of the page."""
+        ana = self.ana
+        with self.page as page:
+            self._remotely("scp")
+            assert "certificate until" in page.run(ana, "dcnr status").screen
+            assert re.search(r"Cem .* no ", page.run(ana, "dcnr people list").output)
+            assert "Version 2 of the charter applies" in page.run(ana, "dcnr charter propose").output
+            self._remotely("ssh")
+            assert f"{len(DOCUMENTS)} unchanged" in page.run(ana, "dcnr documents add").screen
+        assert (DOMAIN if self._behind_nat else self.server.host.ipv4) in ana.run("dcnr invite").output
+
+    def _remotely(self, beginning):
+        """Runs the page's next `scp` or `ssh`, with the server's folder in place of a connection."""
+        line = self.page.take(self.ana, beginning).replace(f"{REMOTE}:", f"{self.server.folder}/")
+        self.ana.run(line.replace(f"ssh {REMOTE}", f"cd {self.server.folder} &&").replace("scp ", "cp "))
+
+    @asynccontextmanager
+    async def browser(self):
+        """A tab on the phone, with the authority's root in its certificate database."""
+        database = self.phone.folder / ".pki" / "nssdb"
+        database.mkdir(parents=True, exist_ok=True)
+        root = str(self.root_certificate)
+        run(program("certutil"), "-d", f"sql:{database}", "-A", "-n", "pebble", "-t", "C,,", "-i", root)
+
+        def launcher(chromium):
+            return self.phone.launcher(chromium, HOME=self.phone.folder)
+
+        async with browser(DOMAIN, launcher, viewport=PHONE) as tab:
+            yield tab

@@ -1,0 +1,53 @@
+"""A person's requests to the gateway, as the pages send them, over HTTPS from the phone's home."""
+
+import http.client
+import json
+import socket
+import ssl
+import time
+from contextlib import closing, contextmanager
+
+from tests.week.club import DOMAIN
+
+
+class RequestFailed(Exception):
+    """The gateway has replied with an error, or has not finished in time."""
+
+
+class Person:
+    def __init__(self, club, key, patience_s):
+        self._club, self._key, self._patience_s = club, key, patience_s
+        self._tls = ssl.create_default_context(cafile=club.root_certificate)
+
+    def call(self, route, **body):
+        """Returns the reply of a route of the pages. With a body, the request is a POST."""
+        with self._request(f"/api/v1/{route}", body) as response:
+            return json.load(response)
+
+    def stream(self, path, **body):
+        """Yields the server-sent events of a reply."""
+        deadline = time.monotonic() + self._patience_s
+        with self._request(path, body) as response:
+            for line in response:
+                if time.monotonic() > deadline:  # Keepalives prevent the socket's timeout.
+                    raise RequestFailed(f"{path}: not finished after {self._patience_s} s")
+                if line.startswith(b"data: {"):
+                    event = json.loads(line.removeprefix(b"data: "))
+                    if "error" in event:
+                        raise RequestFailed(f"{path}: {event['error']}")
+                    yield event
+
+    @contextmanager
+    def _request(self, path, body):
+        headers = {"Content-Type": "application/json"}
+        if self._key:
+            headers["Authorization"] = f"Bearer {self._key}"
+        with closing(http.client.HTTPSConnection(DOMAIN, context=self._tls)) as connection:
+            with self._club.phone.host.entered():
+                plain = socket.create_connection((self._club.public.ipv4, 443), self._patience_s)
+            connection.sock = self._tls.wrap_socket(plain, server_hostname=DOMAIN)
+            connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, headers)
+            with connection.getresponse() as response:
+                if response.status != http.HTTPStatus.OK:
+                    raise RequestFailed(f"{path}: status {response.status}: {response.read().decode()}")
+                yield response

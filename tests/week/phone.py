@@ -1,0 +1,49 @@
+"""What people do in a browser's tab."""
+
+import re
+
+from tests.dashboard.browser import shows
+
+PHONE = {"width": 390, "height": 844}
+
+
+async def join(tab, link, name):
+    """Joins as a new person, and returns their key."""
+    await tab.goto(link)
+    await shows(tab, "Chess club")
+    await tab.get_by_label("Your name").fill(name)
+    await press(tab, "Join")
+    await tab.get_by_label("Your message").wait_for()
+    return re.search(r"dcnr-person-[\w-]+", await tab.evaluate("JSON.stringify(localStorage)"))[0]
+
+
+async def press(tab, name):
+    await tab.get_by_role("button", name=name, exact=True).last.click()
+
+
+async def visit(tab, link, view):
+    await tab.goto("about:blank")
+    await tab.goto(link)
+    if tab.viewport_size == PHONE:
+        await tab.locator("header button[aria-expanded]").click()
+    await tab.get_by_role("link", name=view).click()
+
+
+async def ask(tab, question):
+    """Returns the complete answer."""
+    await press(tab, "New chat")
+    await tab.get_by_label("Your message").fill(question)
+    await tab.keyboard.press("Enter")
+    answer = tab.locator(".message.assistant", has=tab.get_by_role("button", name="Retry"))
+    text = await answer.inner_text()
+    assert "Write a better one" in text
+    assert not await answer.get_by_role("alert").count(), text
+    return text
+
+
+async def correct(tab, question, better):
+    await ask(tab, question)
+    await press(tab, "Write a better one")
+    await tab.get_by_label("Better answer").fill(better)
+    await press(tab, "Submit")
+    await shows(tab, "Submitted for review.")

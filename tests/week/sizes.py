@@ -1,0 +1,53 @@
+"""All that differs between the real week and a scaled one."""
+
+from dataclasses import dataclass
+
+from dcnr.llm.model_files import ModelFiles, open_model
+
+PROPOSED, PROPOSED_MEMORY_MIB = "HuggingFaceTB/SmolLM3-3B", 5120
+"""What `dcnr init` proposes for the tutorial's laptop."""
+STEPS = 2
+LONGEST_EXAMPLE_TOKENS = 1024
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Size:
+    model: ModelFiles
+    memory_mib: int
+    """The limit of the founder's PNode."""
+    threads: int
+    question_every_s: float
+    least_gap_s: float
+    """Time after a slow answer in which the member does not ask, so that training advances."""
+    patience_s: float
+    """Longest wait for an answer or a pair of them."""
+
+
+def tight_memory_mib(model):
+    """The limit for a model other than the proposed one."""
+    return 2048
+
+
+def real(name):
+    model, _ = open_model(name, "")
+    return Size(
+        model=model,
+        memory_mib=PROPOSED_MEMORY_MIB if name == PROPOSED else tight_memory_mib(model),
+        threads=2,
+        # A smaller model's step would end between two questions.
+        question_every_s=60 if name == PROPOSED else 10,
+        least_gap_s=20 if name == PROPOSED else 5,
+        patience_s=1800,
+    )
+
+
+def tiny(folder):
+    model, _ = open_model(folder, "")
+    return Size(
+        model=model,
+        memory_mib=tight_memory_mib(model),
+        threads=1,
+        question_every_s=2,
+        least_gap_s=1,
+        patience_s=120,
+    )

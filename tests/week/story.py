@@ -1,0 +1,301 @@
+"""The founding and two weeks, phase by phase. The commands come from the tutorials' pages."""
+
+import asyncio
+import inspect
+import json
+import os
+import re
+import threading
+import time
+from functools import partial
+from itertools import pairwise, product
+from pathlib import Path
+
+from tests.dashboard.browser import overflowing_fonts
+from tests.e2e.pages import Page
+from tests.e2e.test_tutorials import TUTORIALS, all_reach_all
+from tests.waiting import until
+from tests.week import figures, phone, texts
+from tests.week.club import DOMAIN
+from tests.week.events import Events
+from tests.week.journal import Phase
+from tests.week.member import Member
+from tests.week.person import Person
+from tests.week.pnode_meter import PNodeMeter
+from tests.week.sizes import LONGEST_EXAMPLE_TOKENS, STEPS
+
+IDLE_QUESTIONS = 3
+POLL_S = 1.0
+EXTENSION = "--steps 1000 --lr 0.00001"
+"""With a tiny model, two steps take less time than the start of a contributor."""
+BALLOTS = list(product(texts.BALLOT_QUESTIONS, ("Ana", "Ben")))
+"""The fewest with which a candidate wins."""
+
+
+class Story:
+    def __init__(self, club, size, journal):
+        self._club, self._ana, self._size, self._journal, self._notes = club, club.ana, size, journal, journal.notes
+        self._page, self._meter = Page(TUTORIALS["a-week-in-a-community"]), PNodeMeter(club.ana)
+        self._continued = bool(journal.phases)
+        self._tab = self._events = self._member = None
+
+    async def play(self):
+        """Plays the phases that the journal lacks, and prints the figures, also after a failure."""
+        journal = self._journal
+        try:
+            async with self._club.browser() as self._tab:
+                self._tab.set_default_timeout(1000 * self._size.patience_s)
+                with self._meter.running(), self._page:
+                    if self._continued:
+                        self._restart()
+                    await self._play_phases()
+        finally:
+            journal.say(
+                f"figures:\n\n{figures.report(journal, self._size.memory_mib, enforced=bool(self._club.server.cgroup))}\n"
+            )
+        journal.save()
+        failures = figures.failures(journal, self._size.memory_mib)
+        assert not failures, failures
+
+    async def _play_phases(self):
+        phase = self._phase
+        await phase("init", self._found)
+        await phase("joining", self._join)
+        await phase("first answer", self._ask_on_the_phone)
+        await phase("governing", self._govern)
+        self._events = Events(self._ana, self._journal)
+        self._member = Member(self._person("Cem"), self._size, self._journal)
+        await phase("calibration", self._await_calibration)
+        await phase(figures.BASELINE, self._ask_idle_pnode)
+        self._journal.phase = "week"
+        with self._member.asking():
+            await phase("corrections 1", self._correct, 1)
+            await phase("review 1", self._review)
+            await phase("training 1", self._train_alone)
+            await phase("opening vote 1", self._run, "dcnr vote show")
+            await phase("ballots 1", self._vote)
+            await phase("promotion 1", self._switch, "dcnr model promote", "club-v1")
+            await phase("rollback", self._switch, "dcnr model rollback", self._notes["base"])
+            await phase("promotion again", self._switch, "dcnr model promote", "club-v1")
+            await phase("volunteer", self._club.ben.run, self._notes["volunteer"])
+            await phase("volunteer loads", self._ask_both_pnodes)
+            await phase("corrections 2", self._correct, 2)
+            await phase("review 2", self._review)
+            await phase("training 2", self._train_with_volunteer)
+            await phase("opening vote 2", self._run, "dcnr vote open")
+            await phase("ballots 2", self._vote)
+            await phase("promotion 2", self._switch, "dcnr model promote", "club-v2")
+
+    async def _phase(self, name, action, *arguments):
+        journal, server, begun = self._journal, self._club.server, time.monotonic()
+        if journal.has(name):
+            return
+        journal.phase = name
+        journal.say("begins")
+        try:
+            if inspect.isawaitable(result := action(*arguments)):
+                await result
+            self._watch()
+        finally:
+            peaks = {"pnode": self._meter.take_peak(), "server": server.take_peak()}
+            journal.phases.append(Phase(name=name, duration_s=time.monotonic() - begun, **peaks))
+            journal.say(figures.describe(journal.phases[-1]))
+            server.check_no_kill()
+        self._notes["commands left"] = [self._club.page.left, self._page.left]
+        journal.save()
+
+    def _restart(self):
+        """Starts the services of an earlier run, and discards the session of an unfinished phase."""
+        club, journal = self._club, self._journal
+        journal.say(f"continuing after the phase {journal.phases[-1].name!r}")
+        for page, left in zip((club.page, self._page), self._notes["commands left"], strict=True):
+            page.skip_to_last(left)
+        for service in ("orchestrator", "gateway"):
+            club.server.run(f"dcnr service restart {service}")
+        for week in texts.CORRECTIONS:
+            if journal.phases[-1].name == f"review {week}":
+                for action in ("stop", "delete"):  # Both fail if the session was never created.
+                    self._ana.start(f"dcnr session {action} week{week}").process.wait()
+        for phase, machine in (("joining", club.ana), ("volunteer", club.ben)):
+            if journal.has(phase):
+                machine.run("dcnr service restart join")
+        if journal.has("first answer"):
+            self._await_serving(lambda serving: serving["ready"])
+
+    # --- a community on the internet ------------------------------------------------------------------------
+
+    def _found(self):
+        self._notes |= self._club.found()
+
+    async def _join(self):
+        notes = self._notes
+        self._club.start_laptop(notes["own"], self._size.threads, self._size.memory_mib)
+        stranger = Person(self._club, "", self._size.patience_s)
+        notes["keys"] = {
+            "Ana": notes["founder"].partition("#key=")[2],
+            "Ben": stranger.call("join", secret=notes["members"].partition("#join=")[2], name="Ben")["key"],
+            "Cem": await phone.join(self._tab, notes["members"], "Cem"),
+        }
+
+    async def _ask_on_the_phone(self):
+        tab = await self._chat()
+        answer = await phone.ask(tab, texts.QUESTION)
+        assert "Tuesday" in answer, answer
+        await tab.locator(".citation").first.wait_for()
+        assert not await overflowing_fonts(tab)
+        if folder := os.environ.get("SCREENSHOTS"):
+            await tab.screenshot(path=Path(folder) / "cited-answer.png")
+
+    def _govern(self):
+        self._club.govern()
+        self._club.server.run("dcnr service restart gateway")  # Now without the founder's key.
+        self._run("dcnr charter propose")
+
+    async def _await_calibration(self):
+        """The gate's requests would disturb the measurements. Cem's question also puts the new instructions into his prefix cache."""
+        tab = await self._chat()
+        await tab.reload()
+        assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
+        self._await_serving(lambda serving: serving["gate"] != "calibrating")
+        self._notes["base"] = self._current()
+
+    def _ask_idle_pnode(self):
+        for _ in range(IDLE_QUESTIONS):
+            self._member.ask()
+
+    # --- a week in a community ------------------------------------------------------------------------------
+
+    async def _correct(self, week):
+        tab = await self._chat()
+        for question, better in texts.CORRECTIONS[week].items():
+            await phone.correct(tab, question, better)
+        if week == 1:
+            question, answer = await asyncio.to_thread(texts.long_example, self._size.model, LONGEST_EXAMPLE_TOKENS)
+            example = {"prompt": [{"role": "user", "content": question}], "chosen": answer}
+            self._person("Ana").call("submissions", examples=[example])
+
+    def _review(self):
+        ben = self._person("Ben")
+        reply = ben.call("review", after=0)
+        while reply["next"]:
+            reply = ben.call("review", submission=reply["next"]["id"], approve=True)
+
+    def _train_alone(self):
+        """Both steps compute the same examples. The member asks during the first, and the second is the undisturbed one."""
+        events = partial(self._events.since, time.time())
+        train = self._start_training()
+        self._await_steps(train, events, 1)
+        self._member.silent = True
+        self._await_steps(train, events, STEPS)
+        self._member.silent = False
+        self._finish_training(train, events, week=1)
+        steps = [event["unix_s"] for event in (events("states_loaded")[0], *events("step_done"))]
+        speed = partial(figures.speed_between_answers, questions=self._journal.questions, training=self._meter.training)
+        self._notes |= {"steps": steps, "speeds": [speed(begun, ended) for begun, ended in pairwise(steps)]}
+
+    def _ask_both_pnodes(self):
+        """Has the volunteer download the model, which would take longer than the second session."""
+        all_reach_all("current", 2, self._ana)
+
+    def _train_with_volunteer(self):
+        events = partial(self._events.since, time.time())
+        train = self._start_training()
+        self._finish_training(train, events, week=2)
+        nodes = map(json.loads, self._run("dcnr nodes", "--json").output.splitlines())
+        [ben] = [node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]]
+
+        def verdicts():
+            return [event["data"]["result"] for event in events("audited") if event["data"]["peer"] == ben]
+
+        if not verdicts():
+            self._journal.say("THE SESSION IS EXTENDED, because it has ended before the volunteer could contribute")
+            extended = time.time()
+            self._ana.run(f"dcnr session resume week2 {EXTENSION}")
+
+            def has_ended():
+                return any(self._events.since(extended, kind) for kind in ("suspended", "finished", "failed"))
+
+            self._wait(lambda: verdicts() or has_ended())
+            self._ana.run("dcnr session suspend week2")
+            self._wait(has_ended)
+        assert set(verdicts()) == {"passed"}, f"the audits of the volunteer's gradients: {verdicts()}"
+        self._journal.say(self._run("dcnr session show").screen)
+
+    def _start_training(self):
+        return self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} --steps {STEPS}")
+
+    def _await_steps(self, command, events, count):
+        self._wait(lambda: len(events("step_done")) >= count or command.process.poll())
+        assert not command.process.poll(), command.screen
+
+    def _finish_training(self, train, events, week):
+        """Checks that the corrections had their excerpts, and that each step had all examples, and so the longest."""
+        self._await_steps(train, events, STEPS)
+        self._wait(lambda: train.process.poll() is not None)
+        screen = train.finish().screen
+        self._journal.say(screen)
+        count = int(re.search(rf"community-v{week}: (\d+) approved examples", screen)[1])
+        assert count > sum(len(texts.CORRECTIONS[earlier]) for earlier in range(1, week + 1))
+        assert re.search(rf"passages: they add \S+ tokens to {count - 1} examples", screen)
+        assert f"{count} for training, 0 for validation; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
+        assert {event["data"]["rows"] for event in events("step_done")} == {count}
+
+    def _vote(self):
+        tally = self._person("Ana").call("vote")
+        for question, name in BALLOTS[tally["for_candidate"] :]:
+            voter = self._person(name)
+            self._club.ballot_side.unlink(missing_ok=True)
+            [pair] = voter.stream("/api/v1/vote/pair", question=question)
+            answers = [pair[side]["text"][:80] for side in "ab"]
+            assert all(answers), pair
+            assert pair["sources"], pair
+            tally = voter.call("vote/ballot", receipt=pair["receipt"], pick=self._club.ballot_side.read_text())
+            self._journal.say(f"ballot {tally['for_candidate']}: {answers}")
+            assert not tally["for_current"], tally
+            self._watch()
+        assert (tally["outcome"], tally["for_candidate"]) == ("won", len(BALLOTS)), tally
+
+    def _switch(self, command, release):
+        """Changes ``current``, and waits until the member has asked the release."""
+        screen = self._run(command).screen
+        assert "is the current release" in screen, screen
+        assert "warning" not in screen, screen
+        self._await_serving(lambda serving: serving["ready"] and serving["name"] == release)
+        switched = time.time()
+        self._wait(lambda: self._journal.questions[-1].begun > switched)
+
+    # --- acting and waiting ---------------------------------------------------------------------------------
+
+    def _run(self, beginning, options=""):
+        """Runs the commands of the week's page, up to the one with this beginning."""
+        return self._ana.run(f"{self._page.take(self._ana, beginning)} {options}")
+
+    def _person(self, name):
+        return Person(self._club, self._notes["keys"][name], self._size.patience_s)
+
+    async def _chat(self):
+        """Returns the tab with Cem's chat, which a continued run has to open."""
+        if DOMAIN not in self._tab.url:
+            await phone.visit(self._tab, f"https://{DOMAIN}/#key={self._notes['keys']['Cem']}", "Chat")
+        return self._tab
+
+    def _current(self):
+        return self._person("Ana").call("serving")["name"]
+
+    def _await_serving(self, condition):
+        """Polls the state of ``current``, within a person's rate limit."""
+        ana, deadline = self._person("Ana"), time.monotonic() + self._size.patience_s
+        while not condition(serving := ana.call("serving")):
+            assert time.monotonic() < deadline, serving
+            self._watch()
+            threading.Event().wait(POLL_S)
+
+    def _wait(self, condition):
+        until(lambda: self._watch() or condition())
+
+    def _watch(self):
+        """Prints new events, and raises if going on is pointless."""
+        self._club.server.check_no_kill()
+        if self._member:
+            self._events.read()
+            self._member.check()
