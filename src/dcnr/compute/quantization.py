@@ -238,8 +238,8 @@ def add_stacked(microbatch: int, gradients: Iterable[SmallGradient]) -> None:
         alike[each.values.shape, each.into._count].append(each)
     for (shape, _), members in alike.items():
         per_chunk = max(_CHUNK // math.prod(shape), 1)
-        for first in range(0, len(members), per_chunk):
-            stack = members[first : first + per_chunk]
+        while stack := members[:per_chunk]:
+            del members[:per_chunk]  # The integers of the next stack can take the memory of this one.
             if len(stack) == 1 or not _add_stack(microbatch, stack):
                 for into, use, name, values in stack:
                     into._add(microbatch, use, name, values)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 
 import numpy as np
@@ -10,6 +11,7 @@ from dcnr.ids import VNodeId
 from dcnr.inference.compiler import LoRAFactor, LoRAPair
 from dcnr.kernels.adapters import RANK_BLOCK
 from dcnr.kernels.binding import NDArray, aligned
+from dcnr.model.int8_blocks import blocks_of, has_large_adapter
 from dcnr.model.network import Network, Segment
 
 Adapters = Mapping[VNodeId, Mapping[str, NDArray]]
@@ -17,44 +19,62 @@ Adapters = Mapping[VNodeId, Mapping[str, NDArray]]
 
 
 class AdapterBuffers:
-    """The LoRA matrices of a segment at fixed addresses, so that compiled plans stay valid when the weights change."""
+    """The LoRA matrices of a segment at fixed addresses, so that compiled plans stay valid when the weights change.
+
+    One *bank* of them is loaded at a time. A small adapter is one bank. A large one has a bank for each block, and those share their buffers.
+    """
 
     def __init__(self, network: Network, segment: Segment) -> None:
         assert network.lora is not None
         self._rank, self._scale = network.lora.rank, np.float32(network.lora.scale)
-        self._factors: dict[VNodeId, dict[str, LoRAFactor]] = {}
+        self._large = has_large_adapter(network)
+        self._banks = defaultdict[int, dict[VNodeId, dict[str, LoRAFactor]]](dict)
         self._loaded: dict[VNodeId, Mapping[str, NDArray]] = {}
+        self._of_width = defaultdict[int, list[LoRAFactor]](list)
+        self._taken = Counter[tuple[int, int]]()
+        """The number of buffers that each bank uses of each width."""
         self.pairs: dict[VNodeId, list[LoRAPair]] = {}
         """The matrices by the layer that they adapt."""
-        for layer in filter(network.adapters.__contains__, segment.vnodes):
-            adapter = network.adapters[layer]
-            own = {spec.name: self._allocate(spec.shape[1]) for spec in network.vnodes[adapter.vnode].parameters}
-            self._factors[adapter.vnode] = own
-            self.pairs[layer] = [LoRAPair(part.matrix, part.first, own[part.a], own[part.b]) for part in adapter.parts]
+        for index, block in enumerate(blocks_of(network, segment.vnodes)):
+            bank = self.bank_of(index)
+            for layer in filter(network.adapters.__contains__, block.vnodes):
+                adapter = network.adapters[layer]
+                own = {spec.name: self._take(bank, spec.shape[1]) for spec in network.vnodes[adapter.vnode].parameters}
+                self._banks[bank][adapter.vnode] = own
+                self.pairs[layer] = [
+                    LoRAPair(part.matrix, part.first, own[part.a], own[part.b]) for part in adapter.parts
+                ]
 
-    def _allocate(self, width: int) -> LoRAFactor:
-        padded = self._rank + -self._rank % RANK_BLOCK
-        return LoRAFactor(
-            *(aligned(shape, np.float32) for shape in ((padded, width), (width, padded), (padded, width)))
-        )
+    def bank_of(self, block: int) -> int:
+        return block if self._large else 0
 
-    def load(self, adapters: Adapters) -> None:
-        """Copies the weights of each VNode whose mapping is another object than in the last call."""
-        for vnode, factors in self._factors.items():
-            if self._loaded.get(vnode) is not adapters[vnode]:
+    def _take(self, bank: int, width: int) -> LoRAFactor:
+        buffers, index = self._of_width[width], self._taken[bank, width]
+        self._taken[bank, width] += 1
+        if index == len(buffers):
+            padded = self._rank + -self._rank % RANK_BLOCK
+            shapes = (padded, width), (width, padded), (padded, width)
+            buffers.append(LoRAFactor(*(aligned(shape, np.float32) for shape in shapes)))
+        return buffers[index]
+
+    def load(self, bank: int, adapters: Adapters) -> None:
+        """Copies the weights of each VNode of a bank, unless the last call has copied them from the same mapping."""
+        loaded, self._loaded = self._loaded, {}
+        for vnode, factors in self._banks[bank].items():
+            if loaded.get(vnode) is not adapters[vnode]:
                 for name, factor in factors.items():
                     factor.matrix[: self._rank] = adapters[vnode][name]
                     np.multiply(factor.matrix.T, self._scale, out=factor.scaled)
-                self._loaded[vnode] = adapters[vnode]
+            self._loaded[vnode] = adapters[vnode]
 
-    def zero_gradients(self) -> None:
-        for factors in self._factors.values():
+    def zero_gradients(self, bank: int) -> None:
+        for factors in self._banks[bank].values():
             for factor in factors.values():
                 factor.gradient.fill(0)
 
-    def gradients(self) -> dict[VNodeId, dict[str, NDArray]]:
-        """Returns a copy of the gradients."""
+    def gradients(self, bank: int) -> dict[VNodeId, dict[str, NDArray]]:
+        """Returns a copy of a bank's gradients."""
         return {
             vnode: {name: factor.gradient[: self._rank].copy() for name, factor in factors.items()}
-            for vnode, factors in self._factors.items()
+            for vnode, factors in self._banks[bank].items()
         }

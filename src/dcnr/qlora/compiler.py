@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -16,17 +16,27 @@ from dcnr.kernels.language import CACHE_LINE_BYTES
 
 
 class Arena:
-    """A bump allocator. Without ``memory`` it returns new arrays, and measures how much it would need. Buffers are not initialized."""
+    """A bump allocator, whose buffers are not initialized. Without ``memory`` it only measures how much it would need, and they overlap."""
 
-    def __init__(self, memory: memoryview | None = None) -> None:
-        self._memory = memory
+    def __init__(self, memory: memoryview | None = None, parent: Arena | None = None) -> None:
+        self._memory, self._parent = memory, parent
+        self._overlapped = aligned((0,), np.uint8)
         self.used_bytes = self.peak_bytes = 0
 
     def allocate(self, shape: tuple[int, ...], dtype: Any = np.float32) -> NDArray:
         first, size_bytes = self.used_bytes, math.prod(shape) * np.dtype(dtype).itemsize
         self.used_bytes += size_bytes + -size_bytes % CACHE_LINE_BYTES
-        self.peak_bytes = max(self.peak_bytes, self.used_bytes)
-        return aligned(shape, dtype) if self._memory is None else np.ndarray(shape, dtype, self._memory, first)
+        root = self._parent or self
+        root.peak_bytes = max(root.peak_bytes, self.used_bytes)
+        if self._memory is not None:
+            return np.ndarray(shape, dtype, self._memory, first)
+        if len(root._overlapped) < size_bytes:
+            root._overlapped = aligned((size_bytes,), np.uint8)
+        return np.ndarray(shape, dtype, root._overlapped)
+
+    def overlay(self) -> Arena:
+        """Returns another allocator for the same memory, which counts towards this one's ``peak_bytes``."""
+        return Arena(self._memory, self)
 
     def reset(self) -> None:
         """Lets later buffers reuse the memory of all earlier ones."""
@@ -66,6 +76,8 @@ class Arenas:
     gradients: Arena = field(default_factory=Arena)
     """The gradients within the kernel group that is being computed."""
     temporaries: Arena = field(default_factory=Arena)
+    chunk: Arena = field(default_factory=Arena)
+    """All buffers of the chunk of a kernel group or of the loss that is being computed."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -88,6 +100,12 @@ class TrainingCompiler(Compiler):
     microbatch: Microbatch = field(default_factory=Microbatch)
     keeps: bool = False
     """Whether the current kernel group keeps its activations for the backward pass, instead of recomputing them."""
+
+    def for_chunk(self, tokens: int) -> TrainingCompiler:
+        """Returns a compiler for ``tokens`` tokens, whose buffers share ``arenas.chunk`` with those of all others of its kind."""
+        arena = self.arenas.chunk.overlay()
+        arenas = Arenas(own=arena, activations=arena, gradients=arena, temporaries=arena)
+        return replace(self, arenas=arenas, locations=np.zeros((tokens, 2), np.int64), operations=[], _temporaries={})
 
     def _allocate_temporary(self, shape: tuple[int, ...], dtype: Any) -> NDArray:
         return self.arenas.temporaries.allocate(shape, dtype)

@@ -111,11 +111,12 @@ class _Program:
 
 
 def accumulate(
-    weights: Mapping[VNodeId, Gradients], of_adapters: Mapping[VNodeId, Mapping[str, Any]], microbatch: int
+    weights: Mapping[VNodeId, Gradients], of_adapters: dict[VNodeId, dict[str, Any]], microbatch: int
 ) -> None:
-    """Adds the gradients of a microbatch's adapters to their accumulators, which take over the arrays."""
+    """Moves the gradients of a microbatch's adapters into their accumulators, so that each is freed as soon as it is quantized."""
     quantized = list[SmallGradient]()
-    for vnode, gradients in of_adapters.items():
+    while of_adapters:
+        vnode, gradients = of_adapters.popitem()
         into = weights[vnode]
         if isinstance(into, QuantizedGradients):
             quantized += (SmallGradient(into, vnode, name, gradient) for name, gradient in gradients.items())
@@ -125,4 +126,4 @@ def accumulate(
             if name in earlier:
                 gradient += earlier[name]
             into.keep(microbatch, vnode, name, None, gradient, ())
-    add_stacked(microbatch, quantized)
+    add_stacked(microbatch, (quantized.pop() for _ in range(len(quantized))))

@@ -9,7 +9,7 @@ import numpy as np
 from dcnr.errors import ComputeError
 from dcnr.inference.compiler import Compiler
 from dcnr.inference.layers.base_linear import linear
-from dcnr.kernels.binding import NDArray, aligned
+from dcnr.kernels.binding import NDArray
 from dcnr.kernels.cross_entropy import cross_entropy
 from dcnr.kernels.program import programs
 from dcnr.kernels.rowwise import softcap
@@ -20,13 +20,13 @@ from dcnr.model.node_type import integer, number
 class Loss:
     """A model's loss, compiled for chunks of ``compiler.tokens`` positions."""
 
-    def __init__(self, compiler: Compiler) -> None:
+    def __init__(self, compiler: Compiler, *, training: bool) -> None:
         network = compiler.weights.network
         (cost,) = network.definition.costs
         info, self._chunk = network.vnodes[cost.node_id], compiler.tokens
-        self._vnode, self._weight, self.ignored = cost.node_id, cost.weight, integer(info.settings, "ignore_index")
+        self._vnode, self._weight, self._ignored = cost.node_id, cost.weight, integer(info.settings, "ignore_index")
         head = info if info.node.type == FUSED_HEAD else output_head(network)
-        self._x = self._logits = self._dx = aligned((self._chunk, (head or info).inputs[0].shape[-1]), np.float32)
+        self._x = self._logits = self._dx = compiler.saved("input", self._chunk, (head or info).inputs[0].shape[-1])
         self._targets, self._losses = np.zeros(self._chunk, np.int64), np.zeros(self._chunk, np.float32)
         self._factor = np.zeros(1, np.float32)
 
@@ -34,7 +34,7 @@ class Loss:
             return programs(compiler.take_operations(), self._chunk, compiler.backend.threads, compiler.backend.target)
 
         if head is not None:
-            self._logits = aligned((self._chunk, integer(head.settings, "out_dim")), np.float32)
+            self._logits = compiler.saved("logits", self._chunk, integer(head.settings, "out_dim"))
             backward = linear(compiler, head, ("weight",), ("bias",), self._x, self._logits)
         cap = number(head.settings, "softcap") if head is not None and head.settings["softcap"] else np.inf
         if cap < np.inf:
@@ -51,7 +51,7 @@ class Loss:
             losses=self._losses,
         )
         self._cross_entropy = compiled()
-        if head is not None:
+        if head is not None and training:
             (self._dx,) = backward(self._logits)
         self._backward = compiled()
 
@@ -60,7 +60,7 @@ class Loss:
     ) -> tuple[float, tuple[int, ...]]:
         """Returns the summed loss of the rows ``x`` divided by ``valid``, and with ``top_k`` the top-1 and top-k hits. ``dx`` gets the
         gradient. Raises :class:`ComputeError` for a target that is no class."""
-        trained, classes = np.flatnonzero(targets != self.ignored), self._logits.shape[1]
+        trained, classes = np.flatnonzero(targets != self._ignored), self._logits.shape[1]
         wrong = targets[trained][(targets[trained] < 0) | (targets[trained] >= classes)]
         if len(wrong):
             problem = f"found the target {wrong[0]}, expected a class from 0 to {classes - 1}"

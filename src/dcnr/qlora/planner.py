@@ -9,8 +9,10 @@ from typing import Final
 
 from dcnr.kernels.binding import blocks
 from dcnr.kernels.language import LANES
+from dcnr.model.int8_blocks import CHUNK_TOKENS
 from dcnr.platform import memory
 from dcnr.qlora.compiler import Arena, Arenas
+from dcnr.qlora.loss import Loss
 from dcnr.qlora.plan import Plan
 from dcnr.qlora.workspace import Workspace
 
@@ -30,49 +32,95 @@ class Slot:
 
 
 class Planner:
-    """Compiles and caches the plans of a segment. Its callers hold the workspace's lock."""
+    """Compiles and caches the plans and the loss of a segment. Its callers hold the workspace's lock.
+
+    The scratch memory is what the leanest plan needs. Its first part holds gradients, chunks and logits in turn, and activations at its end.
+    """
 
     def __init__(
-        self, compile_plan: Callable[[int, Arenas, Collection[int]], Plan], most_tokens: int, workspace: Workspace
+        self,
+        compile_plan: Callable[[int, Arenas, Collection[int], bool], Plan],
+        compile_loss: Callable[[Arena], Loss | None],
+        most_tokens: int,
+        workspace: Workspace,
+        *,
+        has_chunks: bool,
     ) -> None:
-        """``compile_plan`` takes the capacity in tokens, the arenas, and the kernel groups that keep their activations."""
+        """``compile_plan`` takes the capacity in tokens, the arenas, the kernel groups that keep their activations, and whether it is lean.
+        ``has_chunks``: a lean plan differs from a plain one."""
         self._compile, self._most_bands = compile_plan, blocks(most_tokens, LANES)
         # All buffers grow in proportion to the capacity, so a plan for one band of tokens measures them.
-        sizes = Arenas()
-        self._group_bytes = compile_plan(LANES, sizes, ()).group_bytes
-        self._checkpoint_bytes = sizes.own.peak_bytes
-        self._scratch_bytes = [each.peak_bytes for each in (sizes.activations, sizes.gradients, sizes.temporaries)]
-        self._scratch = workspace.memory(self._most_bands * sum(self._scratch_bytes))
+        self._plain = self._lean = Arenas()
+        self._group_bytes = compile_plan(LANES, self._plain, (), False).group_bytes
+        if has_chunks:
+            self._lean = Arenas()
+            compile_plan(LANES, self._lean, (), True)
+        logits = Arena()
+        compile_loss(logits)
+        self._least_bytes = self._most_bands * self._lean.own.peak_bytes
+        working_bytes, temporary_bytes = _scratch_bytes(self._lean, self._most_bands)
+        working_bytes = max(working_bytes, logits.peak_bytes)
+        self._scratch = workspace.memory(working_bytes + temporary_bytes)
+        self._working = self._scratch[:working_bytes]
+        self._temporaries = self._scratch[working_bytes : working_bytes + temporary_bytes]
+        self.loss = compile_loss(Arena(memory.commit(self._working[: logits.peak_bytes])))
         self._idle: deque[Slot] = deque()
 
     def take(self, tokens: int, spare_bytes: int) -> tuple[Slot, Plan]:
-        """Returns a plan for ``tokens`` tokens. Its slot takes at most ``spare_bytes`` more than the checkpoints of the longest microbatch."""
+        """Returns a plan for ``tokens`` tokens. Its slot takes at most ``spare_bytes`` more than the checkpoints of the longest microbatch,
+        and idle slots that have taken more are freed."""
         step = 1 << max((tokens // LANES).bit_length() - _CAPACITY_BITS, 0)
         bands = min(blocks(tokens, step * LANES) * step, self._most_bands)
-        allowed_bytes = self._most_bands * self._checkpoint_bytes + spare_bytes
-        kept, size_bytes = set(), bands * self._checkpoint_bytes
+        allowed_bytes = self._least_bytes + spare_bytes
+        kept, size_bytes = set(), self._slot_bytes(bands)
+        if lean := size_bytes > allowed_bytes:
+            bands, size_bytes = self._most_bands, self._least_bytes
         for group, group_bytes in self._group_bytes.items():
-            if size_bytes + bands * group_bytes <= allowed_bytes:
+            if not lean and size_bytes + bands * group_bytes <= allowed_bytes:
                 kept.add(group)
                 size_bytes += bands * group_bytes
+        self._idle = deque(slot for slot in self._idle if slot.touched_bytes <= allowed_bytes)
         slot = self._idle.popleft() if self._idle else None
-        if slot is None or slot.touched_bytes > allowed_bytes or len(slot.memory) < size_bytes:
-            everything = self._most_bands * (self._checkpoint_bytes + sum(self._group_bytes.values()))
+        if slot is None or len(slot.memory) < size_bytes:
+            everything = self._slot_bytes(self._most_bands) + self._most_bands * sum(self._group_bytes.values())
             slot = Slot(memory.reserve(min(everything, 2 * allowed_bytes)))
         for plan in slot.plans:
             if plan.capacity >= tokens and len(plan.kept) >= len(kept):
                 return slot, plan
         slot.touched_bytes = max(slot.touched_bytes, size_bytes)
-        slot.plans.append(self._compile(bands * LANES, self._arenas(slot.memory[:size_bytes], bands), kept))
+        arenas = self._arenas(self._lean if lean else self._plain, slot.memory[:size_bytes], bands)
+        slot.plans.append(self._compile(bands * LANES, arenas, kept, lean))
         return slot, slot.plans[-1]
 
     def give_back(self, slot: Slot) -> None:
         """Lets a later microbatch use the slot of one that is done."""
         self._idle.append(slot)
 
-    def _arenas(self, own: memoryview, bands: int) -> Arenas:
-        scratch, parts = self._scratch, []
-        for size_bytes in self._scratch_bytes:
-            parts.append(Arena(memory.commit(scratch[: bands * size_bytes])))
-            scratch = scratch[bands * size_bytes :]
-        return Arenas(own=Arena(memory.commit(own)), activations=parts[0], gradients=parts[1], temporaries=parts[2])
+    def _slot_bytes(self, bands: int) -> int:
+        """Returns what a plain plan that keeps no activations needs in its slot: checkpoints, and what the scratch memory cannot hold."""
+        parts = zip(_scratch_bytes(self._plain, bands), (self._working, self._temporaries), strict=True)
+        return bands * self._plain.own.peak_bytes + sum(size for size, shared in parts if size > len(shared))
+
+    def _arenas(self, sizes: Arenas, own: memoryview, bands: int) -> Arenas:
+        parts = []
+        for size_bytes, source in zip(_scratch_bytes(sizes, bands), (self._working, self._temporaries), strict=True):
+            if size_bytes > len(source):
+                source, own = own, own[size_bytes:]
+            parts.append(memory.commit(source[:size_bytes]))
+        working, temporaries = parts
+        return Arenas(
+            own=Arena(memory.commit(own)),
+            activations=Arena(working[len(working) - bands * sizes.activations.peak_bytes :]),
+            gradients=Arena(working),
+            chunk=Arena(working),
+            temporaries=Arena(temporaries),
+        )
+
+
+def _scratch_bytes(sizes: Arenas, bands: int) -> tuple[int, int]:
+    """Returns the sizes of the two parts of a plan's scratch memory, from the arenas that have measured it for one band."""
+    activations, gradients = bands * sizes.activations.peak_bytes, bands * sizes.gradients.peak_bytes
+    chunk = CHUNK_TOKENS // LANES * sizes.chunk.peak_bytes
+    differentiable = sizes.own.peak_bytes > 0
+    working = activations + max(gradients, chunk) if differentiable else max(activations, chunk)
+    return working, bands * sizes.temporaries.peak_bytes

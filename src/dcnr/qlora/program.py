@@ -14,17 +14,18 @@ import numpy as np
 from dcnr.compute.program import SegmentOutputs
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
-from dcnr.inference.compiler import Compiler, Weights
+from dcnr.inference.compiler import Weights
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.gguf_self_test import why_wrong
 from dcnr.model.int8_base import NO_KERNELS
-from dcnr.model.int8_memory import LOGITS_ROWS
+from dcnr.model.int8_blocks import LOGITS_ROWS, blocks_of
 from dcnr.model.network import Network, Segment
+from dcnr.model.node_type import integer
 from dcnr.model.positions import declared_length
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.qlora.adapters import AdapterBuffers, Adapters
 from dcnr.qlora.base import FrozenBase
-from dcnr.qlora.compiler import Arenas, Microbatch, TrainingCompiler
+from dcnr.qlora.compiler import Arena, Arenas, Microbatch, TrainingCompiler
 from dcnr.qlora.loss import Loss
 from dcnr.qlora.plan import Plan
 from dcnr.qlora.planner import Planner, Slot
@@ -68,7 +69,7 @@ class KernelProgram:
         """The arguments that all compilers of the segment share."""
         self._planners: dict[tuple[int, bool], Planner] = {}
         """The planner for each number of examples, with and without training."""
-        self._loss: Loss | None = None
+        self._ignored = integer(network.vnodes[network.definition.costs[0].node_id].settings, "ignore_index")
 
     def forward(
         self,
@@ -96,25 +97,24 @@ class KernelProgram:
         targets = columns[-1] if segment.costs else None
         with self._computing():
             if targets is not None:
-                targets = np.where(self._is_padding(targets), self._compiled_loss().ignored, targets)
+                targets = np.where(self._is_padding(targets), self._ignored, targets)
             present = self._present(entering, tokens, targets)
             microbatch = Microbatch(lengths=present.sum(axis=1).tolist(), seed=seed, step=step, first_row=first_row)
             count, backward = sum(microbatch.lengths), training and segment.backward
             planner = self._planner(len(present), training)
             slot, plan = planner.take(count, spare_bytes if backward else 0)
-            self._adapters.load(adapters)
             for edge, values in zip(segment.in_edges, entering, strict=True):
                 _gather(values, present, plan.values[edge])
             if tokens is not None:
                 _gather(np.where(self._is_padding(tokens), 0, tokens)[:, : present.shape[1]], present, plan.tokens)
-            plan.forward(microbatch, check)
+            plan.forward(microbatch, adapters, check)
             outputs = tuple(_scattered(plan.values[edge], present) for edge in segment.out_edges)
             scores = []
-            if targets is not None and plan.loss_edge is not None:
+            if targets is not None and plan.loss_edge is not None and planner.loss is not None:
                 x = plan.values[plan.loss_edge][:count]
                 dx = plan.gradients[plan.loss_edge][:count] if backward else None
                 own = targets[:, : present.shape[1]][present]
-                scores.append(self._compiled_loss()(x, own, valid_targets[0], top_k, dx, check))
+                scores.append(planner.loss(x, own, valid_targets[0], top_k, dx, check))
             opened = OpenMicrobatch(planner=planner, slot=slot, plan=plan, present=present, adapters=adapters)
             saved: OpenMicrobatch | Gradients | None = None
             if not backward:
@@ -141,14 +141,12 @@ class KernelProgram:
 
     def _backward(self, opened: OpenMicrobatch, grads: Sequence[NDArray], check: Callable[[], None]) -> Gradients:
         plan, segment = opened.plan, self._segment
-        self._adapters.load(opened.adapters)
-        self._adapters.zero_gradients()
         for edge, values in zip(segment.grads_in, grads, strict=True):
             _gather(values, opened.present, plan.gradients[edge])
-        plan.backward(check)
+        of_adapters = plan.backward(opened.adapters, check)
         sent = tuple(_scattered(plan.gradients[edge], opened.present) for edge in segment.grads_out)
         opened.planner.give_back(opened.slot)
-        return sent, self._adapters.gradients()
+        return sent, of_adapters
 
     @contextmanager
     def _computing(self) -> Iterator[None]:
@@ -162,14 +160,20 @@ class KernelProgram:
 
     def _planner(self, examples: int, training: bool) -> Planner:
         if (examples, training) not in self._planners:
-            compile_plan = partial(_compile_plan, self._common, self._segment, training)
-            most_tokens = examples * declared_length(self._network.definition)
-            self._planners[examples, training] = Planner(compile_plan, most_tokens, self._workspace)
+            self._planners[examples, training] = Planner(
+                partial(_compile_plan, self._common, self._segment, self._adapters, training),
+                partial(self._compile_loss, training),
+                examples * declared_length(self._network.definition),
+                self._workspace,
+                has_chunks=any(block.chunked for block in blocks_of(self._network, self._segment.vnodes)),
+            )
         return self._planners[examples, training]
 
-    def _compiled_loss(self) -> Loss:
-        self._loss = self._loss or Loss(Compiler(**self._common, locations=np.zeros((LOGITS_ROWS, 2), np.int64)))
-        return self._loss
+    def _compile_loss(self, training: bool, arena: Arena) -> Loss | None:
+        if not self._segment.costs:
+            return None
+        compiler = TrainingCompiler(**self._common, arenas=Arenas(chunk=arena))
+        return Loss(compiler.for_chunk(LOGITS_ROWS), training=training)
 
     def _is_padding(self, tokens: NDArray) -> NDArray:
         padding: NDArray = (tokens == IGNORED_TARGET) & self._network.trims_padding
@@ -187,16 +191,23 @@ class KernelProgram:
         used = used[:, : np.flatnonzero(used.any(axis=0))[-1] + 1]
         if targets is None or entering or self._segment.out_edges or self._network.metrics:
             return np.ones_like(used)
-        used |= targets[:, : used.shape[1]] != self._compiled_loss().ignored
+        used |= targets[:, : used.shape[1]] != self._ignored
         present: NDArray = np.logical_or.accumulate(used[:, ::-1], axis=1)[:, ::-1]
         return present
 
 
 def _compile_plan(
-    common: Mapping[str, Any], segment: Segment, training: bool, capacity: int, arenas: Arenas, kept: Collection[int]
+    common: Mapping[str, Any],
+    segment: Segment,
+    buffers: AdapterBuffers,
+    training: bool,
+    capacity: int,
+    arenas: Arenas,
+    kept: Collection[int],
+    lean: bool,
 ) -> Plan:
     compiler = TrainingCompiler(**common, locations=np.zeros((capacity, 2), np.int64), arenas=arenas)
-    return Plan(compiler, segment, kept, training=training)
+    return Plan(compiler, segment, buffers, kept, lean=lean, training=training)
 
 
 def _gather(values: NDArray, present: NDArray, buffer: NDArray) -> None:

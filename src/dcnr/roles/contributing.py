@@ -155,8 +155,9 @@ def main() -> int:
     threads, kernels, home, *further = sys.argv[1:]
     from dcnr.model.io import node_packages
 
+    allocator.use_one_arena()  # Before the first thread starts.
     if not (int8 := kernels == INT8):
-        allocator.keep_freed_memory()  # Before the first thread starts.
+        allocator.keep_freed_memory()
     pipes = open_pipes()
     backend, gpu = (None, None) if int8 else _load_torch(kernels, Path(home), further)
     from dcnr.compute.engine import no_engines
