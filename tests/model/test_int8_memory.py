@@ -26,10 +26,10 @@ def need(network, **options):
 
 @pytest.mark.parametrize("tied", [True, False])
 def test_the_frozen_weights_are_as_large_as_those_that_serve_and_logits_exist_for_a_chunk(tied):
-    written, network = model(tied=tied)
+    written, network = model(vocab=10_000, tied=tied)
     assert packed_bytes(network) == serving_bytes(rewritten(written, SERVING), "int8")[0]
     assert packed_bytes(rewritten(written, [LoRA()])) == 0
-    wider = model(vocab=2000, tied=tied)[1]
+    wider = model(vocab=11_000, tied=tied)[1]
     assert (
         need(wider, rows=4).total - need(network, rows=4).total
         == packed_bytes(wider) - packed_bytes(network) + 1000 * 128 * 6
@@ -48,7 +48,7 @@ def test_a_layer_adds_two_checkpoints_and_no_workspace():
 def test_threads_cost_a_contributor_no_memory_and_an_updater_has_the_base_once():
     network = model()[1]
     one, eight = (contributor_bytes(network, rows=1, threads=threads) for threads in (1, 8))
-    host = need(network)
+    host = need(network, data_parallel=True)
     assert one == eight
     assert (
         host.total + contributor_bytes(network, rows=1, threads=1, updates=True) == one + host.optimizer + host.snapshot

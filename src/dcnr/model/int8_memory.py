@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Final
 
 from dcnr.ids import VNodeId
-from dcnr.model.int8_base import output_head
+from dcnr.model.int8_blocks import CHUNK_TOKENS, LOGITS_ROWS, Block, adapter_bytes, blocks_of, has_large_adapter
 from dcnr.model.kv_cache_support import precision_for, serving_bytes
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network, VNodeInfo
+from dcnr.model.positions import declared_length
 from dcnr.model.types import CATALOGUE
 
 WORKER_BYTES: Final = 140 << 20
 """Memory of a process that runs the kernels, without tensors: the interpreter, NumPy, LLVM and the compiled plans (measured: 125 to 170 MiB)."""
-LOGITS_ROWS: Final = 128
-"""Number of positions whose logits exist at a time."""
-_LOGIT_BYTES: Final = 6
-"""Size of a float32 logit and its int16 gradient."""
+_LOGIT_BYTES, _LOGIT_GRADIENT_BYTES = 4, 2
+_PASSED_TENSORS: Final = 2
+"""Tensors between blocks that exist at a time besides the checkpoints: one that is read, and one that is written."""
 
 
 def packed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None) -> int:
@@ -29,48 +31,87 @@ def packed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None) -> i
     )[0]
 
 
+def bank_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
+    """Returns the size of the LoRA matrices of ``vnodes`` of which the kernels have copies at one time."""
+    if not has_large_adapter(network):
+        return adapter_bytes(network, vnodes)
+    return max((adapter_bytes(network, block.vnodes) for block in _blocks(network, vnodes)), default=0)
+
+
 def checkpoint_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
-    """Returns the bytes per example of the tensors between the kernel groups of ``vnodes``, which activation checkpointing keeps."""
+    """Returns the bytes per example of the tensors between the blocks of ``vnodes``, which activation checkpointing keeps."""
+    recomputed = {block.whole[0].group for block in _blocks(network, vnodes) if block.whole and block.chunked}
     crossing = {
         (edge.source, edge.source_slot)
         for vnode in vnodes
         for edge in (network.definition.edges[index] for index in network.vnodes[vnode].in_edges if index is not None)
         if edge.source in vnodes and network.vnodes[edge.source].group != network.vnodes[vnode].group
     }
-    return sum(network.vnodes[vnode].outputs[slot].bytes for vnode, slot in crossing)
+    sources = ((network.vnodes[vnode], slot) for vnode, slot in crossing)
+    return sum(info.outputs[slot].bytes for info, slot in sources if info.group not in recomputed)
 
 
 def recomputed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None, *, rows: int) -> int:
     """Returns the further bytes with which a microbatch of ``rows`` examples keeps all its activations, and recomputes none."""
-    return rows * sum(map(sum, _activations(network, network.vnodes if vnodes is None else vnodes)))
+    blocks = _blocks(network, network.vnodes if vnodes is None else vnodes)
+    activations = sum(_activation_bytes(network.vnodes[vnode]) for block in blocks for vnode in block.vnodes)
+    without_chunks = 2 * max((_group_bytes(block.chunked) for block in blocks), default=0)
+    return rows * (activations + without_chunks)
 
 
-def logits_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
+def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
+    """Returns the bytes of the buffers that all kernel groups and the loss use in turn (:class:`dcnr.qlora.planner.Planner`).
+
+    All parts of a model count the workspace of its largest block, so that joining two parts never needs more than the larger one.
+    """
+    working, temporaries = _scratch_bytes(_Model(network.id, network.rewrites, network), rows, training)
+    return max(working, _logits_bytes(network, vnodes, training)) + temporaries
+
+
+@dataclass(frozen=True, slots=True)
+class _Model:
+    """A model as the key of a cache. Placement asks for the memory of hundreds of its parts."""
+
+    id: str
+    rewrites: tuple[str, ...]
+    network: Network = field(compare=False)
+
+
+@lru_cache(maxsize=4)
+def _scratch_bytes(model: _Model, rows: int, training: bool) -> tuple[int, int]:
+    """Returns the bytes of the activations, gradients and chunks of a model's largest block, and those of all temporaries."""
+    network = model.network
+    blocks, directions = blocks_of(network, network.order), 2 if training else 1
+    activations = rows * max(sum(map(_activation_bytes, block.whole)) for block in blocks)
+    int16_copy = rows * max(_group_bytes(block.whole) for block in blocks) - activations
+    chunk = directions * max(_group_bytes(block.chunked) for block in blocks)
+    chunk = chunk * CHUNK_TOKENS // declared_length(network.definition)
+    working = activations + max(activations, chunk) if training else max(activations, chunk)
+    infos = network.vnodes.values()
+    temporaries = sum({CATALOGUE[info.node.type].scratch(info.settings, info.inputs, info.outputs) for info in infos})
+    temporaries += _PASSED_TENSORS * max(
+        _activation_bytes(block.chunked[-1]) if block.chunked else 0 for block in blocks
+    )
+    return working, directions * int16_copy + rows * temporaries
+
+
+def _logits_bytes(network: Network, vnodes: Collection[VNodeId], training: bool) -> int:
     """Returns the bytes of a chunk of logits and of their int16 gradients, if ``vnodes`` have the loss."""
     loss = network.vnodes[network.definition.costs[0].node_id]
     if loss.node.id not in vnodes:
         return 0
     classes = network.vnodes[loss.tied_to].parameters[0].shape[0] if loss.tied_to else loss.inputs[0].shape[-1]
-    return _LOGIT_BYTES * LOGITS_ROWS * classes
+    return (_LOGIT_BYTES + (_LOGIT_GRADIENT_BYTES if training else 0)) * LOGITS_ROWS * classes
 
 
-def workspace_bytes(network: Network, vnodes: Collection[VNodeId], *, rows: int, training: bool) -> int:
-    """Returns the bytes of the buffers that all kernel groups use in turn: the activations of the largest, the int16 copy of its widest
-    tensor, and in training their gradients; and each node type's temporaries."""
-    largest = max((sum(sizes) + max(sizes) // 2 for sizes in _activations(network, vnodes)), default=0)
-    infos = (network.vnodes[vnode] for vnode in vnodes)
-    scratch = {CATALOGUE[info.node.type].scratch(info.settings, info.inputs, info.outputs) for info in infos}
-    gradients = largest if training else 0
-    return rows * (largest + gradients + sum(scratch))
+def _blocks(network: Network, vnodes: Iterable[VNodeId]) -> list[Block]:
+    return blocks_of(network, filter(set(vnodes).__contains__, network.order))
 
 
-def _activations(network: Network, vnodes: Iterable[VNodeId]) -> Iterable[list[int]]:
-    """Returns, for each kernel group, the bytes per example of each VNode's activations. Logits are not among them."""
-    head, groups = output_head(network), dict[int, list[int]]()
-    for info in (network.vnodes[vnode] for vnode in vnodes):
-        if info is not head:
-            groups.setdefault(info.group, []).append(_activation_bytes(info))
-    return groups.values()
+def _group_bytes(group: Sequence[VNodeInfo]) -> int:
+    """Returns the bytes per example of a kernel group's activations, and of the int16 copy of its widest tensor."""
+    sizes = list(map(_activation_bytes, group))
+    return sum(sizes) + max(sizes, default=0) // 2
 
 
 def _activation_bytes(info: VNodeInfo) -> int:

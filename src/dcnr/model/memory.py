@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from dcnr.ids import VNodeId
-from dcnr.model.int8_memory import WORKER_BYTES, checkpoint_bytes, logits_bytes, packed_bytes, workspace_bytes
+from dcnr.model.int8_blocks import adapter_bytes
+from dcnr.model.int8_memory import WORKER_BYTES, bank_bytes, checkpoint_bytes, packed_bytes, workspace_bytes
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import DTYPE_BYTES, compute_dtype
 from dcnr.model.types import CATALOGUE, orthogonalised
@@ -21,7 +22,7 @@ FROZEN_WORK = 2.0
 RECOMPUTED_WORK = 0.7
 """Forward passes that activation checkpointing adds with an int8 base. It skips the last product of each kernel group."""
 _KERNEL_COPIES = 2
-"""Copies of the adapters' weights that the native kernels keep, and as many of their gradients."""
+"""Copies of a bank of the adapters' weights that the native kernels keep, and as many of its gradients."""
 
 
 def mb(size_bytes: int) -> str:
@@ -63,10 +64,12 @@ def memory(
     momentum: float = 0.0,
     weight_gradients: str = "microbatch",
     gradient_bits: int = 0,
+    data_parallel: bool = False,
 ) -> Memory:
     """Estimate the memory of ``vnodes`` on one host, with ``window`` in-flight microbatches of ``rows`` examples each.
 
     The other options are the session's; a node's own optimizer overrides ``optimizer``. A tied weight counts at its holder.
+    ``data_parallel``: the host is an updater. With an int8 base, its states then are in the process of the kernels, which writes them without a copy.
     """
     hosted = [network.vnodes[vnode] for vnode in vnodes]
     here = {info.node.id for info in hosted}
@@ -107,15 +110,15 @@ def memory(
     adapters = weights - _frozen_bytes(network, here)
     # With full activation checkpointing. Memory that is free keeps more (:func:`~dcnr.model.int8_memory.recomputed_bytes`).
     borders = sum(_arriving_bytes(network, info, here) + _leaving_bytes(network, info, here) for info in hosted)
-    checkpoints = 0
-    if training:
-        gradients += _KERNEL_COPIES * adapters
-        checkpoints = checkpoint_bytes(network, here)
+    copies = _KERNEL_COPIES * bank_bytes(network, here)
+    if not data_parallel:  # The weights are sent to the process of the kernels for each pass, and gradients come back.
+        copies = _KERNEL_COPIES * adapters if training else adapters + min(copies, adapters)
+    checkpoints = checkpoint_bytes(network, here) if training else 0
     return replace(
         need,
-        # The loss has a buffer of its own, which is no part of the workspace.
-        weights=packed_bytes(network, here) + (1 + _KERNEL_COPIES) * adapters + logits_bytes(network, here),
-        gradients=gradients,
+        weights=packed_bytes(network, here) + adapters + copies,
+        gradients=gradients + copies if training else 0,
+        snapshot=0 if data_parallel else need.snapshot,
         activations=window * rows * (borders + checkpoints),
         transient=workspace_bytes(network, here, rows=rows, training=training),
     )
@@ -135,7 +138,7 @@ def contributor_bytes(
 
     It has no optimizer, but each microbatch's gradients beside their sum, and with a ``delay`` the weights and sums of two steps. If
     several machines share the model, one has only ``vnodes``, with ``window`` microbatches in flight; waiting ones take a byte per gradient
-    value. ``updates``: it is an updater too, and the result is what it needs in addition to the :func:`memory` of a host. With an int8
+    value. ``updates``: it is an updater too, and the result is what it needs in addition to the :func:`memory` of a ``data_parallel`` host. With an int8
     base, all threads compute one microbatch.
     """
     held = tuple(network.vnodes if vnodes is None else vnodes)
@@ -154,10 +157,10 @@ def contributor_bytes(
 def _int8_contributor_bytes(
     network: Network, held: tuple[VNodeId, ...], *, rows: int, window: int, delay: int, updates: bool
 ) -> int:
-    need = memory(network, held, rows=rows, window=window, training=True)
-    adapters = sum(network.vnodes[vnode].parameter_bytes for vnode in held if vnode not in network.frozen)
-    # A sum, the gradients of two microbatches in float32, those that wait for their credit, and with a delay the weights and sum of another step.
-    own = (3 + 2 * delay) * adapters + window * adapters // 4
+    need = memory(network, held, rows=rows, window=window, training=True, data_parallel=True)
+    adapters = adapter_bytes(network, held)
+    # A sum, the gradients of one microbatch, those that wait for their credit, and with a delay the weights and sum of another step.
+    own = (2 + 2 * delay) * adapters + window * adapters // 4
     if len(held) == len(network.vnodes):
         own += WORKER_BYTES
     if updates:

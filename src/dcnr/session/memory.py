@@ -9,7 +9,13 @@ from dcnr.training.recipe import Recipe
 
 
 def hosted_bytes(
-    network: Network, recipe: Recipe, vnodes: Iterable[VNodeId], rows: int, window: int, training: bool
+    network: Network,
+    recipe: Recipe,
+    vnodes: Iterable[VNodeId],
+    rows: int,
+    window: int,
+    training: bool,
+    data_parallel: bool = False,
 ) -> int:
     """Estimates the memory for hosting ``vnodes``, with ``window`` microbatches of ``rows`` examples in flight."""
     return memory(
@@ -23,4 +29,5 @@ def hosted_bytes(
         momentum=recipe.optimizer.momentum,
         weight_gradients=recipe.weight_gradients,
         gradient_bits=recipe.gradient_bits,
+        data_parallel=data_parallel,
     ).total

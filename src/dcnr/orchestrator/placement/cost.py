@@ -27,7 +27,7 @@ CUTS_MOST = 4
 """Most extra stage boundaries that the placement's cost penalizes. Those between parallel branches hardly cost time."""
 
 
-def memory_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> Memory:
+def memory_of(problem: Problem, vnodes: Sequence[VNodeId], window: int, *, data_parallel: bool = False) -> Memory:
     return memory(
         problem.network,
         vnodes,
@@ -39,6 +39,7 @@ def memory_of(problem: Problem, vnodes: Sequence[VNodeId], window: int) -> Memor
         momentum=problem.momentum,
         weight_gradients=problem.weight_gradients,
         gradient_bits=problem.gradient_bits,
+        data_parallel=data_parallel,
     )
 
 

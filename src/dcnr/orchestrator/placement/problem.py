@@ -266,7 +266,15 @@ def bytes_needed(
 ) -> dict[PeerId, int]:
     """Bytes that a placement needs on each PNode. A ``data_parallel`` host needs room for microbatches too: it may be the only PNode."""
     needs = {
-        peer: hosted_bytes(network, recipe, [v for v in spots if spots[v] == peer], recipe.rows, window, training=True)
+        peer: hosted_bytes(
+            network,
+            recipe,
+            [v for v in spots if spots[v] == peer],
+            recipe.rows,
+            window,
+            training=True,
+            data_parallel=data_parallel,
+        )
         for peer in dict.fromkeys(spots.values())
     }
     if data_parallel:

@@ -20,7 +20,6 @@ from dcnr.orchestrator.placement.cost import (
     Stages,
     cost_of,
     memory_of,
-    need_of,
     predicted,
     slowest_of,
     units_of,
@@ -118,7 +117,7 @@ def _steady_first(candidates: list[Candidate]) -> Iterator[list[Candidate]]:
 
 def updating_bytes(problem: Problem, vnodes: VNodes) -> int:
     """Memory that an updater needs for these VNodes, including the microbatches that it computes itself."""
-    return need_of(problem, vnodes, 1) + problem.contributing_bytes(vnodes, updates=True)
+    return memory_of(problem, vnodes, 1, data_parallel=True).total + problem.contributing_bytes(vnodes, updates=True)
 
 
 def place_updaters(problem: Problem) -> Placement | str:

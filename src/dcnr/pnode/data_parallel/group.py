@@ -78,4 +78,6 @@ def _needed_bytes(network: Network, recipe: Recipe, updates: bool, window: int, 
     total = contributor_bytes(
         network, vnodes, rows=rows, threads=min(threads, window), window=window, delay=delay, updates=updates
     )
-    return total + (hosted_bytes(network, recipe, vnodes, rows, window=1, training=True) if updates else 0)
+    return total + (
+        hosted_bytes(network, recipe, vnodes, rows, window=1, training=True, data_parallel=True) if updates else 0
+    )

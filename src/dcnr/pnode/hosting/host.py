@@ -47,7 +47,15 @@ class Host(Assignment):
         """Estimates the memory that the hosted VNodes need."""
         tickets = self.tickets
         vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
-        return hosted_bytes(self.network, self.recipe, vnodes, tickets.rows, tickets.window, training=not self.serving)
+        return hosted_bytes(
+            self.network,
+            self.recipe,
+            vnodes,
+            tickets.rows,
+            tickets.window,
+            training=not self.serving,
+            data_parallel=tickets.contributed,
+        )
 
     def open_passes(self) -> int:
         """Returns the most forward passes on an int8 base that wait for their backward pass at once, and so may keep activations."""
