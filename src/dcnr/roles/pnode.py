@@ -60,7 +60,9 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
     addresses = _listen_addresses(options)
     # Without the cache, compiling takes a third of the start of every worker process.
     os.environ.setdefault(KERNEL_CACHE, str(options.home.absolute() / KERNELS))
-    allocator.keep_freed_memory()  # Before any thread is started, so that all share one heap.
+    allocator.use_one_arena()  # Before any thread is started, so that all share one heap.
+    if has_torch():
+        allocator.keep_freed_memory()
     with process_in(options.home, quiet=tell is not None) as (folder, sink):
         if options.invite is not None and not supervised():
             from dcnr.roles.joining import join_first

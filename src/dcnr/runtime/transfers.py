@@ -6,15 +6,16 @@ import asyncio
 import concurrent.futures
 import hashlib
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
 from dcnr.config import Limits
 from dcnr.errors import CorruptObject, DCNRError, NotFound, Refused, Unreachable
-from dcnr.ids import SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine import (
     Delete,
     Discard,
@@ -46,6 +47,8 @@ from dcnr.session.pieces import Piece
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
+_WEIGHT_DOWNLOADS_MOST = 4
+"""Objects for the weight cache that are downloaded from one peer at a time. Each is in memory until it is written."""
 
 TransferEffect = Download | Obtain | Keep | Upload | Fetch | FetchRetained | ReserveWeights | GetPiece | InstallWeights
 
@@ -63,7 +66,7 @@ class Transfers:
         post: Callable[[Event], None],
         get_piece: PieceReader | None = None,
     ) -> None:
-        """Set up the transfers. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` runs when a session ends."""
+        """Set up the transfers. ``service``: ``None`` for a role with inline tensors only. ``return_memory`` runs when a session ends, and after downloads of weights."""
         self._home = home
         self._service, self._get_piece = service, get_piece
         self._return_memory = return_memory
@@ -72,6 +75,9 @@ class Transfers:
 
         # One thread keeps writes in order.
         self._thread = concurrent.futures.ThreadPoolExecutor(1, "snapshots")
+        self._weight_downloads = defaultdict[PeerId, asyncio.Semaphore](
+            lambda: asyncio.Semaphore(_WEIGHT_DOWNLOADS_MOST)
+        )
         self._prefetcher = RowPrefetcher(table, limits)
         self.retainer = Retainer(home, table, limits)
         self.stoppable: dict[int, asyncio.Task[None]] = {}
@@ -108,7 +114,8 @@ class Transfers:
             case Download():
                 return await self._download(effect)
             case Obtain():
-                return await self._obtain(effect)
+                async with self._weight_downloads[effect.peer] if effect.cached else nullcontext():
+                    return await self._obtain(effect)
             case ReserveWeights(id=id, wanted=wanted, keep=keep):
                 objects, problem = await self._in_order(self._home.weights.reserve, wanted, keep)
                 return WeightsReserved(id=id, objects=objects, problem=problem)
@@ -156,6 +163,9 @@ class Transfers:
             if not effect.cached and 0 < effect.size_bytes < len(data):  # An audited contributor has named the size.
                 raise CorruptObject(f"object {effect.sha256[:12]} has {len(data)} bytes, expected {effect.size_bytes}")
             kept = await self._in_order(keep, effect.sha256, data)
+            del data
+            if effect.cached and self._return_memory is not None:
+                await self._in_order(self._return_memory)
         path = kept if isinstance(kept, str) else ""
         return Kept(id=effect.id, sha256=effect.sha256, size_bytes=effect.size_bytes, path=path)
 

@@ -27,6 +27,8 @@ _EVEN_MICROBATCH_TOKENS, _EVEN = 576, 0.85
 """The same where grouping adds hardly any padding, because the mean length is at least this share of the longest."""
 _INT8_MICROBATCH_TOKENS = 128
 """With an int8 base, short examples share a microbatch until it has this many tokens, from which the kernels are efficient."""
+_INT8_RESERVED_TOKENS = 1024
+"""Memory is reserved as if all examples of a microbatch were the longest one, so they share it only up to this many such tokens."""
 _EVALUATIONS, _EVALUATED_EXAMPLES = 5, 64
 
 
@@ -72,6 +74,7 @@ def batches(
     # A microbatch has one thread or, with an int8 base, one machine. So it has as few examples as are efficient.
     if int8_base:
         rows = math.ceil(_INT8_MICROBATCH_TOKENS / data.mean_tokens)
+        rows = min(rows, _INT8_RESERVED_TOKENS // max(data.longest, 1))
     else:  # It is padded to its longest example.
         tokens = _EVEN_MICROBATCH_TOKENS if data.mean_tokens >= _EVEN * data.longest else _MICROBATCH_TOKENS
         rows = int(tokens / data.mean_tokens)
