@@ -36,7 +36,7 @@ from dcnr.membership.roster import Node, Roster
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
-from dcnr.model.int8_memory import WORKER_BYTES, packed_bytes
+from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
 from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -209,7 +209,7 @@ def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself
     settle(lab)
     assert not refusal(lab, model.evaluation)
     assert not lab.take(StopServing), "the replica restarts only once"
-    assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + WORKER_BYTES - (20 << 20)
+    assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + SECOND_WORKER_BYTES - (20 << 20)
 
 
 @pytest.mark.trial
@@ -313,7 +313,9 @@ def test_a_stage_maps_its_base_and_a_later_replica_takes_back_the_memory_for_act
     free = lab.heartbeat().memory_free_bytes
     (first,) = (task for task in done if isinstance(task, tasks.Forward))
     headroom = free - 2 * first.spare_bytes
-    assert 0 < headroom - LIMITS.pnode_overhead_bytes - WORKER_BYTES < 10 << 20, "two microbatches share the rest"
+    assert 0 < headroom - LIMITS.pnode_overhead_bytes - SECOND_WORKER_BYTES < 10 << 20, (
+        "two microbatches share the rest"
+    )
     assert not refusal(lab, model.base)
     (second,) = (task for task in forward(1) if isinstance(task, tasks.Forward))
     assert second.spare_bytes == pytest.approx((lab.heartbeat().memory_free_bytes - headroom) / 2, abs=1)

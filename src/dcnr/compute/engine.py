@@ -7,6 +7,7 @@ from typing import Protocol
 
 from dcnr.compute.program import Program
 from dcnr.compute.state import VNodeState
+from dcnr.compute.tensors import Tensor
 from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.model.network import Network, Segment
@@ -20,6 +21,9 @@ class Engine(Protocol):
 
     def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
         """Packs one frozen VNode's state object in memory; ``None`` = its initial values."""
+
+    def held(self, weights: Mapping[str, Tensor]) -> object:
+        """Takes over the weights of an adapter that is only evaluated. Its state holds the result like packed weights."""
 
     def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> object:
         """Maps the packed file of the frozen VNodes whose objects are ``files`` in the weight cache. Equal ``files`` share one mapping.

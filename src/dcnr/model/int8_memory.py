@@ -17,6 +17,8 @@ from dcnr.model.types import CATALOGUE
 
 WORKER_BYTES: Final = 140 << 20
 """Memory of a process that runs the kernels, without tensors: the interpreter, NumPy, LLVM and the compiled plans (measured: 125 to 170 MiB)."""
+SECOND_WORKER_BYTES: Final = 64 << 20
+"""Memory of an evaluation's process beside that of training, with which it shares the code of all libraries."""
 _LOGIT_BYTES, _LOGIT_GRADIENT_BYTES = 4, 2
 _PASSED_TENSORS: Final = 2
 """Tensors between blocks that exist at a time besides the checkpoints: one that is read, and one that is written."""

@@ -110,9 +110,8 @@ def memory(
     adapters = weights - _frozen_bytes(network, here)
     # With full activation checkpointing. Memory that is free keeps more (:func:`~dcnr.model.int8_memory.recomputed_bytes`).
     borders = sum(_arriving_bytes(network, info, here) + _leaving_bytes(network, info, here) for info in hosted)
-    copies = _KERNEL_COPIES * bank_bytes(network, here)
-    if not data_parallel:  # The weights are sent to the process of the kernels for each pass, and gradients come back.
-        copies = _KERNEL_COPIES * adapters if training else adapters + min(copies, adapters)
+    # A pipeline stage sends all its adapters to the process of the kernels for each pass, and gets their gradients back.
+    copies = _KERNEL_COPIES * (adapters if training and not data_parallel else bank_bytes(network, here))
     checkpoints = checkpoint_bytes(network, here) if training else 0
     return replace(
         need,
@@ -159,8 +158,9 @@ def _int8_contributor_bytes(
 ) -> int:
     need = memory(network, held, rows=rows, window=window, training=True, data_parallel=True)
     adapters = adapter_bytes(network, held)
-    # A sum, the gradients of one microbatch, those that wait for their credit, and with a delay the weights and sum of another step.
-    own = (2 + 2 * delay) * adapters + window * adapters // 4
+    # A sum, the gradients of one microbatch, those that wait in a group, and with a delay the weights and sum of another step.
+    # Gradients that wait for their credit take the place of the updater's total, which only exists after all microbatches.
+    own = (2 + 2 * delay) * adapters + (window - 1) * adapters // 4
     if len(held) == len(network.vnodes):
         own += WORKER_BYTES
     if updates:

@@ -50,6 +50,9 @@ class KernelEngine:
         base.add(vnode, source, seed)
         return _Packed(base=base)
 
+    def held(self, weights: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
+        return weights
+
     def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Packed:
         key = network.id, network.rewrites, frozenset(files.items())
         if (packed := self._mapped.get(key)) is None:
@@ -90,7 +93,7 @@ class _Program:
         if results:
             raise ComputeError("a model with an int8 base returns only its loss")
         program = self._bound(parameters)
-        adapters = {vnode: parameters[vnode].weights for vnode in self._adapters}
+        adapters = {vnode: parameters[vnode].packed or parameters[vnode].weights for vnode in self._adapters}
         done = program.forward(adapters=adapters, inputs=[np.asarray(each) for each in inputs], **options)
         return replace(done, saved=None if done.saved is None else (program, done.saved))
 

@@ -97,6 +97,11 @@ class KernelProcess:
     def packed(self, network: Network, vnode: VNodeId, source: bytes | None, seed: int) -> object:
         raise ComputeError(f"the frozen weights of VNode {vnode} are not in the weight cache", vnode)
 
+    def held(self, weights: Mapping[str, Tensor]) -> _Remote:
+        adapter = _Remote(self.running())
+        adapter.child.call("hold", adapter.number, dict(weights))
+        return adapter
+
     def mapped(self, network: Network, files: Mapping[VNodeId, str], most_bytes: float) -> _Remote:
         child, key = self.running(), (network.id, network.rewrites, frozenset(files.items()))
         if (base := child.bases.get(key)) is None:
@@ -115,9 +120,11 @@ class _Program:
     segment: Segment
 
     def forward(self, *, parameters: Parameters, inputs: Sequence[Tensor], **options: Any) -> SegmentOutputs:
-        bases = {vnode: each.packed for vnode, each in parameters.items() if vnode in self.network.frozen}
+        bases = {vnode: each.packed for vnode, each in parameters.items() if each.packed is not None}
         # Weights that a process has mapped are lost with it.
         child = next((base.child for base in bases.values()), None) or self.engine.running()
+        if any(base.child is not child for base in bases.values()):
+            raise ComputeError("the process of the kernels has ended while it loaded the weights")
         if self not in child.programs:
             number = next(child.numbers)
             child.call("compile", number, *_described(self.network), asdict(self.segment))
@@ -169,6 +176,9 @@ class _Server:
     ) -> None:
         self._objects[number] = self._engines().mapped(_rebuilt(definition, rewrites), files, most_bytes)
 
+    def hold(self, number: int, weights: Mapping[str, Tensor]) -> None:
+        self._objects[number] = weights
+
     def compile(self, number: int, definition: bytes, rewrites: Sequence[str], segment: Mapping[str, Any]) -> None:
         self._objects[number] = self._engines().program(_rebuilt(definition, rewrites), Segment(**segment))
 
@@ -176,7 +186,7 @@ class _Server:
         self, program: int, bases: Mapping[VNodeId, int], adapters: Parameters, saved: int, options: Mapping[str, Any]
     ) -> dict[str, Any]:
         parameters = {vnode: SimpleNamespace(packed=self._objects[number]) for vnode, number in bases.items()}
-        parameters |= {vnode: SimpleNamespace(weights=weights) for vnode, weights in adapters.items()}
+        parameters |= {vnode: SimpleNamespace(packed=None, weights=weights) for vnode, weights in adapters.items()}
         done: SegmentOutputs = self._objects[program].forward(parameters=parameters, **options)
         self._objects[saved] = done.saved
         return {each.name: getattr(done, each.name) for each in fields(done)} | {"saved": done.saved is not None}

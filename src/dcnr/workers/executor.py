@@ -95,6 +95,8 @@ class TorchExecutor:
         else:
             source = None if task.source is None else self._table.get(task.source)
             state = load_state(network, recipe, vnode, source, self._engines, begin=task.begin, training=task.training)
+            if network.int8_base and state.parameters and not task.training:
+                state = VNodeState(network, recipe, vnode, {}, self._engines().held(state.parameters))
         return t.Loaded(state=self._table.put(state), sha256=state.sha256() if task.hashes else Sha256(""))
 
     def _forward(self, task: t.Forward) -> t.ForwardDone:

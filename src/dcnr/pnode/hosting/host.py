@@ -9,7 +9,7 @@ from typing import Any
 
 from dcnr.ids import PeerId
 from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
-from dcnr.model.int8_memory import WORKER_BYTES
+from dcnr.model.int8_memory import SECOND_WORKER_BYTES
 from dcnr.model.memory import state_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
@@ -67,7 +67,7 @@ class Host(Assignment):
             return 0
         vnodes = [place.vnode for place in self.tickets.placement if place.peer == self.me]
         whole_bytes = hosted_bytes(self.network, self.recipe, vnodes, self.tickets.rows, 1, training=False)
-        return whole_bytes - self.packed.size_bytes + WORKER_BYTES
+        return whole_bytes - self.packed.size_bytes + SECOND_WORKER_BYTES
 
     def disk_bytes(self) -> int:
         """Estimates the most that the host writes to the home: the states of a checkpoint, of a peer snapshot and of their successors, and

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 
 from dcnr.ids import VNodeId
 from dcnr.machine import Download, Handle, Kept, ObjectTransfer, Obtain, Release
+from dcnr.model.int8_blocks import has_large_adapter
 from dcnr.pnode import tasks
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
@@ -14,6 +16,8 @@ from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
 
 Files = tuple[tuple[VNodeId, str], ...]
+_ADAPTER_STATES_MOST = 8
+"""States of a large adapter that an evaluation loads at a time. With their optimizer states, they are three times what it keeps."""
 
 
 class StateLoader:
@@ -27,6 +31,8 @@ class StateLoader:
         self._loaded = loaded
         self._begun = False
         self._downloads: dict[int, VNodeId] = {}
+        self._queued: deque[VNodeId] = deque()
+        """The VNodes whose downloads wait until another state is loaded."""
         self._unread: set[VNodeId] = set()
         self._sources: dict[VNodeId, Handle] = {}
         self._mapped = [vnode for vnode in host.states if host.network.int8_base and vnode in host.network.frozen]
@@ -40,11 +46,17 @@ class StateLoader:
         if self._begun:
             return
         self._begun = True
-        for vnode, state in self._host.states.items():
-            if state.ref.sha256:
-                self._download(vnode)
+        host = self._host
+        in_turn = host.serving and host.network.int8_base and has_large_adapter(host.network)
+        for vnode, state in host.states.items():
+            if not state.ref.sha256:
+                host.flows.start(self._create(vnode, None))
+            elif in_turn and vnode not in self._mapped:
+                self._queued.append(vnode)
             else:
-                self._host.flows.start(self._create(vnode, None))
+                self._download(vnode)
+        for _ in range(min(_ADAPTER_STATES_MOST, len(self._queued))):
+            self._download(self._queued.popleft())
 
     def _download(self, vnode: VNodeId) -> None:
         host, ref = self._host, self._host.states[vnode].ref
@@ -125,6 +137,8 @@ class StateLoader:
         )
         if source is not None:
             host.out.append(Release(handles=(self._sources.pop(vnode),)))
+            if self._queued:
+                self._download(self._queued.popleft())
         state.handle = result.state
         if result.sha256 or frozen:
             self._receipts.loaded(vnode, result.sha256 or state.ref.sha256)

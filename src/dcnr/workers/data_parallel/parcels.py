@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
@@ -17,44 +18,46 @@ from dcnr.runtime.ports import Parcel
 def packed(value: Any) -> Parcel:
     """Serializes nested tuples, dicts and scalars as JSON, with views of the bytes of the tensors, arrays and objects in them."""
     contents: list[Content | memoryview] = []
-
-    def plain(each: Any) -> Any:
-        if isinstance(each, tuple | list):
-            return [plain(item) for item in each]
-        if isinstance(each, dict):
-            return {"items": {key: plain(item) for key, item in each.items()}}
-        if isinstance(each, np.ndarray):
-            contents.append(view(each))
-            return {"array": each.dtype.str, "shape": each.shape}
-        if hasattr(each, "is_contiguous"):  # A torch tensor, in a process that has torch.
-            contents.append(view(each))
-            return {"tensor": dtype_name(each), "shape": each.shape}
-        if isinstance(each, bytes | StateObject):
-            contents.append(each)
-            return {}
-        return each
-
-    return json.dumps(plain(value)), contents
+    return json.dumps(_plain(value, contents)), contents
 
 
 def unpacked(parcel: Parcel) -> Any:
     """Deserializes the output of :func:`packed`. Lists become tuples."""
-    contents = iter(parcel[1])
+    return _made(json.loads(parcel[0]), iter(parcel[1]))
 
-    def made(each: Any) -> Any:
-        match each:
-            case list():
-                return tuple(map(made, each))
-            case {"items": items}:
-                return {VNodeId(key): made(item) for key, item in items.items()}
-            case {"tensor": dtype, "shape": shape}:
-                from dcnr.compute.torch_arithmetic import from_bytes
 
-                return from_bytes(next(contents), dtype, shape, dtype)  # Kernels need the alignment of torch.
-            case {"array": dtype}:
-                return np.frombuffer(next(contents), dtype).reshape(each.get("shape", -1))
-            case dict():
-                return next(contents)
-        return each
+# These are no closures, which would be reference cycles and keep the contents until the next garbage collection.
 
-    return made(json.loads(parcel[0]))
+
+def _plain(value: Any, contents: list[Content | memoryview]) -> Any:
+    if isinstance(value, tuple | list):
+        return [_plain(item, contents) for item in value]
+    if isinstance(value, dict):
+        return {"items": {key: _plain(item, contents) for key, item in value.items()}}
+    if isinstance(value, np.ndarray):
+        contents.append(view(value))
+        return {"array": value.dtype.str, "shape": value.shape}
+    if hasattr(value, "is_contiguous"):  # A torch tensor, in a process that has torch.
+        contents.append(view(value))
+        return {"tensor": dtype_name(value), "shape": value.shape}
+    if isinstance(value, bytes | StateObject):
+        contents.append(value)
+        return {}
+    return value
+
+
+def _made(value: Any, contents: Iterator[Any]) -> Any:
+    match value:
+        case list():
+            return tuple(_made(item, contents) for item in value)
+        case {"items": items}:
+            return {VNodeId(key): _made(item, contents) for key, item in items.items()}
+        case {"tensor": dtype, "shape": shape}:
+            from dcnr.compute.torch_arithmetic import from_bytes
+
+            return from_bytes(next(contents), dtype, shape, dtype)  # Kernels need the alignment of torch.
+        case {"array": dtype}:
+            return np.frombuffer(next(contents), dtype).reshape(value.get("shape", -1))
+        case dict():
+            return next(contents)
+    return value
