@@ -244,6 +244,10 @@ class Limits:
     """How often an orchestrator polls for the promotion of a release, while clients follow its name: one small read."""
     serving_renewal_s: float = 600.0
     """Least time between two loads of a running session's newest checkpoint for inference: that takes a PNode some seconds."""
+    turn_least_s: float = 15.0
+    """Where work takes turns for memory: the shortest turn of a session, and the time without requests after which a model's is over."""
+    turn_most_s: float = 120.0
+    """Longest turn of a model whose requests never cease. Its running requests are finished."""
     serving_retry_s: float = 60.0
     """Time for which inference does not rely on a PNode that could not load a model, or did not respond to a client."""
     response_silence_s: float = 8.0
@@ -448,7 +452,7 @@ class Limits:
     serving_positions_least: int = 4096
     """Least KV cache, in tokens, for which a PNode needs memory to serve a model; at most the model's context length."""
     kv_cache_restore_s: float = 300.0
-    """Time without training after which a replica gets back the memory that training took. It outlasts a new placement of a session."""
+    """Time without training or a new replica after which KV caches grow again. It outlasts a new placement of a session."""
     serving_restarts: int = 3
     """Most restarts of a serving process that was ready and has ended. After that, something is wrong with the machine."""
     training_pause_s: float = 120.0

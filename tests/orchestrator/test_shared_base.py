@@ -97,7 +97,7 @@ def test_a_split_replica_gets_the_stages_of_one_with_its_base_and_shares_their_w
     base, adapter = (message for message in network.asked["y"].values() if message.name != "other")
     assert base.parts == adapter.parts
     for lab in (network.labs["x"], network.labs["y"]):
-        hosts, heartbeat = lab.machine._hosts, lab.heartbeat()
-        assert hosts.memory_bytes - hosts.free_bytes() == sum(state.reserved_bytes for state in heartbeat.servings)
-        assert hosts.memory_bytes - hosts.free_bytes() < hosts.serving_bytes
+        memory, heartbeat = lab.machine._memory, lab.heartbeat()
+        assert memory.limit_bytes - memory.free_bytes() == sum(state.reserved_bytes for state in heartbeat.servings)
+        assert any(grant.shared_bytes for grant in heartbeat.budget)
         assert not heartbeat.packed, "training cannot map the file of a stage"

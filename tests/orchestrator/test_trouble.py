@@ -27,6 +27,7 @@ from dcnr.session.events import parse
 from dcnr.session.log import Author, Entry
 from dcnr.training.recipe import Recipe
 from tests.orchestrator.test_orchestrator import asked
+from tests.pnode.ballast import Ballast
 from tests.scenarios.stage import Stage, halves
 
 VNODES = analyse(mlp(4, [4], 4).definition()).vnodes
@@ -315,41 +316,39 @@ def test_two_refusals_of_a_placement_say_how_much_memory_is_free() -> None:
 
 
 def refusing(held_bytes: int) -> tuple[Stage, Any]:
-    """A session whose only PNode has given away memory of which the orchestrator does not know, and that PNode's hosts."""
+    """A session whose only PNode has given away memory of which the orchestrator does not know, and the work that has it."""
     stage = Stage(pnodes=1, recipe=RECIPE, client_at_s=2.0)
     stage.world.planner = solve
     stage.world.checker.causes += 20  # Each refusal costs a placement.
     stage.run_for(1.0)
-    machine: Any = stage.pnodes[0].machine
-    machine._hosts.serving_bytes = held_bytes
-    return stage, machine._hosts
+    return stage, Ballast(stage.pnodes[0].machine, held_bytes)
 
 
 @pytest.mark.parametrize("held_s", [0.0, 3.0, 200.0])
 def test_a_refused_session_goes_on_as_soon_as_the_memory_is_free(held_s: float) -> None:
-    stage, hosts = refusing(1 << 30)
+    stage, ballast = refusing(1 << 30)
     stage.run_until("orchestrator tells: waiting")
     stage.run_for(held_s)
     assert stage.lines.count("orchestrator tells: ticket_refused") <= 1 + held_s / 15
-    hosts.serving_bytes = 0
+    ballast.size_bytes = 0
     stage.run_for(3 * stage.limits.heartbeat_interval_s)
     assert "orchestrator tells: step_done step=1" in stage.lines
 
 
 def test_memory_that_became_free_bit_by_bit_does_not_delay_the_session() -> None:
-    stage, hosts = refusing(0)
-    hosts.serving_bytes = hosts.free_bytes() - 10
+    stage, ballast = refusing(0)
+    ballast.size_bytes = ballast.memory.free_bytes() - 10
     while stage.lines.count("orchestrator tells: ticket_refused") < 8:
-        hosts.serving_bytes -= 1
+        ballast.size_bytes -= 1
         stage.run_for(1.0)
-    hosts.serving_bytes = 0
+    ballast.size_bytes = 0
     stage.run_for(3 * stage.limits.heartbeat_interval_s)
     assert "orchestrator tells: step_done step=1" in stage.lines
 
 
 def test_a_pnode_that_refuses_although_it_reports_free_memory_is_asked_ever_more_rarely() -> None:
-    stage, hosts = refusing(0)
-    hosts._make_room = lambda host: 10
+    stage, _ = refusing(0)
+    stage.pnodes[0].machine._hosts._take_memory = lambda host: 10
     stage.run_for(120.0)
     assert 6 <= stage.lines.count("orchestrator tells: ticket_refused") <= 20
     assert [kind for kind in stage.client.events if kind in ("placed", "waiting")][-1] == "waiting"

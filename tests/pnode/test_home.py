@@ -132,7 +132,7 @@ def test_a_stage_exceeds_a_lowered_memory_limit_but_its_successor_does_not() -> 
     lab.do(MemoryOffered(memory_bytes=stage.reserved_bytes * 3 // 2))
     lab.open(1)
     lab.deliver(tickets(instance=3))
-    assert lab.machine._hosts.free_bytes() < 0
+    assert lab.machine._memory.free_bytes() < 0
     assert lab.machine.activity().exceeded == ""
     lab.do(MemoryOffered(memory_bytes=1))
     assert lab.machine.activity().exceeded == "memory"

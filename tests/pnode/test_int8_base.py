@@ -141,7 +141,7 @@ def refusal(lab, message):
 def test_training_evaluation_and_serving_fit_a_laptop(name, gib, order):
     lab, model = Lab(memory_bytes=gib * GIB).link(), Model(name)
     assert [refusal(lab, getattr(model, work)) for work in order.split()] == [""] * len(order.split())
-    assert lab.machine._hosts.free_bytes() >= 0
+    assert lab.machine._memory.free_bytes() >= 0
 
 
 def test_an_adapter_release_has_a_packed_file_of_its_own():
@@ -209,7 +209,7 @@ def test_a_full_kv_cache_training_and_evaluation_leave_room_for_the_pnode_itself
     settle(lab)
     assert not refusal(lab, model.evaluation)
     assert not lab.take(StopServing), "the replica restarts only once"
-    assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes + SECOND_WORKER_BYTES - (20 << 20)
+    assert lab.machine._memory.free_bytes() >= LIMITS.pnode_overhead_bytes + SECOND_WORKER_BYTES - (20 << 20)
 
 
 @pytest.mark.trial
@@ -218,7 +218,7 @@ def test_a_contributor_leaves_room_for_the_pnode_itself_and_keeps_the_memory_of_
     lab, model = Lab(memory_bytes=int(gib * GIB)).link(), Model("SmolLM2-1.7B")
     assert not any(refusal(lab, work) for work in (model.base, model.contributor))
     settle(lab)
-    assert lab.machine._hosts.free_bytes() >= LIMITS.pnode_overhead_bytes
+    assert lab.machine._memory.free_bytes() >= LIMITS.pnode_overhead_bytes
     assert not restart_within(lab, LIMITS.kv_cache_restore_s + 5, model.base, model.contributor)
 
 

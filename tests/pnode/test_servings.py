@@ -188,8 +188,7 @@ class Processes:
             else:
                 assert effect.serving in self.running - self.stopping
                 self.stopping.add(effect.serving)
-        hosts = self.lab.machine._hosts
-        assert (hosts.free_bytes() == 1 << 30) is not bool(self.running)
+        assert (self.lab.machine._memory.free_bytes() == 1 << 30) is not bool(self.running)
 
     def act(self, action, name):
         match action:

@@ -10,6 +10,7 @@ from dcnr.config import LIMITS
 from dcnr.machine import Permit, Serve, Served, StopServing
 from dcnr.model.inference_memory import memory
 from dcnr.model.lora import LoRA
+from dcnr.model.memory_budget import Demand, Priority
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.model.shared_base import adapter_bytes
 from dcnr.protocol import messages as m
@@ -27,7 +28,7 @@ NEEDS = memory(rewritten(WRITTEN, SERVING), "gguf", LIMITS)
 
 def used(lab):
     reported = sum(state.reserved_bytes for state in states(lab).values())
-    assert reported == lab.machine._hosts.memory_bytes - lab.machine._hosts.free_bytes()
+    assert reported == lab.machine._memory.limit_bytes - lab.machine._memory.free_bytes()
     return reported
 
 
@@ -62,7 +63,7 @@ def test_an_adapter_takes_its_memory_from_the_kv_cache_only_if_none_is_free():
     lab.do(Served(serving="base", state="ended"))
     (cache_bytes,) = {serve.cache_bytes for serve in lab.take(Serve)}
     assert cache_bytes < before.cache_bytes
-    assert used(lab) <= lab.machine._hosts.memory_bytes
+    assert used(lab) <= lab.machine._memory.limit_bytes
     assert "are free" in refusal(lab, ORDERS["a"])
     assert not lab.take(StopServing)
 
@@ -72,11 +73,11 @@ def test_an_adapter_takes_its_memory_from_the_kv_cache_only_if_none_is_free():
 def test_training_shares_the_packed_file_of_an_adapter_release(works):
     lab, model = Lab(memory_bytes=MEMORY).link(), Model("SmolLM2-1.7B", "Q4_K")
     assert [refusal(lab, getattr(model, work)) for work in works.split()] == [""] * 4
-    assert lab.machine._hosts.free_bytes() >= 0
+    assert lab.machine._memory.free_bytes() >= 0
     (packed,) = lab.heartbeat().packed
     reported = sum(each.reserved_bytes for each in (*lab.heartbeat().servings, *lab.heartbeat().progress))
     # An evaluation reports the file too.
-    assert reported - packed.size_bytes == pytest.approx(MEMORY - lab.machine._hosts.free_bytes(), rel=0.001)
+    assert reported - packed.size_bytes == pytest.approx(MEMORY - lab.machine._memory.free_bytes(), rel=0.001)
 
 
 class Shared(Processes):
@@ -89,7 +90,9 @@ class Shared(Processes):
         if action == "serve":
             self.lab.deliver(replace(ORDERS[name], context=50_000))
         elif action == "shrink":
-            self.lab.machine._servings.shrink(1 << 20)
+            memory = self.lab.machine._memory
+            work = Demand(name="", priority=Priority.TRAINING, least_bytes=memory.free_bytes() + (1 << 20))
+            memory.apply(memory.plan("work", work))
             self.lab.wait(0.1)
         super().act("" if action == "serve" else action, name)
         assert len({state.context for state in states(self.lab).values() if state.base}) <= 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -34,8 +35,8 @@ def explain(
 ) -> None:
     """Explain a VNode, a PNode, a step or a served model.
 
-    For a VNode: why it is on its PNode. For a PNode: what it hosts, and why. For a step: where it was computed, and how long it took.
-    For a model that is being served: whether it is split for speed, and the comparison with a whole replica.
+    For a VNode: why it is on its PNode. For a PNode: what it hosts, why, and its memory budget. For a step: where it was computed, and how long it took.
+    For a model: whether it fits into memory, and while it is served, whether it is split for speed, and the comparison with a whole replica.
     """
     from dcnr.membership.names import Names, name_of
     from dcnr.planning.explanations import explain_in_session, explain_model
@@ -54,7 +55,7 @@ def explain(
             elif model := explain_model(net, subject):
                 explanation = model
             else:
-                raise UnknownName(f"no gateway or chat uses a model {subject!r}, and {error}") from None
+                raise UnknownName(f"there is no model {subject!r} to serve, and {error}") from None
     data_parallel = explanation.pop("data_parallel", False)
     if json:
         print_json(explanation)
@@ -66,6 +67,8 @@ def explain(
             )
         names = Names(every, ids=Verbose.on)
         fields = {name: value for name, value in explanation.items() if value not in ("", None, [])}
+        for number, grant in enumerate(fields.pop("budget", ()), 1):
+            fields[f"memory {number}"] = _grant_text(grant)
         if not Verbose.on:
             fields.pop("since_log_entry", None)
         print_fields(
@@ -88,6 +91,8 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "gpu": gpu_of(info),
         "group": group_of(info),
         "free": size(info.memory_free_bytes),
+        "budget": [asdict(grant) for grant in info.budget],
+        "next_turn": info.next_turn,
         "upload": upload_speed(info),
         "hosts": ", ".join(entry.partition("/")[2] for entry in info.vnodes) or "nothing",
         "serves": ", ".join(
@@ -118,6 +123,8 @@ def _text(name: str, value: Any) -> str:
             from dcnr.client.description import plain_reasons
 
             return plain_reasons(str(value))
+        case "least_memory":
+            return size(value)
         case "split_for_speed":
             return "yes" if value else "no"
         case "typical_request":
@@ -130,6 +137,15 @@ def _text(name: str, value: Any) -> str:
             return f"{value:.0%} of the slowest PNode's time"
         case _:
             return str(value)
+
+
+def _grant_text(grant: Mapping[str, Any]) -> str:
+    text = f"{size(grant['least_bytes'])} for {grant['name']} (priority: {grant['priority'].replace('_', ' ')})"
+    if grant["shared_bytes"]:
+        text += f", which shares {size(grant['shared_bytes'])} of weights"
+    if grant["cache_bytes"]:
+        text += f", and {size(grant['cache_bytes'])} of caches beyond the minimum"
+    return text
 
 
 def _stage_text(stage: Mapping[str, Any]) -> str:

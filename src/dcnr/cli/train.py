@@ -244,6 +244,8 @@ def train(
         mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
         for remark in filter(None, (idle_remark(net, info), mixed)):
             warn(remark)
+        if turns := net.memory_fit(session=run.id).turns:
+            warn(f"warning: {turns}")
         if json:
             print_json({"session": run.id})
         else:

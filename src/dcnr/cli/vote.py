@@ -40,6 +40,8 @@ def open_vote(
         with progress_bar() as progress:
             tally = net.open_vote(candidate, name=name, ballots=ballots, on_progress=progress)
         _print(tally, json)
+        if turns := net.memory_fit(model=tally["candidate"]).turns:
+            warn(f"warning: {turns}")
         if count := sum(one.unconfirmed for one in net.people()):
             warn(f"warning: unconfirmed people cannot take part in this vote; `dcnr people list` shows {count}")
         tell_mirrored(net, "people")

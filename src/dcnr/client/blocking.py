@@ -228,6 +228,7 @@ class Client(Blocking[AsyncClient]):
         return self._loop.run(self._wrapped.data.columns(ref))
 
     status = waits(AsyncClient.status)
+    memory_fit = waits(AsyncClient.memory_fit)
     mirrored = waits(AsyncClient.mirrored)
     recall = waits(AsyncClient.recall)
     events = iterates(AsyncClient.events)

@@ -33,6 +33,8 @@ _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
 _LOADING_PATIENCE_S = 3600.0
 """Time for which a patient request waits for news of a loading replica. News comes with each tenth of a download: 500 MB at 1.1 Mbit/s."""
+_TURN_PATIENCE_S = 3600.0
+"""Time for which a request waits for its model's turn. A session first finishes a step, which can take half of that on a laptop."""
 _KEEPALIVE = TokenChunk(fingerprint="")
 
 
@@ -383,6 +385,11 @@ class Answers:
             await self._replicas.changed(min([left_s, *(self._backoff_until(replica) - now for replica in ready)]))
 
     def _patience_s(self, completion: _Completion, allowed: Sequence[m.Replica]) -> float:
+        """The time without progress for which a request waits for a replica."""
+        if self._replicas.too_large and completion.lost is None:
+            return 0.0
+        if self._replicas.queued:
+            return _TURN_PATIENCE_S
         loads = any(one.state == "loading" for one in allowed)
         return _LOADING_PATIENCE_S if loads and completion.patient else self._client.limits.client_patience_s
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
-from dcnr.errors import UnknownName, UsageError
+from dcnr.errors import NoCapacity, UnknownName, UsageError
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.joining import DAY_S, DAYS, USES
 from dcnr.people.votes import QUOTA
@@ -106,8 +106,13 @@ class PeopleRequests(DocumentRequests):
         """Open a blind vote between a candidate and ``current``, with ``ballots`` per person. Returns the tally.
 
         ``candidate``: a release, or ``SESSION[@STEP]``, of which an unpromoted release ``name`` is made (by default ``SESSION-step-N``).
-        Raises :class:`~dcnr.errors.Refused` if another vote is open, or if these weights have had one.
+        Raises :class:`~dcnr.errors.Refused` if another vote is open, or if these weights have had one, and
+        :class:`~dcnr.errors.NoCapacity` if the connected PNodes have too little memory for its ballots.
         """
+        for side in (candidate, CURRENT):
+            fit = await self.memory_fit(model=side)
+            if obstacle := fit.refusal or fit.unaudited:
+                raise NoCapacity(f"no ballot could be answered: {obstacle}")
         if (release := await self.named_release(candidate)) is None:
             try:
                 session, step = await self._checkpoint(candidate)

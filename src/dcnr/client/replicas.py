@@ -106,6 +106,8 @@ class ReplicaTracker:
         """Whether the charter demands that untrusted tokens are only released after their audit."""
         self.reason = ""
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
+        self.queued = self.too_large = False
+        """Whether the model waits for its turn on the PNodes, and whether it fits on none of them."""
         self.last_reason = ""
         """The newest :attr:`reason` since a replica was ready. It stays while a PNode tries to load the model again."""
         self.orchestrator = ""
@@ -217,7 +219,7 @@ class ReplicaTracker:
                         pause_s = limits.redial_first_s
                         self._apply(update)
             except Unavailable:
-                pass  # Replicas keep serving without an orchestrator.
+                self.queued = self.too_large = False  # Replicas keep serving without an orchestrator.
             except DCNRError as error:
                 self._error = error
                 self._notify()
@@ -250,6 +252,7 @@ class ReplicaTracker:
                 context = max_context(network) if isinstance(network, Network) else update.context
             self._model = replace(self._model, context=context)
         self.reason, self.unaudited, self.validate = update.reason, update.unaudited, update.validate
+        self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
         for one in before:
             if all(one.peer != other.peer for other in self.loading):

@@ -17,7 +17,7 @@ from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.orchestrators import OrchestratorPool, Reply
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
-from dcnr.errors import InvalidData, NotFound, ProtocolError, Refused, UnknownName, UsageError
+from dcnr.errors import DCNRError, InvalidData, NotFound, ProtocolError, Refused, UnknownName, UsageError
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId, Sha256
 from dcnr.inference.detokenizer import Detokenizer, begins_text
 from dcnr.inference.sampling_defaults import own_sampling
@@ -147,6 +147,14 @@ class Requests:
         """The orchestrator's state. With ``mirrored``, it first waits a few seconds until the mirror and the standbys have that part of the
         store: ``community``, ``people``, ``current`` or ``work``. Those of its ``standbys`` that have it are then ``confirmed``."""
         return await self.expect(m.GetStatus(mirrored=mirrored), m.Status)
+
+    async def memory_fit(self, *, model: str = "", session: str = "") -> m.Fit:
+        """Whether the PNodes have the memory to serve ``model``, or to train ``session`` beside ``current``. The answer is empty for an
+        unknown name, for a model without replicas, and from an older orchestrator."""
+        try:
+            return await self.expect(m.CheckFit(model=model, session=session), m.Fit)
+        except DCNRError:  # It is only advice. The request that it is about reports its own errors.
+            return m.Fit()
 
     async def mirrored(self, part: str = "work") -> m.MirrorState | None:
         """Waits a few seconds for the mirror to catch up with one ``part`` of the store, ``work``, ``community`` or ``people``.

@@ -55,7 +55,7 @@ MEMBER_CALLS = frozenset(
     | {"QuerySessions", "ReadSession", "FollowSession", "FollowEvents", "ListNetworks", "GetNetwork", "Locate"}
     | {"Attach", "Accept", "Connect", "DialBack", "Identify"}
     | {"GetDataset", "ListDatasets", "GetEvidence", "Generate", "Forward", "ListReleases"}
-    | {"FollowReplicas", "Answer", "ReportAnswer"}
+    | {"FollowReplicas", "Answer", "ReportAnswer", "CheckFit"}
     | {"Certify", "ListCertificates"}  # A certificate has the signature of an operator, whoever brings it.
     | {"ListPersonalKeys", "GetTally", "GetProvenance", "ListDocuments", "ReadDocuments", "ReadEncoderPiece"}
     | {"ListCorrections"}

@@ -74,6 +74,8 @@ class Node:
     """The models that the PNode serves for inference, from its newest heartbeat."""
     packed: tuple[m.PackedWeights, ...] = ()
     """The packed int8 weights that are reserved on the PNode, from its newest heartbeat."""
+    budget: tuple[m.MemoryGrant, ...] = ()
+    """The division of the PNode's memory, from its newest heartbeat; empty if it has no work, or is older."""
     speeds: dict[str, float] = field(default_factory=dict)
     """Measured decode speed of a single request in tokens/s, by model and precision."""
     prefill_speeds: dict[str, float] = field(default_factory=dict)
@@ -134,6 +136,8 @@ class Roster(dict[PeerId, Node]):
         """Pairs of PNodes that could not reach each other, and until when others are preferred to one of the two."""
         self.contradicted: dict[str, set[PeerId]] = {}
         """The distrusted PNodes, by the session or response in which a trusted PNode has contradicted them."""
+        self.promised: dict[PeerId, str] = {}
+        """The PNodes whose memory is being freed, each with the id of the model version, auditor or session whose turn it is."""
         self._distrusted: dict[PeerId, Instant] = {}
         self._limits = limits
         self._now = now
@@ -344,12 +348,16 @@ class Roster(dict[PeerId, Node]):
             node.foreign_bytes += node.reserved.pop(session, 0)
 
     def free_bytes(self, node: Node, session: SessionId | None, network: Network | None = None) -> int:
-        """Bytes that a PNode can offer to ``session``: its memory without what other sessions use. A ``network`` with an int8 base also
-        gets the packed weights that others have mapped, and the spare KV caches of replicas."""
+        """Bytes that a PNode can offer to ``session``: its memory without what other sessions use. For a ``network``, they include the
+        :func:`reclaimable_bytes`."""
         others = sum(size for owner, size in node.reserved.items() if owner != session)
-        if network is not None and network.int8_base:
-            others -= reclaimable_bytes(node, network.id, session)
+        if network is not None:
+            others -= reclaimable_bytes(node, network.id if network.int8_base else None, session)
         return max(0, node.capabilities.memory_bytes - others - node.foreign_bytes)
+
+    def promised_to_others(self, id: str) -> list[PeerId]:
+        """The PNodes on which the model version, auditor or session ``id`` must not start, because it is another one's turn."""
+        return [peer for peer, waiter in self.promised.items() if waiter != id]
 
 
 def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, ignored: Collection[str | None]) -> int:
@@ -359,9 +367,12 @@ def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, ignored: Collectio
     return max((each.size_bytes for each in files), default=0)
 
 
-def reclaimable_bytes(node: Node | m.NodeInfo, network: NetworkId, session: SessionId | None) -> int:
-    """The reserved bytes of a PNode that training on an int8 base can use: the model's packed weights, and spare KV caches."""
-    return packed_bytes(node, network, [session]) + sum(each.spare_bytes for each in node.servings)
+def reclaimable_bytes(node: Node | m.NodeInfo, int8_base: NetworkId | None, session: SessionId | None) -> int:
+    """The reserved bytes of a PNode that training can use: spare KV caches, and the packed weights of its ``int8_base``."""
+    spare_bytes = sum(state.spare_bytes for state in node.servings)
+    if int8_base is not None:
+        return packed_bytes(node, int8_base, [session]) + spare_bytes
+    return spare_bytes if node.budget else 0
 
 
 def unfit(message: m.Register, limits: Limits) -> m.Refusal | None:

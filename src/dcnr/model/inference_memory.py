@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from dcnr.config import LIMITS, Limits
 from dcnr.ids import VNodeId
 from dcnr.model.kv_cache_support import serving_bytes, state_bytes
+from dcnr.model.memory_budget import KV_CACHE_SHARE
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.positions import positions as positions_of
@@ -67,15 +68,19 @@ class InferenceMemory:
     """Context length in tokens if memory is plentiful."""
 
     def cache_bytes(self, free_bytes: int) -> int:
-        """The KV cache limit on a PNode with this much free memory. Half of what exceeds the minimum stays free for training."""
-        return min(self.most, self.least + max(0, free_bytes - self.fixed - self.least) // 2)
+        """The KV cache limit on a PNode with this much free memory."""
+        return min(self.most, self.least + int(KV_CACHE_SHARE * max(0, free_bytes - self.fixed - self.least)))
 
     def context(self, free_bytes: int) -> int:
-        """The context length of a whole replica on a PNode with this much free memory.
+        """The context length of a whole replica on a PNode with this much free memory."""
+        return self.context_with(self.cache_bytes(free_bytes))
+
+    def context_with(self, cache_bytes: int) -> int:
+        """The context length of a whole replica with a KV cache of this size.
 
         Beyond the declared length, a sequence gets at most half of the KV cache, so that it does not block all others.
         """
-        pages = self.cache.tokens(self.cache_bytes(free_bytes)) // KV_PAGE
+        pages = self.cache.tokens(cache_bytes) // KV_PAGE
         return min(self.longest, max(pages // 2 * KV_PAGE, min(self.declared, pages * KV_PAGE)))
 
 

@@ -311,7 +311,7 @@ class PNodes:
             self._tell_of_rival(peer, node, node.rival)
         # The PNode counts down, but the end follows the wall clock, which may be set.
         self._tell_quarantine(peer, node)
-        node.memory_free_bytes = message.memory_free_bytes
+        node.memory_free_bytes, node.budget = message.memory_free_bytes, message.budget
         node.paused = message.paused
         node.home_problem = message.home_problem[: self.effects.limits.address_characters]
         if message.inventory:
@@ -470,6 +470,8 @@ class PNodes:
             excluded=excluded,
             servings=node.servings,
             packed=node.packed,
+            budget=node.budget,
+            next_turn=self.models.turns.next_on(peer),
             kept_bytes=self.models.kept()[peer],
             contributions=tuple(
                 state

@@ -110,7 +110,7 @@ def usable(nodes: Iterable[NodeInfo], int8_base: NetworkId | None = None) -> lis
     """The PNodes on which a session can be placed, with its room on them. ``int8_base``: the model on whose int8 weights it trains."""
 
     def room(info: NodeInfo) -> int:
-        reclaimable = 0 if int8_base is None else reclaimable_bytes(info, int8_base, None)
+        reclaimable = reclaimable_bytes(info, int8_base, None)
         return info.memory_free_bytes + max(reclaimable, info.kept_bytes)  # Both may be the same replica's.
 
     return [as_candidate(replace(info, memory_free_bytes=room(info))) for info in nodes if not unfit_reason(info)]

@@ -40,12 +40,16 @@ def explain_in_session(net: Client, session: str | None, subject: str) -> dict[s
 
 
 def explain_model(net: Client, name: str) -> dict[str, Any] | None:
-    """Compares a served model's fastest whole replica with its split for speed; ``None`` = no client follows a model of this name."""
+    """Says whether a model fits into the PNodes' memory. If clients follow it, also compares its fastest whole replica with its split for
+    speed. ``None`` = there is no such model."""
+    fit = net.memory_fit(model=name)
     comparison = next((each for each in net.status().splits if name in each.names), None)
+    explanation: dict[str, Any] = {"model": name if comparison is None else comparison.names[0]}
+    if fit.least_bytes:
+        explanation |= {"least_memory": fit.least_bytes, "does_not_fit": fit.refusal or fit.unaudited or fit.turns}
     if comparison is None:
-        return None
-    return {
-        "model": comparison.names[0],
+        return explanation if fit.least_bytes else None
+    return explanation | {
         "split_for_speed": not comparison.reason,
         "why_not": comparison.reason,
         "typical_request": {

@@ -2,14 +2,26 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
+from dcnr.client.train_options import TrainOptions
+from dcnr.config import LIMITS
 from dcnr.ids import PeerId
+from dcnr.model.inference_memory import memory
+from dcnr.model.kv_cache_support import precision_for
+from dcnr.model.lora import INT8, LoRA
+from dcnr.model.memory_budget import Demand, Priority, needed_bytes
 from dcnr.model.network import Network
+from dcnr.model.positions import declared_length
+from dcnr.model.rewrite import SERVING, TRAINING, rewritten
+from dcnr.model.shared_base import adapter_bytes
 from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.planning.inputs import PlannedData, planned_recipe
 from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
-from dcnr.planning.suggestions import serving_forecast
+from dcnr.planning.suggestions import fine_tuning_forecast, serving_forecast
+from dcnr.session.demands import replica_demand, training_demand
+from dcnr.training.defaults import DataSize
 
 CORE_GFLOPS: Final = 60.0
 """Speed that is assumed for a core of a machine that cannot be measured: that of a laptop with AVX2."""
@@ -22,6 +34,9 @@ _PROMPT_TOKENS: Final = 500
 _FIRST_TOKEN_MOST_S: Final = 30.0
 """Time to the first token above which a smaller model is preferred."""
 _BFLOAT16_BYTES: Final = 2
+WEEK_EXAMPLES: Final = 100
+"""Number of corrections for which the time of a week's training is predicted."""
+_LONGEST_EXAMPLE_TOKENS: Final = 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,14 +69,45 @@ def forecast(model: Network, pnode: Candidate) -> Forecast:
     )
 
 
+def week_bytes(model: Network) -> int:
+    """The memory in which one PNode serves ``current`` and a vote's candidate, audits both, and trains the next adapter, all at once.
+
+    Whole replicas audit other PNodes' responses, and an updater their gradients, so audits add nothing. Raises
+    :class:`~dcnr.errors.DCNRError` if the model cannot be trained on the weights that serve it.
+    """
+    options = TrainOptions("", "", lora=LoRA(base_precision=INT8))
+    recipe = planned_recipe(options, PlannedData(size=_examples(model, _LONGEST_EXAMPLE_TOKENS)))
+    trained = rewritten(model, (*TRAINING, *recipe.rewrites))
+    own_bytes = adapter_bytes(replace(trained, unmerged=True))
+    needs = memory(rewritten(model, SERVING), precision_for(model), LIMITS)
+    current = replica_demand("current", needs, own_bytes, model.id, LIMITS)
+    candidate = Demand(name="candidate", priority=Priority.REQUESTED, least_bytes=own_bytes)
+    return needed_bytes([current, candidate, training_demand(trained, recipe, model.id, LIMITS, data_parallel=True)])
+
+
+def training_s(model: Network, pnode: Candidate) -> float | None:
+    """Predicts the training on :data:`WEEK_EXAMPLES` corrections with their excerpts; ``None`` = it does not fit."""
+    hours = fine_tuning_forecast(model, [pnode], _examples(model, _PROMPT_TOKENS))["hours"]
+    return None if hours is None else 3600 * hours
+
+
+def _examples(model: Network, tokens: int) -> DataSize:
+    return DataSize(
+        train=WEEK_EXAMPLES, validation=0, mean_tokens=min(tokens, declared_length(model.definition)), chat=False
+    )
+
+
 def propose(pnode: Candidate, download_most_bytes: int) -> str:
-    """Returns the name of the best model that fits and answers soon. Slowness alone never leads to one that is too small for documents."""
-    *capable, proposed = FOR_COMMUNITIES
+    """Returns the name of the best model with which the whole week fits and that answers soon; '' = none fits. Slowness alone never
+    leads to one that is too small for documents."""
+    *capable, last_resort = FOR_COMMUNITIES
+    proposed = ""
     for name in capable:
         model = unquantized(FOR_COMMUNITIES[name])
-        expected = forecast(model, pnode)
-        if expected.tokens_per_s is not None and model.parameter_count * _BFLOAT16_BYTES <= download_most_bytes:
+        if model.parameter_count * _BFLOAT16_BYTES <= download_most_bytes and week_bytes(model) <= pnode.memory_bytes:
             proposed = name
-            if expected.first_token_s <= _FIRST_TOKEN_MOST_S:
+            if forecast(model, pnode).first_token_s <= _FIRST_TOKEN_MOST_S:
                 break
+    if not proposed and week_bytes(unquantized(FOR_COMMUNITIES[last_resort])) <= pnode.memory_bytes:
+        return last_resort
     return proposed

@@ -16,7 +16,7 @@ from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.tensor_types import TENSOR_TYPES
 from dcnr.model.weight_formats import WEIGHT_FORMATS
-from dcnr.orchestrator.inference.splitting import ModelLayout, layout_of, stage_ends
+from dcnr.orchestrator.inference.splitting import ModelLayout, fewest_stages, layout_of
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.orchestrator.placement.search import updating_bytes
 from dcnr.planning.forecast import placement_problem
@@ -74,24 +74,22 @@ def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) 
     those to an untrusted one."""
     whole = [one for one in pnodes if one.memory_bytes >= need_bytes]
     if not any(one.trusted for one in whole):
-        largest = sorted((one for one in pnodes if one.trusted), key=lambda one: -one.memory_bytes)[: LIMITS.parts_most]
-        rooms = [room for one in largest if (room := one.memory_bytes - LIMITS.serving_overhead_bytes) > 0]
-        for count in range(2, len(rooms) + 1):
-            if ends := stage_ends(layout, rooms[:count], layout.cached(count, LIMITS)):
-                return largest[:count], ends
+        largest = sorted((one for one in pnodes if one.trusted), key=lambda one: -one.memory_bytes)
+        if ends := fewest_stages(layout, [pnode.memory_bytes for pnode in largest], LIMITS):
+            return largest[: len(ends)], ends
     if not whole:
         return [], []
     return [max(whole, key=lambda one: (one.trusted, _decoded_bytes_per_s(one)))], [len(layout.vnodes)]
 
 
-def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[str, Any]:
-    """Predicts the session of ``dcnr train --lora`` on :data:`DATA`: the memory of one PNode that does it all, its PNodes, and its time."""
+def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate], size: DataSize = DATA) -> dict[str, Any]:
+    """Predicts the session of ``dcnr train --lora`` on data of ``size``: the memory of one PNode that does it all, its PNodes, and its time."""
     model = PlannedModel(written=written, weights_bytes=stored_bytes(written))
-    data, options = PlannedData(size=DATA), TrainOptions("", "", lora=LoRA(base_precision=INT8))
+    data, options = PlannedData(size=size), TrainOptions("", "", lora=LoRA(base_precision=INT8))
     recipe = planned_recipe(options, data)
     run = rewritten(written, (*TRAINING, *recipe.rewrites))
     need = updating_bytes(placement_problem(written, run, recipe, ()), tuple(run.vnodes))
-    forecast = {"memory_bytes": need, "epochs": recipe.steps * recipe.batch_size // DATA.train}
+    forecast = {"memory_bytes": need, "epochs": recipe.steps * recipe.batch_size // size.train}
     try:
         session = session_forecast(plan_training(model, data, options, candidates))
     except NoCapacity:

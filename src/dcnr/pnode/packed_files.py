@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
-from typing import Protocol
+from dataclasses import dataclass, field, replace
 
 from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.model.int8_memory import packed_bytes
+from dcnr.model.memory_budget import Demand
 from dcnr.model.network import Network
 from dcnr.protocol import messages as m
 
@@ -26,16 +26,6 @@ class PackedFile:
         return m.PackedWeights(user=user, network=self.network, size_bytes=self.size_bytes)
 
 
-class Replicas(Protocol):
-    """The inference replicas with which hosts share the PNode's memory."""
-
-    def packed(self) -> dict[str, PackedFile]: ...
-
-    def spare_bytes(self) -> int: ...
-
-    def shrink(self, missing_bytes: int) -> None: ...
-
-
 def packed_base(network: Network, states: Iterable[m.StateRef]) -> PackedFile | None:
     """Returns the file that training or evaluation maps for the frozen VNodes among ``states``; ``None`` = it maps none."""
     frozen = {ref.vnode: ref.sha256 for ref in states if network.int8_base and ref.vnode in network.frozen}
@@ -44,7 +34,6 @@ def packed_base(network: Network, states: Iterable[m.StateRef]) -> PackedFile | 
     return PackedFile(network=network.id, objects=frozenset(frozen.values()), size_bytes=packed_bytes(network, frozen))
 
 
-def shared_bytes(uses: Iterable[PackedFile | None]) -> int:
-    """Returns the bytes that reservations with these files count more than once."""
-    files = [file for file in uses if file is not None]
-    return sum(file.size_bytes for file in files) - sum(file.size_bytes for file in set(files))
+def mapping(demand: Demand, file: PackedFile | None) -> Demand:
+    """Returns ``demand`` with the note that its minimum includes ``file``, if there is one."""
+    return demand if file is None else replace(demand, weights=file, weights_bytes=file.size_bytes)

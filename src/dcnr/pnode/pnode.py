@@ -50,6 +50,7 @@ from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import sign
 from dcnr.model.int8_base import NO_KERNELS
+from dcnr.model.memory_budget import Priority
 from dcnr.pnode.activity import ADVICE, Activity
 from dcnr.pnode.authority import Authority
 from dcnr.pnode.compute_queue import ComputeQueue
@@ -65,6 +66,7 @@ from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.inference.replicas import LocalReplicas
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
+from dcnr.pnode.memory import PNodeMemory
 from dcnr.pnode.pipeline.inputs import answer_to
 from dcnr.pnode.tasks import handles_of
 from dcnr.pnode.weight_cache import WeightCache
@@ -154,6 +156,7 @@ class PNodeMachine:
             capabilities.portable_class,
         )
         signing = None if presence is None else partial(sign, presence.signer)
+        self._memory = PNodeMemory(capabilities.memory_bytes)
         self._hosts = Hosts(
             peer=peer,
             incarnation=incarnation,
@@ -168,6 +171,7 @@ class PNodeMachine:
             authority=self._authority,
             flows=self._flows,
             processes=self._processes,
+            memory=self._memory,
         )
         self._contributors = ContributorSessions(
             processes=self._processes,
@@ -176,7 +180,8 @@ class PNodeMachine:
             out=self._out,
             flows=self._flows,
             fence=self._fence,
-            memory=self._hosts,
+            memory=self._memory,
+            drop_idle_audits=self._hosts.drop_idle_audits,
             forbids=self._authority.forbids,
             identity=None
             if signing is None
@@ -198,7 +203,7 @@ class PNodeMachine:
         self._servings = LocalReplicas(
             peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted, self._weights.need
         )
-        self._hosts.replicas = self._servings
+        self._memory.users = self._hosts, self._contributors, self._servings
         self._home = HomeCollector(
             self._hosts, self._contributors, self._weights, self._authority.store_orchestrators, limits, self._out
         )
@@ -263,8 +268,8 @@ class PNodeMachine:
             case Pause(on=on, reason=reason):
                 self._handover.pause(now, on, reason)
             case MemoryOffered(memory_bytes=memory_bytes):
-                self._shrunk |= memory_bytes < self._hosts.memory_bytes
-                self._hosts.memory_bytes = memory_bytes
+                self._shrunk |= memory_bytes < self._memory.limit_bytes
+                self._memory.limit_bytes = memory_bytes
             case Throttled(seconds=seconds):
                 self._compute_queue.skip(seconds)
             case Shutdown(reason=reason):
@@ -272,7 +277,7 @@ class PNodeMachine:
             case _:
                 raise AssertionError(f"a PNode does not handle {type(event).__name__}")
         self._time_passed()
-        self._shrunk = self._shrunk and self._hosts.free_bytes() < 0
+        self._shrunk = self._shrunk and self._memory.free_bytes() < 0
         if self._gossip is not None and not self._handover.ended:
             self._gossip.time_passed(now)
         self._compute_queue.dispatch(now, self._hosts.values())
@@ -315,7 +320,7 @@ class PNodeMachine:
             paused=self._handover.paused,
             rest=self._handover.rest,
             exceeded="memory" if self._shrunk else "disk" if self._hosts and self._home.overflows else "",
-            memory_bytes=self._hosts.memory_bytes,
+            memory_bytes=self._memory.limit_bytes,
             drained=self._handover.drained,
             departing=bool(self._handover.reason),
             hosted=hosted,
@@ -388,7 +393,7 @@ class PNodeMachine:
         reserving = {file: user for user, file in (self._servings.packed() | self._hosts.packed()).items()}
         message = m.Heartbeat(
             sequence=self._heartbeats,
-            memory_free_bytes=max(self._hosts.free_bytes(without=self._hosts.contributing()), 0),
+            memory_free_bytes=max(self._memory.free_bytes(down_to=Priority.TRAINING_AUDIT), 0),
             progress=(
                 *(
                     m.Progress(
@@ -417,6 +422,7 @@ class PNodeMachine:
             inventory=self._home.take_inventory(),
             home_problem=self._home.problem,
             packed=tuple(file.report(user) for file, user in reserving.items() if file.stage is None),
+            budget=self._memory.report(),
         )
         for peer in dict.fromkeys(self._links.orchestrators()):
             self._out.append(Send(peer=peer, message=message))

@@ -54,7 +54,7 @@ class ServingState(Message):
     name: str = ""
     """Display name of the model."""
     spare_bytes: int = 0
-    """The part of ``reserved_bytes`` that the replica gives up if training on an int8 base needs it."""
+    """The part of ``reserved_bytes`` that the replica gives up for other work; on a PNode without a budget, only for training on an int8 base."""
     base: str = ""
     """Digest of the base whose replicas share this one's process. The oldest of them reports its memory. '' = it is not shared."""
     preemptible: bool = False
@@ -83,6 +83,20 @@ class PackedWeights(Message):
     """The session or replica whose reservation includes the weights."""
     network: NetworkId
     size_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryGrant(Message):
+    """The memory that one piece of work has in a PNode's budget (:mod:`dcnr.model.memory_budget`)."""
+
+    name: str
+    priority: str
+    least_bytes: int
+    """The work's minimum, without ``shared_bytes``."""
+    shared_bytes: int
+    """Packed weights that the work maps, but that an earlier grant includes."""
+    cache_bytes: int
+    """KV cache and parsers beyond the minimum, which shrink for other work."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,3 +180,5 @@ class Heartbeat(Message):
     home_problem: str = ""
     """Why the PNode cannot write to its home."""
     packed: tuple[PackedWeights, ...] = ()
+    budget: tuple[MemoryGrant, ...] = ()
+    """The division of the PNode's memory. Older PNodes send none."""

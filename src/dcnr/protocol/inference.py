@@ -174,6 +174,10 @@ class Replicas(Message):
     """Why nothing can audit the model's untrusted replicas, and what would help; '' = they are audited, or there are none."""
     validate: bool = False
     """Whether the charter demands that a completion of an untrusted replica is released only after its audit."""
+    queued: bool = False
+    """Whether the model waits for its turn on PNodes whose memory other work has. Requests wait with it."""
+    too_large: bool = False
+    """Whether the model fits on none of the PNodes, nor on all together. Requests then fail at once with ``reason``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -224,6 +228,8 @@ class ServeModel(Message):
     audits: str = ""
     """Id of the model whose responses this lease is to audit, by streaming its weights from disk. It then serves no requests, and
     ``serving`` is :func:`auditor_id` of it. Only for PNodes with the feature ``streamed-audits``."""
+    current: bool = False
+    """Whether clients use the model as ``current``, which comes first in the PNode's memory budget."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

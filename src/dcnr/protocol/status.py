@@ -8,7 +8,7 @@ from dcnr.ids import PeerId
 from dcnr.protocol.base import Message
 from dcnr.protocol.data_parallel import ContributorState
 from dcnr.protocol.domains import DomainState
-from dcnr.protocol.heartbeats import PackedWeights, ServingState
+from dcnr.protocol.heartbeats import MemoryGrant, PackedWeights, ServingState
 from dcnr.protocol.registration import CannotReach, Capabilities, Descriptor
 from dcnr.protocol.standby import StandbyState
 
@@ -71,11 +71,36 @@ class NodeInfo(Message):
     """Number of the reported responses that an auditor has recomputed."""
     responses_wrong: int = 0
     """Number of the checked responses in which the auditor has contradicted this PNode."""
+    budget: tuple[MemoryGrant, ...] = ()
+    """The division of the PNode's memory."""
+    next_turn: str = ""
+    """The work that waits for the PNode's memory, and gets it next."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeList(Message):
     nodes: tuple[NodeInfo, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckFit(Message):
+    """Asks whether the connected PNodes have the memory to serve ``model``, or else to train ``session``. The answer is :class:`Fit`."""
+
+    model: str = ""
+    session: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fit(Message):
+    """The memory of a model or session, and the obstacles to it. Each names its remedy; '' = there is no such obstacle."""
+
+    least_bytes: int = 0
+    refusal: str = ""
+    """Why the model does not fit even alone."""
+    unaudited: str = ""
+    """Why the model only fits on untrusted PNodes that no trusted one could audit."""
+    turns: str = ""
+    """Why the work does not fit beside ``current``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,8 +1,9 @@
 """The memory that a session's recipe needs on a PNode. Orchestrators place by this estimate, and PNodes accept tickets by it."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from dcnr.ids import VNodeId
+from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
 from dcnr.training.recipe import Recipe
@@ -31,3 +32,9 @@ def hosted_bytes(
         gradient_bits=recipe.gradient_bits,
         data_parallel=data_parallel,
     ).total
+
+
+def evaluation_bytes(network: Network, recipe: Recipe, vnodes: Collection[VNodeId]) -> int:
+    """Estimates the memory that an evaluation of ``vnodes`` takes beside their training, which has mapped their int8 base."""
+    whole_bytes = hosted_bytes(network, recipe, vnodes, recipe.rows, 1, training=False)
+    return whole_bytes - packed_bytes(network, vnodes) + SECOND_WORKER_BYTES

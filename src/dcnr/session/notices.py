@@ -136,6 +136,7 @@ NOTICES: Mapping[str, Notice] = {
     "store_recovered": Notice(INFO, "the store works again, after {took_s} s", followed=True),
     # moves
     "moving": Notice(INFO, "VNodes move[ away from PNode {from}] after the current step"),
+    "turn_over": Notice(WARNING, "a model with requests needs the memory; training continues from step {step} afterwards"),
     "no_place_to_move": Notice(WARNING, "VNodes[ of PNode {from}] cannot move: {reason}"),
     "move_given_up": Notice(WARNING, "the move after step {step} takes too long, so the session continues where it is"),
     "rebalancing": Notice(INFO, "VNodes move, because that saves {gain_s} s and costs {cost_s} s", "stage_s"),

@@ -13,12 +13,14 @@ import psutil
 from dcnr.cli.founding.questions import Interview, parse_cores, parse_memory
 from dcnr.cli.show.output import duration, print_understood, size, warn
 from dcnr.compute.speed import numpy_gflops
+from dcnr.errors import DCNRError, UsageError
 from dcnr.huggingface import hub, read_definition
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.small_files import read_licence
 from dcnr.huggingface.sources import locate, resolved
 from dcnr.huggingface.weight_files import stored_tensors
 from dcnr.model.analysis import analyse
+from dcnr.model.memory_budget import memory_option
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.planning import proposal
@@ -64,6 +66,11 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     proposed = proposal.propose(pnode, (free_bytes - _DISK_RESERVE_BYTES) // copies)
     if "model" not in interview.answers and (best := proposal.propose(pnode, sys.maxsize)) != proposed:
         warn(f"warning: {best} would answer better, but only {size(free_bytes)} of this disk are free")
+    if not proposed and "model" not in interview.answers:
+        raise UsageError(
+            f"no recommended model can be served and trained in the {size(pnode.memory_bytes)} that this PNode would offer: "
+            "choose a machine with more memory (--pnode-memory), or name a smaller model with --model"
+        )
     model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
     name = interview.answers["model"]
     if os.path.exists(os.path.expanduser(name)):
@@ -85,8 +92,11 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
             f"about {max(1, expected.first_token_s):.0f} s until an answer from documents begins, then "
             f"{expected.tokens_per_s:.0f} tokens/s (a prediction)"
         )
+    training, week_warning = _week(model.network, pnode)
     warn("")
-    print_understood(facts)
+    print_understood(facts | training)
+    if week_warning:
+        warn(f"warning: {week_warning}")
     if expected.tokens_per_s is None:
         warn("warning: the model does not fit, so nothing answers until further PNodes have joined")
     elif compute and expected.memory_bytes > available_bytes():
@@ -96,6 +106,23 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
         warn("warning: this model is too small for documents, and will often answer wrongly")
     return name
+
+
+def _week(model: Network, pnode: Candidate) -> tuple[dict[str, str], str]:
+    """Returns the facts about a week's training and vote on this PNode, and a warning if they do not fit."""
+    try:
+        week_bytes, training_s = proposal.week_bytes(model), proposal.training_s(model, pnode)
+    except DCNRError:
+        return {}, "this model cannot be trained on the weights that serve it; `dcnr plan --lora` says what it needs"
+    facts = {"with training": f"{size(week_bytes)} to answer, train and vote at once"}
+    if training_s is not None:
+        facts["training time"] = (
+            f"about {duration(max(1, training_s))} for {proposal.WEEK_EXAMPLES} examples (a prediction)"
+        )
+    if week_bytes <= pnode.memory_bytes:
+        return facts, ""
+    problem = "training does not fit" if training_s is None else "training and answers may have to take turns"
+    return facts, f"{problem} on this PNode: it would need {memory_option(week_bytes)}, or a smaller model"
 
 
 def _look_up(name: str) -> _Model:

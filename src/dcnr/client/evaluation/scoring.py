@@ -44,6 +44,8 @@ async def wait_for_replicas(answers: Answers, model: str, limits: Limits) -> Non
     await answers.model()
     while not replicas.ready:
         left_s = replicas.moved_at + (_WAIT_S if replicas.reason else limits.client_patience_s) - clock()
+        if replicas.queued:  # The orchestrator says when that ends.
+            left_s = limits.client_patience_s
         if left_s <= 0:
             why = replicas.reason.removesuffix(". It will answer when that has changed")
             raise NoCapacity(f"no PNode can load {model}: {why or 'loading makes no progress'}")

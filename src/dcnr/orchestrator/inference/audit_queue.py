@@ -93,6 +93,10 @@ class AuditQueue:
         self._audits: dict[QueuedAudit, Callable[[Reply], None]] = {}
         self._timer_set = False
 
+    def due(self) -> set[AuditorSet]:
+        """The models with required or drawn audits that a PNode can compute."""
+        return {audit.model for audit in self._audits if audit.priority is not Priority.OPTIONAL and not audit.obstacle}
+
     def ask(self, audit: QueuedAudit) -> Asked[Reply]:
         """Has one more auditor recompute a response."""
         return Asked(partial(self._add, audit))
@@ -159,7 +163,7 @@ class AuditQueue:
             self._watch(audit)
         trusted = self._trusted()
         claimed = self._schedule_waiting(trusted, every_audit=every_audit)
-        due = {each.model for each in self._audits if each.priority is not Priority.OPTIONAL and not each.obstacle}
+        due = self.due()
         for id, served in self._served.items():
             served.has_due_audits = self.models[id] in due
             self._prepare(self.models[id], served, trusted, claimed)
@@ -201,7 +205,7 @@ class AuditQueue:
         for id, served in self._served.items():
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
-            model.served = self._served.get(id)
+            model.served, model.awaited = self._served.get(id), None
             model.refresh(has_audits=model in audited)
             if model.served is not None:
                 model.served_at = effects.now
@@ -227,7 +231,8 @@ class AuditQueue:
         able = self._able(model, nodes, audit.needs)
         audit.obstacle = "" if able else audit.refusal or model.why_not(nodes, audit.needs)
         waited_s = effects.awake - audit.queued_at
-        if not optional and any(model.state_on(node, audit.needs) for node in able):
+        has_turn = any(node.descriptor.peer in effects.nodes.promised for node in able)
+        if not optional and (has_turn or any(model.state_on(node, audit.needs) for node in able)):
             audit.deadline = Instant(effects.awake + effects.limits.auditor_patience_s)
         if effects.reached(audit.deadline) or waited_s > _LONGEST_WAIT_S:
             self._finish(audit, audit.obstacle or "the trusted PNodes were busy")
@@ -247,6 +252,8 @@ class AuditQueue:
         if others and not self._load(model, others, audit.needs):
             claimed.add(others[0].descriptor.peer)
             self._make_room(others[0].descriptor.peer, audit)
+            if not optional and others[0].operator:
+                model.awaited = others[0], audit.needs
 
     def _load(self, model: AuditorSet, nodes: Iterable[Node], needs: AuditNeeds) -> bool:
         """Loads a model on the first of ``nodes`` that can. The free memory of one that has not reported all its auditors is unknown."""

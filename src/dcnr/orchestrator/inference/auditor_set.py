@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -12,6 +12,7 @@ from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.inference_memory import InferenceMemory, kv_capacity
+from dcnr.model.memory_budget import memory_option
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.class_mismatches import ClassMismatches
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -19,13 +20,12 @@ from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.replica_placement import room_on, unfit
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import auditor_id
+from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
 from dcnr.training.recipe import MIN_TOKENS, STREAMED_AUDITS
 from dcnr.trust.responses import ResponseReceipt
 
 _FREE_PER_BATCH_BYTE = 4
 """Beyond its minimum, an auditor takes a quarter of its PNode's free memory."""
-_MIB = 2**20
 _OBSTACLES_SHOWN = 3
 _REFUSALS_WARNED = 3
 """Number of audits in a row on which an auditor must have given up for a warning. A single response may be the cause itself."""
@@ -72,6 +72,8 @@ class AuditorSet:
     grown_at: Instant = Instant(0.0)
     """The last time at which a PNode began to load the model version for audits."""
     leases: dict[PeerId, _Lease] = field(default_factory=dict)
+    awaited: tuple[Node, AuditNeeds] | None = None
+    """The PNode on which a due audit waits for the memory of an auditor, with the audit's needs."""
     refusals: deque[tuple[m.Descriptor, str]] = field(default_factory=lambda: deque(maxlen=_REFUSALS_WARNED))
     """The auditors that have given up on an audit since the last result, each with the reason."""
     _failed: dict[PeerId, tuple[Instant, str]] = field(default_factory=dict)
@@ -82,6 +84,10 @@ class AuditorSet:
     def takes_reports(self) -> bool:
         """Whether a replica that this orchestrator has named may still finish a response."""
         return self.served is not None or self.effects.now - self.served_at <= self.effects.limits.response_finish_s
+
+    @property
+    def current(self) -> bool:
+        return self.served is not None and self.served.current
 
     @property
     def refusal_warning(self) -> str:
@@ -125,15 +131,14 @@ class AuditorSet:
             return "is too old to audit a model that it does not serve, upgrade it"
         if peer in self._failed:
             return f"could not load its auditor: {self._failed[peer][1]}"
-        auditors_bytes = sum(one.reserved_bytes for one in node.servings if one.is_auditor)
-        return self._memory_advice(node, needs) if self.missing_bytes(node, needs) > auditors_bytes else ""
+        return self._memory_advice(node, needs) if self.missing_bytes(node, needs) > self._yielding_bytes(node) else ""
 
     def why_not(self, nodes: Iterable[Node], needs: AuditNeeds) -> str:
         """Why none of these trusted PNodes can audit, and what would help; '' = one can."""
         largest_first = sorted(nodes, key=lambda node: -node.capabilities.memory_bytes)
         obstacles = [(node.descriptor.peer, self.obstacle(node, needs)) for node in largest_first]
         if not obstacles:
-            least = _option(self._least_bytes(needs))
+            least = memory_option(self._least_bytes(needs))
             return f"no trusted PNode is connected: start one with at least {least} and an invite from `dcnr invite --trusted`"
         if not all(obstacle for _, obstacle in obstacles):
             return ""
@@ -169,9 +174,25 @@ class AuditorSet:
         held = sum(state.reserved_bytes for state in node.servings if state.serving == serving)
         return self._least_bytes(needs) - room_on(node, self.effects, serving) - held
 
+    def _yielding_bytes(self, node: Node) -> int:
+        """The minimums of the work on a PNode that takes turns with an auditor: sessions, other auditors and other models."""
+        size_bytes = sum(node.reserved.values())
+        for state in node.servings:
+            if not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
+                size_bytes += state.reserved_bytes - (state.spare_bytes if node.budget else 0)
+        return size_bytes
+
+    def shortfall(self, freed: Mapping[PeerId, int]) -> dict[PeerId, int]:
+        """The PNode for which a due audit waits, with the memory that it lacks; none if ``freed`` bytes would not suffice."""
+        if self.awaited is None:
+            return {}
+        node, needs = self.awaited
+        peer, missing_bytes = node.descriptor.peer, self.missing_bytes(node, needs)
+        return {peer: missing_bytes} if missing_bytes <= freed.get(peer, 0) else {}
+
     def _memory_advice(self, node: Node, needs: AuditNeeds) -> str:
         size_bytes = node.capabilities.memory_bytes + max(self.missing_bytes(node, needs), 0)
-        return f"has too little free memory to audit, give it at least {_option(size_bytes)}"
+        return f"has too little free memory to audit, give it at least {memory_option(size_bytes)}"
 
     def _fits_replica(self, node: Node, needs: AuditNeeds) -> bool:
         """Whether a PNode can load a whole replica, which audits without reading its disk, and serves too."""
@@ -188,6 +209,8 @@ class AuditorSet:
         """Has a PNode without an :meth:`obstacle` load the model. ``False`` = it cannot yet, because other processes have the memory."""
         peer, now = node.descriptor.peer, self.effects.now
         if self.served is not None and self.served.making_room:
+            return False
+        if peer in self.effects.nodes.promised_to_others(auditor_id(self.weights.id)):
             return False
         if self.served is not None and self._fits_replica(node, needs):
             loads = self.served.load_another([peer])
@@ -232,15 +255,15 @@ class AuditorSet:
                 continue
             state = lease.state_on(node)
             if state is not None and state.state == "failed":
-                self._failed[peer] = Instant(now + limits.serving_retry_s), state.reason
+                # If other work has taken the memory meanwhile, the auditor waits for its turn instead.
+                if room_on(node, self.effects, state.serving) >= self.weights.auditor_bytes:
+                    self._failed[peer] = Instant(now + limits.serving_retry_s), state.reason
                 self.end(peer)
             elif lease.update([state], self.effects):
                 self._renew(node)
 
     def _renew(self, node: Node) -> None:
         # An untrusted PNode only audits in a dispute, when it may also have to replace the distrusted one.
-        self.leases[node.descriptor.peer].lease(self.weights, audits=self.weights.id, preemptible=not node.operator)
-
-
-def _option(size_bytes: int) -> str:
-    return f"--memory {-(-size_bytes // _MIB)}MiB"
+        self.leases[node.descriptor.peer].lease(
+            self.weights, audits=self.weights.id, preemptible=not node.operator, current=self.current
+        )

@@ -1,4 +1,4 @@
-"""Finds the PNodes on which training needs the memory of a model that is only kept loaded (``FollowReplicas.preemptible``)."""
+"""Finds the PNodes on which training needs the memory of served models."""
 
 from __future__ import annotations
 
@@ -17,30 +17,39 @@ OngoingSessions = Callable[[], Mapping[SessionId, Owner]]
 
 
 class TrainingClaims:
-    """The PNodes that each session has claimed. A claim lasts as long as its session, so that recoveries and evaluations find the memory
-    free, and no returning replica evicts a contributor."""
+    """The PNodes that each session has claimed. Models that are only kept loaded stay away from them as long as the session lasts, so that
+    recoveries and evaluations find the memory free, and no returning replica evicts a contributor."""
 
     def __init__(self, effects: Effects, ongoing: OngoingSessions) -> None:
         self._effects, self._ongoing = effects, ongoing
         self._claimed: dict[SessionId, set[PeerId]] = {}
         self._searched: dict[SessionId, tuple[Problem, Mapping[PeerId, int]]] = {}
         """The inputs of the last round's placement searches, which are too costly to repeat for a session that goes on waiting."""
+        self._needs: dict[SessionId, Mapping[PeerId, int]] = {}
 
-    async def claimed(self, kept: Mapping[PeerId, int]) -> set[PeerId]:
-        """Returns all claimed PNodes. ``kept``: the bytes that each PNode could free, in the order in which they should."""
+    def waiting(self) -> dict[SessionId, Mapping[PeerId, int]]:
+        """This orchestrator's sessions that wait for the memory of models, each with the bytes that it needs on its PNodes."""
+        unplaced = [id for id, owner in self._ongoing().items() if owner.active and not owner.running]
+        self._needs = {id: self._needs[id] for id in unplaced if id in self._needs}
+        return self._needs
+
+    async def claimed(self, kept: Mapping[PeerId, int], served: Mapping[PeerId, int]) -> set[PeerId]:
+        """Returns all claimed PNodes. ``kept``: the bytes that each PNode could free at once, in the order in which they should. ``served``:
+        the same with the models that have requests. Those only take turns with this orchestrator's sessions, which it can interrupt again."""
         nodes, owners = self._effects.nodes, self._ongoing()
         self._claimed = {id: self._claimed.get(id, set()) for id in owners}
-        unplaced: dict[SessionId, Problem] = {}
+        before, self._searched = self._searched, {}
         for id, owner in owners.items():
             self._claimed[id] |= {peer for peer, size in kept.items() if 0 < owner.strategy.missing_bytes(peer) <= size}
             if self._claimed[id]:  # Otherwise the replica would move from one contributor to the next.
                 self._claimed[id] |= {peer for peer in nodes if owner.strategy.uses(peer) and peer not in kept}
-            if kept and self._waits(owner):
-                unplaced[id] = owner.placing.problem(last_resort=True, together=True)
-        before, self._searched = self._searched, {id: (problem, kept) for id, problem in unplaced.items()}
-        for id, problem in unplaced.items():
-            if before.get(id) != (problem, kept):
-                await self.claim(id, problem, kept)
+            freed = served if owner.active else kept
+            if self._waits(owner) and (freed or nodes.promised):
+                self._searched[id] = owner.placing.problem(last_resort=True, together=True), freed
+        for id, (problem, freed) in self._searched.items():
+            if before.get(id) != (problem, freed) or (id not in self._needs and owners[id].active):
+                placement = await self.claim(id, problem, freed)
+                self._needs[id] = {} if placement is None else owners[id].placing.needs_of(placement)
         return {peer for peers in self._claimed.values() for peer in peers}
 
     def _waits(self, owner: Owner) -> bool:
@@ -48,8 +57,8 @@ class TrainingClaims:
         unreported = self._effects.now - owner.reported_at > self._effects.limits.recover_wait_s
         return owner.phase is Phase.WAITING or (owner.phase is Phase.FOLLOWED and unreported)
 
-    async def claim(self, session: SessionId, problem: Problem, kept: Mapping[PeerId, int]) -> set[PeerId]:
-        """Claims and returns the first PNodes of ``kept`` whose memory makes a placement possible; none if that of all does not."""
+    async def claim(self, session: SessionId, problem: Problem, kept: Mapping[PeerId, int]) -> Placement | None:
+        """Claims the first PNodes of ``kept`` whose memory makes a placement possible, and returns that; ``None`` = that of all does not."""
         nodes, rooms = self._effects.nodes, dict[PeerId, int]()
         free = {peer: nodes.free_bytes(nodes[peer], None) for peer in kept if peer in nodes}
         for peer, free_bytes in free.items():
@@ -59,5 +68,5 @@ class TrainingClaims:
             if isinstance(answer, Placement):
                 needed = rooms.keys() & {*answer.spots.values(), *answer.standbys.values()}
                 self._claimed.setdefault(session, set()).update(needed)
-                return needed
-        return set()
+                return answer
+        return None

@@ -7,7 +7,7 @@ serve until then. A name without subscribers causes no work.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -20,20 +20,21 @@ from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.rules import validates_responses
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference import contenders
 from dcnr.orchestrator.inference.audit_queue import AuditQueue
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
+from dcnr.orchestrator.inference.memory_advice import why_hopeless
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.precision import default_precision
 from dcnr.orchestrator.inference.replica import Replica
-from dcnr.orchestrator.inference.replica_placement import unfit
 from dcnr.orchestrator.inference.replicas import FormerSplit, ReplicaSet
+from dcnr.orchestrator.inference.turns import UNLOAD_S, Loaded, Turns, Waiter
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
+from dcnr.session.release import CURRENT
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
-_UNLOAD_S = 15.0
-"""Longest wait for a PNode to unload a replica. It does not if another orchestrator leases that too."""
 _View = tuple[Any, ...]
 """Summary of a model's replicas, by which changes are found that subscribers must hear of. It starts with the model version's id."""
 
@@ -78,7 +79,10 @@ class ServedModels:
         """Whether the next regular :meth:`reconcile` is scheduled."""
         self._resolving: set[int] = set()
         """Ids of the requests whose model name is being resolved."""
-        self._claims = TrainingClaims(effects, ongoing)
+        self._lingering: dict[str, tuple[ReplicaSet, Instant]] = {}
+        """The replica sets that have lost their last subscriber, each with the time until which PNodes may keep its replicas."""
+        self._ongoing, self._claims = ongoing, TrainingClaims(effects, ongoing)
+        self.turns = Turns(effects, ongoing, self._loaded)
         self._yielded: dict[PeerId, Instant] = {}
         """The PNodes that splits for speed and models without requests must leave to other work, each with the time until which they do."""
         self._watching = False
@@ -116,15 +120,13 @@ class ServedModels:
             subscription.batch_jobs[request] = message.replicas
         if message.preemptible:
             subscription.preemptible.add(request)
-            if not self._watching:
-                self._effects.flows.start(self._watch_claims())
+        if not self._watching:
+            self._effects.flows.start(self._watch_claims())
         subscription.served.avoid(message.avoid)
         if self._timer_set:
             self.reconcile()
         else:
             self._reconcile_regularly()
-        if self._watching:  # The next regular check may be too late: a batch job waits only seconds for memory.
-            self._yield(self._claimed_by_models(self.kept()))
 
     async def _resolve(self, name: str, precision: str, find: FindVersion) -> ModelVersion:
         if self._distrust is not None:
@@ -175,6 +177,7 @@ class ServedModels:
     def replica_warnings(self) -> tuple[str, ...]:
         """The operator's warnings about replicas. Newer weights may have none while they wait for the memory of those that answer."""
         answering = {subscription.served for subscription in self._subscriptions.values()}
+        answering = {served for served in answering if not self.turns.is_queued(served.weights.id)}
         warnings = (_replica_warning(one) if one in answering else one.split_warning for one in self._served.values())
         return tuple(filter(None, warnings))
 
@@ -184,6 +187,7 @@ class ServedModels:
 
     def _replica_set(self, weights: ModelVersion) -> ReplicaSet:
         if weights.id not in self._served:
+            self._lingering.pop(weights.id, None)
             self._served[weights.id] = ReplicaSet(
                 effects=self._effects, weights=weights, others=self._served.values(), former=self._former
             )
@@ -195,6 +199,8 @@ class ServedModels:
             if served not in used:
                 del self._served[id]
                 leave(served)
+                if served.replicas:
+                    self._lingering[id] = served, Instant(self._effects.now + self._effects.limits.serving_ttl_s)
 
     # --- new weights ----------------------------------------------------------------------------------------
 
@@ -260,10 +266,11 @@ class ServedModels:
         """Frees the :meth:`kept` memory with which a placement would fit. Returns whether the PNodes have reported it as free."""
         effects, kept = self._effects, self.kept()
         staying = {peer: effects.nodes[peer].foreign_bytes - size for peer, size in kept.items()}
-        if not (claimed := await self._claims.claim(session, problem, kept)):
+        placement = await self._claims.claim(session, problem, kept)
+        if placement is None or not (claimed := kept.keys() & placement.spots.values()):
             return False
         self._yield(claimed)
-        deadline = effects.now + _UNLOAD_S
+        deadline = effects.now + UNLOAD_S
         while effects.now < deadline:
             await effects.pause(effects.limits.heartbeat_interval_s)
             if all(effects.nodes[peer].foreign_bytes <= staying[peer] for peer in claimed & effects.nodes.keys()):
@@ -274,28 +281,39 @@ class ServedModels:
         """Leaves PNodes to other work. They stay so for a while, for the next session of a series."""
         self._yielded |= dict.fromkeys(sorted(peers), Instant(self._effects.now + self._effects.limits.serving_retry_s))
 
-    def _claimed_by_models(self, kept: Mapping[PeerId, int]) -> set[PeerId]:
-        """The PNodes of ``kept`` whose memory a requested model needs for its first replica: one, or all for a split."""
-        effects, idle, claimed = self._effects, self._idle(), set[PeerId]()
-        for served in self._served.values():
-            if served.replicas or served.failing or served in idle:
-                continue
-            need = served.weights.need
-            fit = (peer for peer, node in effects.nodes.items() if node.usable and not unfit(need, effects, node))
-            free = {peer: need.free_on(effects.nodes[peer], effects) + kept.get(peer, 0) for peer in fit}
-            if sum(free.values()) >= need.size_bytes:
-                enough = [peer for peer in kept if free.get(peer, 0) >= need.size_bytes]
-                claimed.update(enough[:1] or kept.keys() & free)
-        return claimed
-
     async def _watch_claims(self) -> None:
-        """Renews the yielded PNodes while there are preemptible subscribers."""
+        """Finds the memory that sessions need, while there are subscribers."""
         effects, self._watching = self._effects, True
-        while any(each.preemptible for each in self._subscriptions.values()):
+        while self._subscriptions:
             kept = self.kept()
-            self._yield(self._claimed_by_models(kept) | await self._claims.claimed(kept))
+            self._yield(await self._claims.claimed(kept, kept | self.turns.reclaimable(contenders.is_model)))
             await effects.pause(effects.limits.serving_poll_s)
         self._watching = False
+
+    # --- turns ----------------------------------------------------------------------------------------------
+
+    def _loaded(self) -> Iterator[Loaded]:
+        idle, due = self._idle(), self.audits.due()
+        for served in self._served.values():
+            yield from contenders.loaded_replicas(served, requested=served not in idle)
+        for served, _ in self._lingering.values():
+            yield from contenders.loaded_replicas(served, requested=False)
+        for auditors in self.audits.models.values():
+            yield from contenders.loaded_auditors(auditors, due=auditors in due)
+
+    def _waiters(self) -> Iterator[Waiter]:
+        idle, owners = self._idle(), self._ongoing()
+        for served in dict.fromkeys(subscription.served for subscription in self._subscriptions.values()):
+            # A turn lasts until heartbeats show the new replica's memory.
+            starts = self.turns.is_queued(served.weights.id) and not any(replica.state for replica in served.offered)
+            if served not in idle and (starts or not served.replicas):
+                yield contenders.waiting_model(served)
+        for auditors in self.audits.models.values():
+            if auditors.awaited is not None:
+                yield contenders.waiting_auditor(auditors)
+        if self._subscriptions:
+            for session, needs in self._claims.waiting().items():
+                yield contenders.waiting_session(owners[session], needs)
 
     # --- reconciling ----------------------------------------------------------------------------------------
 
@@ -303,18 +321,22 @@ class ServedModels:
         """Reconciles all replica sets, and sends changes to subscribers. Runs regularly, and after every event that cannot wait."""
         idle = self._idle()
         self._yielded = {peer: until for peer, until in self._yielded.items() if until > self._effects.now}
+        self._lingering = {id: entry for id, entry in self._lingering.items() if entry[1] > self._effects.now}
         for served in self._served.values():
-            served.batch_replicas = 0
+            served.batch_replicas, served.current = 0, False
             served.yield_memory(self._yielded, idle=served in idle)
         for subscription in self._subscriptions.values():
             served = subscription.served
             served.batch_replicas = max((served.batch_replicas, *subscription.batch_jobs.values()))
+            for version in subscription.sets:
+                version.current |= subscription.name == CURRENT
             if subscription.next is not None:
                 subscription.next.inherited_load = subscription.served.load
         for served in list(self._served.values()):
             served.reconcile()
         if self._effects.community is not None:
             self.audits.reconcile()
+        self.turns.advance(self._waiters())
         for subscription in self._subscriptions.values():
             newer = subscription.next
             # Without memory for both, the old weights have to go first, when they have no requests. They stay if the new ones cannot be
@@ -328,7 +350,7 @@ class ServedModels:
             self._notify(subscription)
 
     def _reconcile_regularly(self) -> None:
-        self._timer_set = bool(self._subscriptions)
+        self._timer_set = bool(self._subscriptions or self._effects.nodes.promised or self.audits.due())
         if self._timer_set:
             self.reconcile()
             self._effects.after(self._effects.limits.heartbeat_interval_s, self._reconcile_regularly)
@@ -340,6 +362,12 @@ class ServedModels:
         replicas = tuple(replica for replica in known if replica.state != "ending")
         why = served.reason or "another PNode is being looked for"
         reason = "" if replicas else f"{why}. It will answer when that has changed"
+        queued, too_large = not replicas and self.turns.is_queued(weights.id), ""
+        if queued:
+            reason = "training or another model has the memory. It will answer when it is its turn"
+        elif not replicas:
+            too_large = why_hopeless(weights)
+            reason = too_large or reason
         nodes = self._effects.nodes
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         validate = validates_responses(self._effects)
@@ -370,6 +398,8 @@ class ServedModels:
                 distrusted=distrusted,
                 unaudited=served.unaudited,
                 validate=validate,
+                queued=queued,
+                too_large=bool(too_large),
             )
             self._effects.respond(
                 request, _for_older_client(update) if request in subscription.older else update, last=False

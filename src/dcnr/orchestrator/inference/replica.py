@@ -102,7 +102,13 @@ class Replica:
         return effects.now - self.asked_at >= pause_s
 
     def lease(
-        self, weights: ModelVersion, *, batch_job: bool = False, preemptible: bool = False, audits: str = ""
+        self,
+        weights: ModelVersion,
+        *,
+        batch_job: bool = False,
+        preemptible: bool = False,
+        audits: str = "",
+        current: bool = False,
     ) -> None:
         """Orders the PNodes to start the replica, or renews its lease. With ``audits``, it is a streaming auditor of that model."""
         effects = weights.effects
@@ -135,6 +141,7 @@ class Replica:
                 threads=effects.nodes[host].capabilities.threads if batch_job else 0,
                 preemptible=preemptible,
                 audits=audits,
+                current=current,
             )
             effects.send(host, message)
 

@@ -63,11 +63,22 @@ class ReplicaNeeds:
     def free_on(self, node: Node, effects: Effects) -> int:
         """The memory that a PNode has for the replica, including a process or packed weights that it would share."""
         if sharing := self.sharing_on(node):
-            process_bytes = self.memory.fixed + self.memory.least + sum(state.spare_bytes for state in sharing)
+            process_bytes = self.memory.fixed + self.memory.least
+            if not node.budget:  # Older PNodes only shrink the cache of the process that gets the adapter.
+                process_bytes += sum(state.spare_bytes for state in sharing)
             return room_on(node, effects, self.serving) + process_bytes
         # Other replicas of the model have other weights.
         mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if self.base else 0
         return room_on(node, effects, self.serving) + mapped
+
+    def size_on(self, node: Node) -> int:
+        """The least memory that a PNode of this version asks for."""
+        return self.size_bytes + (0 if PAGED_KV_CACHE in node.capabilities.features else self.older_extra_bytes)
+
+    def missing_on(self, node: Node, effects: Effects) -> int:
+        """The memory that a PNode lacks for a whole replica; not positive = it has enough."""
+        held_bytes = sum(state.reserved_bytes for state in node.servings if state.serving == self.serving)
+        return self.size_on(node) - self.free_on(node, effects) - held_bytes
 
     def longest_on(self, node: Node) -> int:
         """The context length that a PNode's version allows: older ones only serve the model's declared input length."""
@@ -88,9 +99,18 @@ class ReplicaNeeds:
 
 
 def room_on(node: Node, effects: Effects, serving: str) -> int:
-    """The memory that a PNode has for the replica ``serving``, including that of the replicas that it would preempt."""
-    preempted = (state for state in node.servings if state.serving != serving and effects.may_preempt(state))
-    return effects.nodes.free_bytes(node, None) + sum(state.reserved_bytes for state in preempted)
+    """The memory that a PNode has for the replica ``serving``, including the replicas that it would preempt and the caches that would shrink."""
+    room_bytes = effects.nodes.free_bytes(node, None)
+    if node.budget:  # Only the PNode knows its evaluations, and when a withdrawn session has ended.
+        room_bytes = min(room_bytes, node.memory_free_bytes)
+    for state in node.servings:
+        if state.serving == serving:
+            continue
+        if effects.may_preempt(state):
+            room_bytes += state.reserved_bytes
+        elif node.budget:
+            room_bytes += state.spare_bytes
+    return room_bytes
 
 
 def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
@@ -179,11 +199,6 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
 def _no_memory(need: ReplicaNeeds, effects: Effects, node: Node) -> str:
     if any(state.serving == need.serving and state.state == "ending" for state in node.servings):
         return "finishing its last requests of this model before it begins again"
-    held = sum(state.reserved_bytes for state in node.servings if state.serving == need.serving)
-    free = need.free_on(node, effects) + held
-    size_bytes = need.size_bytes
-    if PAGED_KV_CACHE not in node.capabilities.features:
-        size_bytes += need.older_extra_bytes
-    if free < size_bytes:
-        return f"less free memory than the {mb(size_bytes)} that the model needs for inference"
+    if need.missing_on(node, effects) > 0:
+        return f"less free memory than the {mb(need.size_on(node))} that the model needs for inference"
     return ""

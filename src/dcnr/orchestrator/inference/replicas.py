@@ -8,6 +8,7 @@ alone, but all use the same id (:attr:`.ModelVersion.id`), so that a PNode loads
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -18,7 +19,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica, new_replica
-from dcnr.orchestrator.inference.replica_placement import choose_pnode, speeds
+from dcnr.orchestrator.inference.replica_placement import choose_pnode, room_on, speeds
 from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
@@ -67,6 +68,8 @@ class ReplicaSet:
     untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
+    current: bool = False
+    """Whether clients follow this model version as ``current``."""
     has_due_audits: bool = False
     """Whether required or drawn audits of responses still need the model's auditors."""
     inherited_load: int = 0
@@ -182,6 +185,10 @@ class ReplicaSet:
         for peer, replica in list(self.replicas.items()):
             if any(host in self.yielded for host in replica.hosts):
                 self._dismiss(peer, _YIELDED)
+
+    def give_way(self, peer: PeerId) -> None:
+        """Ends the replica that receives its requests on a PNode, because its turn is over."""
+        self._dismiss(peer, _YIELDED)
 
     def release(self) -> None:
         """Unpins the checkpoint when the last subscriber has left. PNodes keep their replicas for a while, for the next request."""
@@ -313,7 +320,9 @@ class ReplicaSet:
             if state is not None and state.state == "failed":
                 has_run = host in replica.were_ready or state.reason.startswith((REFUSED, UNUSABLE))
                 self.untrusted.failed(replica, host, state.reason if has_run else "")
-                if not (replica.pipeline and has_run):
+                # Two orders may have counted on the same memory. The model then waits for its turn, and not for a backoff.
+                crowded = not has_run and not replica.parts and self.weights.need.missing_on(node, effects) > 0
+                if not (replica.pipeline and has_run) and not crowded:
                     self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
                 unproven = f"nobody is accused, but the stage on PNode {host[:12]} reports that {state.reason}"
                 self._dismiss(peer, unproven if replica.pipeline and has_run else state.reason)
@@ -327,7 +336,7 @@ class ReplicaSet:
             if first.prefill_per_s > 0 and trusts(effects, node):
                 node.prefill_speeds[need.model] = max(first.prefill_per_s, node.prefill_speeds.get(need.model, 0.0))
         if replica.update(states, effects) and not self._leaves(peer):
-            replica.lease(self.weights, batch_job=self.batch_replicas > 0)
+            replica.lease(self.weights, batch_job=self.batch_replicas > 0, current=self.current)
 
     def _why_replaced(self, replica: Replica, host: PeerId) -> str:
         """Why another PNode takes a stage that reports no failure, or ''."""
@@ -413,9 +422,38 @@ class ReplicaSet:
         return node if isinstance(node, Node) and need.context_on(node, effects) >= enough else None
 
     def recent_failures(self) -> dict[PeerId, str]:
-        """The failure reasons of the PNodes that are still in their backoff, or whose memory was yielded."""
+        """The failure reasons of the PNodes that are still in their backoff, or whose memory is left to other work."""
         self._failed = {peer: one for peer, one in self._failed.items() if one[0] > self.effects.now}
-        return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(self.yielded, _YIELDED)
+        taken = *self.yielded, *self.effects.nodes.promised_to_others(self.weights.id)
+        return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(taken, _YIELDED)
+
+    def shortfall(self, freed: Mapping[PeerId, int]) -> dict[PeerId, int]:
+        """The PNodes that would have room for a first replica if they ``freed`` these bytes, each with the memory that it lacks now."""
+        need, effects, nodes = self.weights.need, self.effects, self.effects.nodes
+        beyond_caches = Counter[PeerId]()
+        for peer in freed.keys() & nodes.keys():  # The room for a stage includes spare KV caches already.
+            beyond_caches[peer] = (
+                nodes.free_bytes(nodes[peer], None) + freed[peer] - room_on(nodes[peer], effects, need.serving)
+            )
+        for trusted in (True, False):
+            rooms = stage_rooms(need, effects, self._failed, trusted=trusted)
+            for peer in (*freed, *rooms):
+                if peer in rooms and nodes.free_bytes(nodes[peer], None) + freed.get(peer, 0) >= need.size_on(
+                    nodes[peer]
+                ):
+                    return {peer: need.missing_on(nodes[peer], effects)}
+            if trusted:
+                split = divide(
+                    self.weights.layout,
+                    need,
+                    effects,
+                    {peer: room + beyond_caches[peer] for peer, room in rooms.items()},
+                )
+            else:
+                split = self.untrusted.with_freed(beyond_caches, self._failed)
+            if split is not None:
+                return {part.host.peer: freed.get(part.host.peer, 0) for part in split.parts}
+        return {}
 
     def load_another(self, suitable: Collection[PeerId]) -> bool:
         """Adds a replica on one of these PNodes, if possible, to audit or as a substitute. It is ended later like any other that is not needed."""
@@ -473,7 +511,7 @@ class ReplicaSet:
     def _add(self, candidate: Node | Split) -> None:
         replica = new_replica(self.weights, candidate)
         self.replicas[replica.peer] = replica
-        replica.lease(self.weights, batch_job=self.batch_replicas > 0)
+        replica.lease(self.weights, batch_job=self.batch_replicas > 0, current=self.current)
 
     # --- messages -------------------------------------------------------------------------------------------
 

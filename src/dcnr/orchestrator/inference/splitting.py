@@ -213,6 +213,19 @@ def stage_ends(layout: ModelLayout, rooms: Sequence[int], cached: int) -> list[i
     return _stage_ends(layout, rooms, cached, filled=False) or _stage_ends(layout, rooms, cached, filled=True)
 
 
+def fewest_stages(layout: ModelLayout, sizes: Sequence[int], limits: Limits) -> list[int]:
+    """The :func:`stage_ends` of a split on as few as possible of the PNodes with this much memory, the largest first; [] = no fit."""
+    rooms = [
+        size - limits.serving_overhead_bytes
+        for size in sizes[: limits.parts_most]
+        if size > limits.serving_overhead_bytes
+    ]
+    for count in range(2, len(rooms) + 1):
+        if ends := stage_ends(layout, rooms[:count], layout.cached(count, limits)):
+            return ends
+    return []
+
+
 def ends_by_speed(
     layout: ModelLayout, rooms: Mapping[PeerId, int], speed: Callable[[PeerId], float], cached: int
 ) -> list[int]:

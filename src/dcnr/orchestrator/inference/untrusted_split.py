@@ -81,6 +81,10 @@ class UntrustedSplits:
         """Whether the model could be split anew without the ``omitted`` PNodes, once ``replica`` has ended."""
         return self._split(self._rooms(omitted, replica.serving)[0], replica.parts) is not None
 
+    def with_freed(self, freed: Mapping[PeerId, int], omitted: Collection[PeerId]) -> Split | None:
+        """A split that would fit if PNodes ``freed`` these bytes."""
+        return self._split({peer: room + freed.get(peer, 0) for peer, room in self._rooms(omitted)[0].items()}, ())
+
     def faster(self, trusted: Iterable[Replica], omitted: Collection[PeerId]) -> Split | None:
         """A split that can be audited, and that is predicted to answer much sooner than all ``trusted`` replicas."""
         effects, layout = self._effects, self._weights.layout

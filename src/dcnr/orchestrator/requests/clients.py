@@ -41,6 +41,7 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.creation import Creation
+from dcnr.orchestrator.requests.fit import fit_of_model, fit_of_session
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.inference_targets import InferenceTargets
 from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
@@ -234,6 +235,10 @@ class Clients:
                 return await releases.answer(request, message)
             case m.Generate(target=target):
                 self._serving.generate(request, message, await self.targets.for_generation(target))
+            case m.CheckFit(model=name) if name:
+                return await fit_of_model(name, self.targets.for_replicas)
+            case m.CheckFit(session=name):
+                return await fit_of_session(await sessions.find_new(name, sessions.find), self.targets.for_replicas)
             case m.FollowReplicas():
                 await self._models.follow(request, message, self.targets.for_replicas)
             case m.Forward(target=target):

@@ -19,6 +19,7 @@ from dcnr.errors import (
 from dcnr.ids import DatasetId
 from dcnr.model.compatibility import recorded, required
 from dcnr.model.lora import LoRA, check_base, check_continued, is_lora
+from dcnr.model.memory_budget import memory_option, needed_bytes
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.tensor_types import check_frozen
@@ -32,6 +33,7 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, checkpoint_named
+from dcnr.session.demands import least_training_demand
 from dcnr.session.log import SessionState, manifest_key, object_key, record_key
 from dcnr.session.notices import with_model_name
 from dcnr.session.numbering import Learned, check_numbers
@@ -256,4 +258,7 @@ class Creation:
         if isinstance(answer, str):  # A refusal names the memory that the session would need as it was requested.
             answer = await plan(effects, problem)
         if isinstance(answer, str):
+            demand = least_training_demand(run, record.recipe, None, effects.limits)
+            if 0 < max((pnode.memory_bytes for pnode in problem.candidates), default=0) < demand.least_bytes:
+                answer += f". Add PNodes, or run `dcnr limits {memory_option(needed_bytes([demand]))}` on one"
             raise NoCapacity(answer)

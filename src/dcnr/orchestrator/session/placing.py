@@ -134,7 +134,7 @@ class Placing:
                     )
                     return None
                 continue  # Other PNodes may be used, or they have changed meanwhile, when nothing was waiting for them.
-            needs = self._needs(answer, answer.spots, answer.standbys)
+            needs = self.needs_of(answer)
             if widest.has_room(answer, needs):
                 session.effects.nodes.reserve(session.id, needs, updates=session.strategy_of(answer).exclusive)
                 session.recovery.reached("decided")
@@ -164,21 +164,29 @@ class Placing:
             return
         session.hosting.release()
 
+    def _free_bytes(self, peer: PeerId, node: Node) -> int:
+        """The memory that a PNode has for the session. If it is another one's turn there, the session only keeps what it runs in."""
+        session, nodes = self._session, self._session.effects.nodes
+        if peer in nodes.promised_to_others(session.id) and not (session.running and session.id in node.reserved):
+            return 0
+        return self.room_bytes(peer)
+
+    def room_bytes(self, peer: PeerId) -> int:
+        """The memory that other work leaves to the session on a PNode."""
+        session, node = self._session, self._session.effects.nodes[peer]
+        room, _ = self._refused.get(peer, (node.capabilities.memory_bytes, ""))
+        return min(session.effects.nodes.free_bytes(node, session.id, session.network), room)
+
     def problem(self, *, last_resort: bool = False, together: bool = False) -> Problem:
         """The current input for the placement search: model, recipe and candidate PNodes. ``last_resort``: including PNodes on probation.
         ``together``: including both of a pair that could not reach each other."""
         session = self._session
         classes = [s.numeric_class for s in session.state.placement.values()]
-
-        def free_bytes(peer: PeerId, node: Node) -> int:
-            room, _ = self._refused.get(peer, (node.capabilities.memory_bytes, ""))
-            return min(session.effects.nodes.free_bytes(node, session.id, session.network), room)
-
         problem = self._planner.problem(
             session.network,
             session.extended(),
             session.node_types,
-            free_bytes,
+            self._free_bytes,
             last_resort=last_resort,
             together=together,
             without=session.avoided,
@@ -336,6 +344,9 @@ class Placing:
     def needs(self) -> dict[PeerId, int]:
         state = self._session.state
         return self._needs(state, state.spots(), {host: spot.peer for host, spot in state.standbys.items()})
+
+    def needs_of(self, placement: Placement) -> dict[PeerId, int]:
+        return self._needs(placement, placement.spots, placement.standbys)
 
     def _needs(
         self, of: SessionState | Placement, spots: Mapping[VNodeId, PeerId], standbys: Mapping[PeerId, PeerId]

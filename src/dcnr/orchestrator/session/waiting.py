@@ -54,10 +54,11 @@ def why_it_waits(
         )
     served = sum(state.reserved_bytes for node in here.values() for state in node.servings)
     if served:
-        text = (
-            "are held by served models, which yield a few minutes after their last request, or when their gateway stops"
+        parts.append(
+            f"{served / 2**20:,.1f} MiB are held by served models, which take turns with the session if that helps"
         )
-        parts.append(f"{served / 2**20:,.1f} MiB {text}")
+    elif effects.nodes.promised_to_others(session):
+        parts.append("it is the turn of a model with requests")
     if foreign := sum(node.foreign_bytes for node in here.values()) - served:
         text = "are held by sessions of other orchestrators: this session continues when they end"
         parts.append(f"{foreign / 2**20:,.1f} MiB {text}")

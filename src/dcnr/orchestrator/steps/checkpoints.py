@@ -39,6 +39,8 @@ class Checkpoints(Snapshots[Checkpoint]):
         """Whether a commit is being verified or older ones are being dropped. No checkpoint starts meanwhile."""
         self.on_commit: Callable[[int], None] = lambda step: None
         """Called with the step of every commit."""
+        self.needed_step = 0
+        """A step that a checkpoint has to include soon, because the session is to yield its memory then."""
         self._gated = 0
         """Newest step whose checkpoint has been started or is not to be taken any more, so that it is not considered again."""
         self._save_interval = SaveInterval(
@@ -97,7 +99,8 @@ class Checkpoints(Snapshots[Checkpoint]):
             self._save_interval.lost()
 
     def _gate(self, step: int) -> bool:
-        if step <= self._gated or not (self.due(step) or self.wanted or self._early(step)):
+        needed = self._log.state.newest().step < self.needed_step <= step
+        if step <= self._gated or not (self.due(step) or self.wanted or needed or self._early(step)):
             return True
         if self.due(step) and step != self._due[0]:
             self._due, self._interval_s = (step, self._effects.now), self._effects.now - self._due[1]

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass
-from typing import Protocol
 
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
@@ -12,29 +11,17 @@ from dcnr.flow import Flows
 from dcnr.ids import DatasetId, NetworkId, PeerId, SessionId
 from dcnr.machine import Delete, Effect, Instant, Send
 from dcnr.model.memory import mb
+from dcnr.model.memory_budget import Budget, Demand, Priority
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.contributor import ContributorSession
 from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.worker_process import ModelProcess, ModelProcessManager
 from dcnr.pnode.fence import Fence
 from dcnr.pnode.jobs import Ids
-from dcnr.pnode.packed_files import PackedFile, Replicas
+from dcnr.pnode.memory import PNodeMemory
+from dcnr.pnode.packed_files import mapping
 from dcnr.protocol import messages as m
 from dcnr.session.shards import exchanged_bytes, trained_values
-
-
-class SharedMemory(Protocol):
-    """The accounts of the PNode's memory, which :class:`~dcnr.pnode.hosting.tickets.Hosts` keeps."""
-
-    replicas: Replicas
-
-    def free_bytes(self, packed: PackedFile | None = None) -> int: ...
-
-    def spare_bytes(self) -> int: ...
-
-    def drop_idle_audits(self) -> None: ...
-
-    def headroom_bytes(self) -> int: ...
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -47,7 +34,8 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
     out: list[Effect]
     flows: Flows
     fence: Fence
-    memory: SharedMemory
+    memory: PNodeMemory
+    drop_idle_audits: Callable[[], None]
     forbids: Callable[[NetworkId, DatasetId], str]
     """Returns why the charter forbids a session, or ''."""
     identity: SumSigner | None
@@ -79,16 +67,15 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
                 flows=Flows(beside=self.flows),
                 now=lambda: self.now,
                 identity=self.identity,
-                spare_bytes=self.memory.spare_bytes,
+                spare_bytes=self.memory.activation_bytes,
             )
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the ticket cannot be used: {error}"
         else:
-            self.memory.drop_idle_audits()
+            self.drop_idle_audits()
             contributor.fit(self.memory.free_bytes())
-            wanted = contributor.reserved_bytes - self.memory.free_bytes(contributor.packed)
-            spare = self.memory.replicas.spare_bytes() if contributor.network.int8_base else 0
-            missing = max(wanted - spare, 0)
+            plan = self.memory.plan(contributor, self._demand(contributor))
+            missing = plan.missing.get(contributor, 0)
             reason = "" if contributor.updates else away
             reason = reason or self.forbids(contributor.record.network, contributor.record.dataset)
             if not reason and not contributor.updates:
@@ -110,8 +97,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             )
             self.out.append(Send(peer=ticket.owner, message=refusal))
             return
-        if contributor.network.int8_base:
-            self.memory.replicas.shrink(wanted + self.memory.headroom_bytes())
+        self.memory.apply(plan)
         self[session] = contributor
         contributor.renew(ticket)
 
@@ -143,11 +129,28 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
             del self[message.session]
             contributor.end()
 
-    def make_room(self) -> None:
-        """Ends the contributions that reserve memory, because other work needs it."""
-        for contributor in self.values():
-            if not contributor.refusal and contributor.reserved_bytes:
+    def active(self) -> list[ContributorSession]:
+        return [contributor for contributor in self.values() if not contributor.refusal]
+
+    def demands(self) -> dict[Hashable, Demand]:
+        return {contributor: self._demand(contributor) for contributor in self.active()}
+
+    def _demand(self, contributor: ContributorSession) -> Demand:
+        demand = Demand(
+            name=f"microbatches of session {contributor.ticket.session[:8]}",
+            priority=Priority.CONTRIBUTOR,
+            least_bytes=contributor.reserved_bytes,
+            headroom_bytes=self.limits.pnode_overhead_bytes if contributor.network.int8_base else 0,
+        )
+        return mapping(demand, contributor.packed)
+
+    def obey(self, plan: Budget[Hashable]) -> None:
+        for contributor in self.active():
+            if contributor in plan.missing:
                 contributor.end("this machine needs its memory for something else")
+
+    def open_passes(self) -> int:
+        return sum(contributor.open_passes() for contributor in self.active())
 
     def process_changed(self, process: ModelProcess) -> None:
         if (contributor := self.get(process.session)) is not None:

@@ -9,7 +9,6 @@ from typing import Any
 
 from dcnr.ids import PeerId
 from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
-from dcnr.model.int8_memory import SECOND_WORKER_BYTES
 from dcnr.model.memory import state_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
@@ -19,7 +18,7 @@ from dcnr.pnode.packed_files import packed_base
 from dcnr.pnode.pipeline.inputs import InputFetcher
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
-from dcnr.session.memory import hosted_bytes
+from dcnr.session.memory import evaluation_bytes, hosted_bytes
 from dcnr.session.shards import exchanged_bytes, trained_values
 
 _STATE_COPIES = 4
@@ -66,8 +65,7 @@ class Host(Assignment):
         if self.packed is None or self.temporary:
             return 0
         vnodes = [place.vnode for place in self.tickets.placement if place.peer == self.me]
-        whole_bytes = hosted_bytes(self.network, self.recipe, vnodes, self.tickets.rows, 1, training=False)
-        return whole_bytes - self.packed.size_bytes + SECOND_WORKER_BYTES
+        return evaluation_bytes(self.network, self.recipe, vnodes)
 
     def disk_bytes(self) -> int:
         """Estimates the most that the host writes to the home: the states of a checkpoint, of a peer snapshot and of their successors, and

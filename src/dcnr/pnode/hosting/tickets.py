@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Hashable
+from dataclasses import replace
 from functools import partial
 
 from dcnr.config import Limits
@@ -14,6 +15,7 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import mb
+from dcnr.model.memory_budget import Budget, Demand, Priority
 from dcnr.model.network import Network
 from dcnr.model.rewrite import for_serving
 from dcnr.pnode.authority import Authority
@@ -29,7 +31,8 @@ from dcnr.pnode.hosting.host import Host
 from dcnr.pnode.hosting.snapshots import SnapshotWriter
 from dcnr.pnode.jobs import Ids
 from dcnr.pnode.links import LinkManager
-from dcnr.pnode.packed_files import PackedFile, Replicas, shared_bytes
+from dcnr.pnode.memory import PNodeMemory
+from dcnr.pnode.packed_files import PackedFile, mapping
 from dcnr.pnode.pipeline.host import PipelineHost
 from dcnr.protocol import messages as m
 from dcnr.protocol.auditing import PREEMPTED
@@ -42,9 +45,7 @@ from dcnr.training.columns import Pairs
 
 
 class Hosts(dict[SessionId, Host]):
-    """This PNode's hosts, by session. It creates and drops them, and accounts for their memory. Effects are appended to ``out``."""
-
-    replicas: Replicas
+    """This PNode's hosts, by session. It creates and drops them, and asks for their memory. Effects are appended to ``out``."""
 
     def __init__(
         self,
@@ -62,6 +63,7 @@ class Hosts(dict[SessionId, Host]):
         authority: Authority,
         flows: Flows,
         processes: ModelProcessManager,
+        memory: PNodeMemory,
     ) -> None:
         super().__init__()
         self._processes = processes
@@ -87,10 +89,7 @@ class Hosts(dict[SessionId, Host]):
         """Sessions for which this PNode is a replica holder, each with the epoch of the owner that requested it."""
         self._former: dict[SessionId, SnapshotWriter] = {}
         """Snapshots of audited sessions that have left. If one returns, its new host must not delete those that audits still need."""
-        self.memory_bytes = capabilities.memory_bytes
-        """Memory that this PNode offers."""
-        self.serving_bytes = 0
-        """Memory that inference replicas have reserved on this PNode."""
+        self.memory = memory
         self.contributors: ContributorSessions | None = None
         self.reserve_disk: Callable[[SessionId, int], str] = lambda session, size_bytes: ""
         """Reserves bytes in the home for a session. Returns why the disk limit has no room for them, or ''."""
@@ -110,34 +109,42 @@ class Hosts(dict[SessionId, Host]):
 
     # --- memory ---------------------------------------------------------------------------------------------
 
-    def free_bytes(self, packed: PackedFile | None = None, without: Collection[object] = ()) -> int:
-        """Returns the unreserved memory, ``without`` some hosts and contributors. If ``packed`` is mapped here already, it counts as free."""
-        users = [user for user in self._users() if user not in without]
-        shared = shared_bytes((packed, *self.replicas.packed().values(), *(user.packed for user in users)))
-        return self.memory_bytes - self.serving_bytes - sum(user.reserved_bytes for user in users) + shared
-
-    def _users(self) -> list[Host | ContributorSession]:
+    def _users(self) -> list[Host]:
         # The last task of a dropped idle audit must not make the PNode refuse the work for which it was dropped.
-        retired = (host for host in self.retired if not host.tickets.preemptible)
-        return [*self.values(), *retired, *self.contributing()]
+        return [*self.values(), *(host for host in self.retired if not host.tickets.preemptible)]
+
+    def demands(self) -> dict[Hashable, Demand]:
+        return {host: self._demand(host) for host in self._users()}
+
+    def _demand(self, host: Host) -> Demand:
+        work, priority = "training", Priority.TRAINING
+        if host.tickets.preemptible:
+            work, priority = "idle audit", Priority.IDLE
+        elif host.auditing:
+            work, priority = "audit", Priority.TRAINING_AUDIT
+        elif host.serving:
+            work = "evaluation"
+        demand = Demand(
+            name=f"{work} of session {host.stored_in[:8]}",
+            priority=priority,
+            least_bytes=host.reserved_bytes,
+            pinned=priority is Priority.TRAINING or host.dropped,
+        )
+        if host.network.int8_base:
+            # Training has the room for its evaluations from the start, so that they restart no replica.
+            headroom_bytes = self._limits.pnode_overhead_bytes + host.headroom_bytes
+            demand = replace(demand, headroom_bytes=headroom_bytes, in_headroom=host.serving)
+        return mapping(demand, host.packed)
+
+    def obey(self, plan: Budget[Hashable]) -> None:
+        for host in [host for host in self.values() if host in plan.missing]:
+            self.drop(host)
+
+    def open_passes(self) -> int:
+        return sum(host.open_passes() for host in self._users())
 
     def contributing(self) -> list[ContributorSession]:
-        return [each for each in (self.contributors or {}).values() if not each.refusal]
-
-    def spare_bytes(self) -> int:
-        """Returns the share of the unreserved memory in which one forward pass on an int8 base may keep its activations.
-
-        It is asked anew for each microbatch, so later work takes the memory back.
-        """
-        passes = sum(user.open_passes() for user in self._users())
-        return max(self.free_bytes() - self.headroom_bytes(), 0) // max(passes, 1)
-
-    def headroom_bytes(self) -> int:
-        """Returns the memory that training leaves free: that of the PNode's own process, and of evaluations, which start at any time."""
-        return self._limits.pnode_overhead_bytes + sum(host.headroom_bytes for host in self.values())
-
-    def trains_int8(self) -> bool:
-        return any(user.network.int8_base for user in self._users())
+        return [] if self.contributors is None else self.contributors.active()
 
     def packed(self) -> dict[str, PackedFile]:
         """Returns the files of packed weights that training sessions have reserved, by session."""
@@ -182,7 +189,7 @@ class Hosts(dict[SessionId, Host]):
         if no_room := self.reserve_disk(tickets.session, host.disk_bytes()):
             self._answer(peer, tickets, no_room)
             return
-        if missing := self._make_room(host):
+        if missing := self._take_memory(host):
             free = host.reserved_bytes - missing
             self._answer(peer, tickets, f"needs {mb(host.reserved_bytes)}, {mb(free)} are free", missing)
             return
@@ -232,7 +239,7 @@ class Hosts(dict[SessionId, Host]):
         host: Host = kind(
             tickets=tickets,
             network=network,
-            spare_bytes=self.spare_bytes,
+            spare_bytes=self.memory.activation_bytes,
             recipe=record.recipe,
             me=self._peer,
             incarnation=self._incarnation,
@@ -264,33 +271,19 @@ class Hosts(dict[SessionId, Host]):
         self._networks[form] = network
         return network
 
-    def _make_room(self, host: Host) -> int:
-        """Evicts audits and contributions if the host needs their memory, and with an int8 base shrinks the KV caches of replicas. Returns
-        the number of bytes that are still missing."""
+    def _take_memory(self, host: Host) -> int:
+        """Gets a new host its memory, for which less important work yields. Returns the bytes that are missing; 0 = it has got them."""
+        memory = self.memory
         if host.tickets.preemptible:
-            host.fit(self.free_bytes())
-            return max(host.reserved_bytes - self.free_bytes(host.packed), 0)
+            return memory.beyond_free_bytes(host, self._demand(host))
         self.drop_idle_audits()
         # The host is accepted only when its predecessors have released their memory.
-        gone = [h for h in self.retired if _frees_memory_for(h) == host.session]
-        host.fit(self.free_bytes(without=(*gone, *self.contributing())))
-        spare = self.replicas.spare_bytes() if host.network.int8_base else 0
-
-        def missing() -> int:
-            return host.reserved_bytes - self.free_bytes(host.packed, gone)
-
-        for audit in [h for h in self.values() if h.auditing and not host.auditing]:
-            if missing() > spare:
-                gone.append(audit)
-                self.drop(audit)
-        if missing() > spare and self.contributors is not None:
-            self.contributors.make_room()
-        if missing() > spare:
-            return missing() - spare
-        # Training takes its headroom at once, so that its evaluations do not restart a replica again.
-        trains = host.network.int8_base and not host.temporary
-        self.replicas.shrink(missing() + (host.headroom_bytes + self.headroom_bytes() if trains else 0))
-        return 0
+        gone = [retired for retired in self.retired if _frees_memory_for(retired) == host.session]
+        host.fit(memory.free_bytes(gone, down_to=Priority.TRAINING_AUDIT))
+        plan = memory.plan(host, replace(self._demand(host), pinned=False), gone)
+        if host not in plan.missing:
+            memory.apply(plan)
+        return plan.missing.get(host, 0)
 
     def _accept_ready(self) -> None:
         """Accept hosts whose fence is written and whose predecessors' tasks have ended."""

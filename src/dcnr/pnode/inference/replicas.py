@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field, replace
 
 from dcnr.config import Limits
@@ -17,6 +17,7 @@ from dcnr.model.inference_memory import memory as memory_needs
 from dcnr.model.kv_cache_support import why_no_kv_cache
 from dcnr.model.lora import is_lora
 from dcnr.model.memory import mb
+from dcnr.model.memory_budget import NO_CACHES, Budget, Caches, Demand, Priority
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.model.rewrite import SERVING, rewritten
@@ -25,14 +26,13 @@ from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.links import LinkManager
-from dcnr.pnode.packed_files import PackedFile, shared_bytes
+from dcnr.pnode.packed_files import PackedFile, mapping
 from dcnr.pnode.weight_cache import Need
 from dcnr.protocol import messages as m
 
 _NOT_NEEDED = "no orchestrator needs it any more"
-_PARSER_SHARE = 1 / 8
-"""Share of the memory beyond a replica's minimum that it may reserve for the parsers of grammars."""
-_NO_MEMORY = "the model needs"
+_AUDITOR_CACHE_SCALE = 1 / 2
+"""Beyond its minimum, an auditor takes half of what a replica would."""
 _LEAST_GROWTH = 1.25
 """Factor by which a KV cache must be able to grow to be worth a restart of its replica."""
 
@@ -48,17 +48,21 @@ class _Reservation:
     """Id of the base by which further replicas find the process; '' = it is not shared."""
     packed: PackedFile | None
     """The file of packed weights that ``reserved_bytes`` includes, if training or another process could map it too."""
-    reserved_bytes: int = 0
-    cache_bytes: int = 0
-    parser_bytes: int = 0
-    context: int = 0
-    """Longest sequence for which the process has memory, in tokens."""
-    shrunk: bool = False
-    """Whether training or an adapter had some of the memory when the KV cache was sized. An auditor always counts as shrunk."""
+    caches: Caches | None = None
+    """The memory that the process has beyond its minimum; ``None`` = it is not admitted yet."""
 
-    def usable_bytes(self, free_bytes: int) -> int:
-        """The free memory by which the process is sized. Beyond its minimum, an auditor takes half of what a replica would."""
-        return (free_bytes + self.needs.fixed + self.needs.least) // 2 if self.message.audits else free_bytes
+    @property
+    def reserved_bytes(self) -> int:
+        return self.needs.fixed + self.needs.least + sum(self.caches or NO_CACHES)
+
+    @property
+    def cache_bytes(self) -> int:
+        return self.needs.least + (self.caches or NO_CACHES).kv_bytes
+
+    @property
+    def context(self) -> int:
+        """Longest sequence for which the process has memory, in tokens."""
+        return self.needs.longest if self.message.positions else self.needs.context_with(self.cache_bytes)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -121,8 +125,9 @@ class LocalReplicas:
         self._peer, self._links, self._restarted, self._need = peer, links, restarted, need
         self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
         self._models: dict[str, _LocalReplica] = {}
-        self._trained_at = Instant(0.0)
-        """The last time at which this PNode had training work."""
+        self._memory = hosts.memory
+        self._contended_at = Instant(0.0)
+        """The last time at which this PNode had training work, or admitted a replica."""
         self._reserved_until = Instant(0.0)
         """The time until which no preemptible replica starts, because memory is being freed for the store's orchestrator."""
 
@@ -160,58 +165,88 @@ class LocalReplicas:
         """The files of packed weights that replicas have reserved, by replica."""
         return {serving: memory.packed for serving, memory in self._reservations().items() if memory.packed}
 
-    def spare_bytes(self) -> int:
-        return sum(map(self._spare_bytes, self._reservations().values()))
+    # --- memory --------------------------------------------------------------------------------------------------
+
+    def demands(self) -> dict[Hashable, Demand]:
+        return {memory: self._demand(memory, self._sharing(memory)) for memory in self._reservations().values()}
+
+    def _demand(self, memory: _Reservation, models: list[_LocalReplica]) -> Demand:
+        """The demand of a serving process with these replicas."""
+        priority, names = min(map(self._priority, models)), ", ".join(model.message.name for model in models)
+        demand = Demand(
+            name=f"auditor of {names}" if memory.message.audits else names,
+            priority=priority,
+            least_bytes=memory.reserved_bytes + sum(model.adapter_bytes for model in models),
+            pinned=priority is not Priority.PREEMPTIBLE,
+        )
+        if self._is_resizable(memory):
+            # The first pipeline stage computes the token masks.
+            parses = not memory.message.parts or memory.message.parts[0].host.peer == self._peer
+            demand = replace(
+                demand,
+                least_bytes=demand.least_bytes - self._spare_bytes(memory),
+                most=Caches(memory.needs.most - memory.needs.least, self._limits.parser_extra_bytes if parses else 0),
+                cache_scale=_AUDITOR_CACHE_SCALE if memory.message.audits else 1.0,
+                held=memory.caches,
+            )
+        return mapping(demand, memory.packed)
+
+    def _priority(self, model: _LocalReplica) -> Priority:
+        if self._is_preemptible(model):
+            return Priority.PREEMPTIBLE
+        return Priority.of_model(current=model.message.current, auditor=bool(model.message.audits))
+
+    def _is_resizable(self, memory: _Reservation) -> bool:
+        """Whether a process is new, or could start again. The stages of a split replica must keep equal caches."""
+        if memory.caches is None:
+            return True
+        return not memory.message.parts and not all(model.ending for model in self._sharing(memory))
 
     def _spare_bytes(self, memory: _Reservation) -> int:
-        """The reserved memory that a process can do without. The stages of a split replica must keep equal caches."""
-        if memory.message.parts or all(model.ending for model in self._sharing(memory)):
-            return 0
-        return memory.reserved_bytes - memory.needs.fixed - memory.needs.least
+        """The reserved memory that a process can do without."""
+        return sum(memory.caches or NO_CACHES) if self._is_resizable(memory) else 0
 
-    def shrink(self, missing_bytes: int) -> None:
-        """Frees ``missing_bytes``, at most :meth:`spare_bytes`, by restarting replicas with smaller KV caches."""
+    def open_passes(self) -> int:
+        return 0
+
+    def obey(self, plan: Budget[Hashable]) -> None:
+        """Restarts the replicas whose caches get another size. :meth:`_preempt` evicts, because that takes a while."""
         for memory in self._reservations().values():
-            missing_bytes -= self._shrink(memory, missing_bytes)
+            grant = plan.grants.get(memory)
+            if grant is None or grant.caches == memory.caches or not self._is_resizable(memory):
+                continue
+            memory.caches = grant.caches
+            for model in self._sharing(memory):
+                if model.started and not model.resizing and not model.ending:
+                    model.resizing = True
+                    self._out.append(
+                        StopServing(serving=model.message.serving, patience_s=self._limits.response_finish_s)
+                    )
+            self._announce()
 
-    def _shrink(self, memory: _Reservation, missing_bytes: int) -> int:
-        """Takes ``missing_bytes`` from one process if it can, and half of what it could then still spare. Returns how many."""
-        before = memory.reserved_bytes
-        if (taken := min(missing_bytes, self._spare_bytes(memory))) > 0:
-            self._resize(memory, before - taken)
-            memory.shrunk = True
-        return before - memory.reserved_bytes
-
-    def _restore(self, now: Instant) -> None:
-        """Returns their memory to the replicas that were shrunk, when training has been over for a while and they have no requests."""
+    def _grow_caches(self, now: Instant) -> None:
+        """Enlarges the KV caches of replicas without requests, when no other work has asked for memory for a while."""
         if self._training:
-            self._trained_at = now
-        if now - self._trained_at < self._limits.kv_cache_restore_s:
+            self._contended_at = now
+        if now - self._contended_at < self._limits.kv_cache_restore_s:
             return
         for memory in self._reservations().values():
             models = self._sharing(memory)
-            if not memory.shrunk or any(
-                one.state != "ready" or one.status.open or one.status.waiting for one in models
-            ):
+            if any(model.state != "ready" or model.status.open or model.status.waiting for model in models):
                 continue
-            free_bytes = memory.reserved_bytes + self._hosts.free_bytes()
-            if memory.needs.cache_bytes(memory.usable_bytes(free_bytes)) > _LEAST_GROWTH * memory.cache_bytes:
-                memory.shrunk = bool(memory.message.audits)
-                self._resize(memory, free_bytes)
+            plan = self._memory.plan(memory, replace(self._demand(memory, models), held=None, pinned=True))
+            if memory.needs.least + plan.grants[memory].caches.kv_bytes > _LEAST_GROWTH * memory.cache_bytes:
+                self._memory.apply(plan)
 
-    def _resize(self, memory: _Reservation, free_bytes: int) -> None:
-        self._reserve(memory, free_bytes)
-        for model in self._sharing(memory):
-            if model.started and not model.resizing and not model.ending:
-                model.resizing = True
-                self._out.append(StopServing(serving=model.message.serving, patience_s=self._limits.response_finish_s))
-        self._announce()
+    # --- reports -------------------------------------------------------------------------------------------------
 
     def states(self) -> tuple[m.ServingState, ...]:
         """Returns the replicas' states for orchestrators. Memory that a training session or an older replica has is not counted again."""
         counted, reserved, spare = set(self._hosts.packed().values()), {}, {}
         for serving, memory in self._reservations().items():
-            reserved[serving] = max(memory.reserved_bytes - shared_bytes((memory.packed, *counted)), 0)
+            reserved[serving] = memory.reserved_bytes
+            if memory.packed is not None and memory.packed in counted:
+                reserved[serving] -= memory.packed.size_bytes
             spare[serving] = self._spare_bytes(memory)
             counted.update(filter(None, [memory.packed]))
         return tuple(
@@ -254,8 +289,8 @@ class LocalReplicas:
             yields = standby or message.preemptible
             if away or (yields and now < self._reserved_until):
                 return  # The orchestrators know it, or ask again.
-            model = self._admit(peer, message)
-            if not yields and model.status.reason.startswith(_NO_MEMORY) and self._preempt():
+            model, self._contended_at = self._admit(now, peer, message), now
+            if model is None:
                 self._reserved_until = Instant(now + 3 * self._limits.resend_after_s)
                 return  # The orchestrator repeats its order.
             self._models[message.serving] = model
@@ -279,9 +314,9 @@ class LocalReplicas:
         for_standbys = bool(model.leases) and all(map(self._links.is_standby, model.leases))
         return model.preempted or model.message.preemptible or for_standbys
 
-    def _preempt(self) -> bool:
-        """Ends splits for speed, and after their open requests the replicas that only standbys need. Returns whether that will free memory."""
-        models = [model for model in self._models.values() if not model.failed and self._is_preemptible(model)]
+    def _preempt(self, plan: Budget[Hashable]) -> bool:
+        """Ends the preemptible replicas to which ``plan`` grants nothing. Returns whether there are any."""
+        models = [model for model in self._models.values() if model.memory in plan.missing]
         for model in models:
             model.leases, model.preempted = {}, True
         return bool(models)
@@ -290,8 +325,10 @@ class LocalReplicas:
         if (model := self._models.get(serving)) is not None:
             model.leases.pop(peer, None)
 
-    def _admit(self, peer: PeerId, message: m.ServeModel) -> _LocalReplica:
+    def _admit(self, now: Instant, peer: PeerId, message: m.ServeModel) -> _LocalReplica | None:
+        """Returns a new replica that starts or has failed; ``None`` = preempted replicas have to end first."""
         model = _LocalReplica(message=message, status=Served(serving=message.serving, state="failed"))
+        model.leases[peer] = Instant(now + message.time_to_live_s)
         try:
             written = analyse(from_canonical_json(message.definition))
             network = rewritten(written, SERVING)
@@ -305,14 +342,26 @@ class LocalReplicas:
                 reason = "no pipeline stage of the model is for this PNode"
         except (DCNRError, ValueError, KeyError, TypeError) as error:
             reason = f"the definition cannot be used: {error}"
-        if not reason:
-            reason = self._take_memory(
-                model, self._reservation(message, network, trained, own), adapter_bytes(trained, own)
-            )
         if reason:
             model.status = replace(model.status, reason=reason)
-        else:
-            self._start(peer, model)
+            return model
+        memory, own_bytes = self._reservation(message, network, trained, own), adapter_bytes(trained, own)
+        self._hosts.drop_idle_audits()
+        demand = self._demand(memory, [*self._sharing(memory), model])
+        demand = replace(demand, least_bytes=demand.least_bytes + own_bytes, pinned=False)
+        plan = self._memory.plan(memory, demand)
+        if memory in plan.missing:
+            free_bytes = demand.least_bytes - plan.missing[memory]
+            reason = f"the model needs {mb(demand.least_bytes)}, and {mb(free_bytes)} are free"
+            model.status = replace(model.status, reason=reason)
+            return model
+        if self._preempt(plan):
+            return None
+        self._memory.apply(plan)
+        if memory.caches is None:
+            memory.caches = plan.grants[memory].caches
+        model.memory, model.adapter_bytes = memory, own_bytes
+        self._start(peer, model)
         return model
 
     def _reservation(
@@ -337,40 +386,6 @@ class LocalReplicas:
             )
         return _Reservation(needs=needs, message=message, base=base, packed=packed)
 
-    def _take_memory(self, model: _LocalReplica, memory: _Reservation, own_bytes: int) -> str:
-        """Reserves ``own_bytes`` for a replica's adapter, and ``memory`` unless another replica has. Returns why it cannot, or ''."""
-        hosts, is_new = self._hosts, not memory.reserved_bytes
-        hosts.drop_idle_audits()
-        least = memory.needs.fixed + memory.needs.least if is_new else 0
-        packed, spare = (memory.packed, 0) if is_new else (None, self._spare_bytes(memory))
-        if least + own_bytes > hosts.free_bytes(packed) + spare and hosts.contributors is not None:
-            hosts.contributors.make_room()
-        free = hosts.free_bytes(packed)
-        if least + own_bytes > max(free + spare, 0):
-            return f"{_NO_MEMORY} {mb(least + own_bytes)}, and {mb(free + spare)} are free"
-        if is_new:
-            headroom = hosts.headroom_bytes() if hosts.trains_int8() else 0
-            self._reserve(memory, max(free - own_bytes - headroom, least))
-            memory.shrunk = bool(model.message.audits) or (self._training and not model.message.parts)
-        elif own_bytes:
-            self._shrink(memory, own_bytes - free)
-        model.memory, model.adapter_bytes = memory, own_bytes
-        hosts.serving_bytes += own_bytes
-        return ""
-
-    def _reserve(self, memory: _Reservation, free_bytes: int) -> None:
-        """Sizes the KV cache and the parsers of a process that may use ``free_bytes``, and reserves their memory in place of the former."""
-        needs, message, before = memory.needs, memory.message, memory.reserved_bytes
-        free_bytes = memory.usable_bytes(free_bytes)
-        memory.cache_bytes = needs.cache_bytes(free_bytes)
-        memory.context = needs.longest if message.positions else needs.context(free_bytes)
-        # The first pipeline stage computes the token masks.
-        if not message.parts or message.parts[0].host.peer == self._peer:
-            beyond = free_bytes - needs.fixed - needs.least
-            memory.parser_bytes = min(self._limits.parser_extra_bytes, int(_PARSER_SHARE * beyond))
-        memory.reserved_bytes = needs.fixed + memory.cache_bytes + memory.parser_bytes
-        self._hosts.serving_bytes += memory.reserved_bytes - before
-
     def _start(self, peer: PeerId, model: _LocalReplica) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
         model.permitted, model.source, model.started, model.resizing = None, peer, False, False
@@ -388,6 +403,7 @@ class LocalReplicas:
                 return
             model.started, memory = True, model.memory
             assert memory is not None
+            assert memory.caches is not None
             hosts = [part.host.peer for part in model.message.parts]
             part = hosts.index(self._peer) if hosts else 0
             self._out.append(
@@ -397,7 +413,7 @@ class LocalReplicas:
                     cache_bytes=memory.cache_bytes,
                     part=part,
                     context=memory.context,
-                    parser_bytes=memory.parser_bytes,
+                    parser_bytes=memory.caches.parser_bytes,
                     base=memory.base,
                 )
             )
@@ -439,10 +455,7 @@ class LocalReplicas:
 
     def _free(self, model: _LocalReplica) -> None:
         """Releases the memory of a replica's adapter, and that of its process if no other replica uses it."""
-        memory, model.memory = model.memory, None
-        last_bytes = 0 if memory is None or self._sharing(memory) else memory.reserved_bytes
-        self._hosts.serving_bytes -= model.adapter_bytes + last_bytes
-        model.adapter_bytes = 0
+        model.memory, model.adapter_bytes = None, 0
 
     # --- time ----------------------------------------------------------------------------------------------------
 
@@ -486,4 +499,4 @@ class LocalReplicas:
             if permit != model.permitted:
                 model.permitted = permit
                 self._out.append(permit)
-        self._restore(now)
+        self._grow_caches(now)

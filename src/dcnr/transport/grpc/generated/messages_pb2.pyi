@@ -447,6 +447,20 @@ class PackedWeights(_message.Message):
     size_bytes: int
     def __init__(self, user: _Optional[str] = ..., network: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
+class MemoryGrant(_message.Message):
+    __slots__ = ("name", "priority", "least_bytes", "shared_bytes", "cache_bytes")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    LEAST_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SHARED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CACHE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    priority: str
+    least_bytes: int
+    shared_bytes: int
+    cache_bytes: int
+    def __init__(self, name: _Optional[str] = ..., priority: _Optional[str] = ..., least_bytes: _Optional[int] = ..., shared_bytes: _Optional[int] = ..., cache_bytes: _Optional[int] = ...) -> None: ...
+
 class LineSpeed(_message.Message):
     __slots__ = ("peer", "round_trip_s", "bytes_per_s", "saturated")
     PEER_FIELD_NUMBER: _ClassVar[int]
@@ -496,7 +510,7 @@ class Unneeded(_message.Message):
     def __init__(self, ended: _Optional[_Iterable[_Union[EndedSession, _Mapping]]] = ..., dormant: _Optional[_Iterable[str]] = ..., objects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("sequence", "memory_free_bytes", "progress", "leaving", "unreachable", "reasons", "stopped", "servings", "lines", "paused", "continuation", "restart", "inventory", "home_problem", "packed")
+    __slots__ = ("sequence", "memory_free_bytes", "progress", "leaving", "unreachable", "reasons", "stopped", "servings", "lines", "paused", "continuation", "restart", "inventory", "home_problem", "packed", "budget")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -512,6 +526,7 @@ class Heartbeat(_message.Message):
     INVENTORY_FIELD_NUMBER: _ClassVar[int]
     HOME_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
+    BUDGET_FIELD_NUMBER: _ClassVar[int]
     sequence: int
     memory_free_bytes: int
     progress: _containers.RepeatedCompositeFieldContainer[Progress]
@@ -527,7 +542,8 @@ class Heartbeat(_message.Message):
     inventory: _containers.RepeatedCompositeFieldContainer[Inventory]
     home_problem: str
     packed: _containers.RepeatedCompositeFieldContainer[PackedWeights]
-    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ...) -> None: ...
+    budget: _containers.RepeatedCompositeFieldContainer[MemoryGrant]
+    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ...) -> None: ...
 
 class NewAddresses(_message.Message):
     __slots__ = ("peer", "addresses")
@@ -692,7 +708,7 @@ class ModelPart(_message.Message):
     def __init__(self, host: _Optional[_Union[Neighbour, _Mapping]] = ..., vnodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ServeModel(_message.Message):
-    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads", "tokenizer", "preemptible", "pipeline", "audits")
+    __slots__ = ("serving", "token", "definition", "rewrites", "session", "states", "precision", "time_to_live_s", "vocabulary", "name", "parts", "positions", "context", "threads", "tokenizer", "preemptible", "pipeline", "audits", "current")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     DEFINITION_FIELD_NUMBER: _ClassVar[int]
@@ -711,6 +727,7 @@ class ServeModel(_message.Message):
     PREEMPTIBLE_FIELD_NUMBER: _ClassVar[int]
     PIPELINE_FIELD_NUMBER: _ClassVar[int]
     AUDITS_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     definition: bytes
@@ -729,7 +746,8 @@ class ServeModel(_message.Message):
     preemptible: bool
     pipeline: bytes
     audits: str
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: bool = ..., pipeline: _Optional[bytes] = ..., audits: _Optional[str] = ...) -> None: ...
+    current: bool
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., definition: _Optional[bytes] = ..., rewrites: _Optional[_Iterable[str]] = ..., session: _Optional[str] = ..., states: _Optional[_Iterable[_Union[StateRef, _Mapping]]] = ..., precision: _Optional[str] = ..., time_to_live_s: _Optional[float] = ..., vocabulary: _Optional[int] = ..., name: _Optional[str] = ..., parts: _Optional[_Iterable[_Union[ModelPart, _Mapping]]] = ..., positions: _Optional[int] = ..., context: _Optional[int] = ..., threads: _Optional[int] = ..., tokenizer: _Optional[str] = ..., preemptible: bool = ..., pipeline: _Optional[bytes] = ..., audits: _Optional[str] = ..., current: bool = ...) -> None: ...
 
 class EndServing(_message.Message):
     __slots__ = ("serving",)
@@ -1454,7 +1472,7 @@ class ListNodes(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked", "responses_wrong")
+    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked", "responses_wrong", "budget", "next_turn")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
     COLOUR_FIELD_NUMBER: _ClassVar[int]
@@ -1483,6 +1501,8 @@ class NodeInfo(_message.Message):
     RESPONSES_REPORTED_FIELD_NUMBER: _ClassVar[int]
     RESPONSES_CHECKED_FIELD_NUMBER: _ClassVar[int]
     RESPONSES_WRONG_FIELD_NUMBER: _ClassVar[int]
+    BUDGET_FIELD_NUMBER: _ClassVar[int]
+    NEXT_TURN_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     capabilities: Capabilities
     colour: str
@@ -1511,7 +1531,9 @@ class NodeInfo(_message.Message):
     responses_reported: int
     responses_checked: int
     responses_wrong: int
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ...) -> None: ...
+    budget: _containers.RepeatedCompositeFieldContainer[MemoryGrant]
+    next_turn: str
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ...) -> None: ...
 
 class RecallStates(_message.Message):
     __slots__ = ("session", "objects", "token")
@@ -1544,6 +1566,26 @@ class Garbage(_message.Message):
     session: str
     keys: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, session: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckFit(_message.Message):
+    __slots__ = ("model", "session")
+    MODEL_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    model: str
+    session: str
+    def __init__(self, model: _Optional[str] = ..., session: _Optional[str] = ...) -> None: ...
+
+class Fit(_message.Message):
+    __slots__ = ("least_bytes", "refusal", "unaudited", "turns")
+    LEAST_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    UNAUDITED_FIELD_NUMBER: _ClassVar[int]
+    TURNS_FIELD_NUMBER: _ClassVar[int]
+    least_bytes: int
+    refusal: str
+    unaudited: str
+    turns: str
+    def __init__(self, least_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., unaudited: _Optional[str] = ..., turns: _Optional[str] = ...) -> None: ...
 
 class DrainNode(_message.Message):
     __slots__ = ("peer", "on")
@@ -2120,7 +2162,7 @@ class Replica(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ...) -> None: ...
 
 class Replicas(_message.Message):
-    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate")
+    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate", "queued", "too_large")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -2135,6 +2177,8 @@ class Replicas(_message.Message):
     DISTRUSTED_FIELD_NUMBER: _ClassVar[int]
     UNAUDITED_FIELD_NUMBER: _ClassVar[int]
     VALIDATE_FIELD_NUMBER: _ClassVar[int]
+    QUEUED_FIELD_NUMBER: _ClassVar[int]
+    TOO_LARGE_FIELD_NUMBER: _ClassVar[int]
     target: str
     release: str
     session: str
@@ -2149,7 +2193,9 @@ class Replicas(_message.Message):
     distrusted: _containers.RepeatedScalarFieldContainer[str]
     unaudited: str
     validate: bool
-    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: bool = ...) -> None: ...
+    queued: bool
+    too_large: bool
+    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: bool = ..., queued: bool = ..., too_large: bool = ...) -> None: ...
 
 class ValidateSession(_message.Message):
     __slots__ = ("session", "top_k")

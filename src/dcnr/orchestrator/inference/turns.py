@@ -1,0 +1,201 @@
+"""Lets models, auditors and sessions take turns on PNodes whose memory does not hold them together.
+
+Work that finds no memory queues up, first come, first served, and the PNodes that it needs take no other new work. The memory budget says
+which work there has to yield. That first gets something done, and then queues up itself, so nothing starves.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from dcnr.ids import PeerId, SessionId
+from dcnr.machine import Instant
+from dcnr.model.memory_budget import Demand, Priority, budget
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.claims import OngoingSessions
+from dcnr.orchestrator.inference.replica import Replica
+from dcnr.orchestrator.owner import Owner
+
+UNLOAD_S: Final = 15.0
+"""Longest wait for a PNode to begin unloading a replica. It does not if another orchestrator leases that too."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+class Loaded:
+    """A replica or a streaming auditor that could yield its memory."""
+
+    model: str
+    """Id of the model version."""
+    replica: Replica
+    priority: Priority
+    end: Callable[[], None]
+    requested: bool
+    """Whether clients use it. Otherwise it yields at once."""
+    busy: bool
+
+
+Holder = Loaded | Owner
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Waiter:
+    """A model version, its auditor or a session that has found no memory."""
+
+    id: str
+    name: str
+    priority: Priority
+    shortfall: Callable[[Mapping[PeerId, int]], Mapping[PeerId, int]]
+    """Given the bytes that PNodes could free, chooses those for the work, and returns the bytes that each lacks; none = it would not fit."""
+    may_evict: Callable[[Holder], bool] = lambda holder: True
+
+
+@dataclass(slots=True, kw_only=True)
+class _Turn:
+    """The state of one waiter's place in the queue."""
+
+    name: str
+    peers: tuple[PeerId, ...] = ()
+    loading_at: Instant
+    """The last time at which the waiter was not first in line, or a replica in its way was loading."""
+    busy_at: Instant
+    """The same, or the last time at which such a replica had requests."""
+    blocked_at: Instant
+    """The last time at which other work was in the waiter's way."""
+    steps: dict[SessionId, int] = field(default_factory=dict)
+    """For each session in the waiter's way, the step that it stores before it yields."""
+
+
+class Turns:
+    """The queue of the work that waits for memory. ``loaded`` returns the replicas and auditors that this orchestrator leases."""
+
+    def __init__(self, effects: Effects, ongoing: OngoingSessions, loaded: Callable[[], Iterable[Loaded]]) -> None:
+        self._effects, self._ongoing, self._loaded = effects, ongoing, loaded
+        self._queue: dict[str, _Turn] = {}
+        self._ended: dict[tuple[PeerId, str], Instant] = {}
+        """The replicas that were told to end, each with the time until which its PNode may not have reported that."""
+
+    def is_queued(self, id: str) -> bool:
+        return id in self._queue
+
+    def next_on(self, peer: PeerId) -> str:
+        """The name of the work for which a PNode's memory is being freed, or ''."""
+        return next((turn.name for turn in self._queue.values() if peer in turn.peers), "")
+
+    def reclaimable(self, may_evict: Callable[[Holder], bool]) -> Counter[PeerId]:
+        """The bytes that each PNode could free, beginning with the PNodes whose work is least important."""
+        holders, sizes = self._holders(may_evict), Counter[PeerId]()
+
+        def importance(peer: PeerId) -> int:
+            return -min((demand.priority for demand in holders.get(peer, {}).values()), default=Priority.IDLE)
+
+        for peer in sorted(self._effects.nodes, key=importance):
+            held_bytes = sum(demand.least_bytes for demand in holders.get(peer, {}).values())
+            if (size_bytes := held_bytes + self._ending_bytes(peer)) or peer in self._effects.nodes.promised:
+                sizes[peer] = size_bytes
+        return sizes
+
+    def _holders(self, may_evict: Callable[[Holder], bool]) -> dict[PeerId, dict[Holder, Demand]]:
+        """The work on each PNode that could yield, with the memory that it has there."""
+        nodes, owners = self._effects.nodes, self._ongoing()
+        holders: dict[PeerId, dict[Holder, Demand]] = {}
+
+        def add(peer: PeerId, holder: Holder, priority: Priority, size_bytes: int) -> None:
+            if may_evict(holder):
+                holders.setdefault(peer, {})[holder] = Demand(name="", priority=priority, least_bytes=size_bytes)
+
+        for loaded in self._loaded():
+            for peer in loaded.replica.hosts:
+                state = loaded.replica.state_on(nodes[peer]) if nodes.usable(peer) else None
+                if state is not None and state.state != "ending":
+                    self._ended.pop((peer, state.serving), None)  # It is leased again.
+                    add(peer, loaded, loaded.priority, state.reserved_bytes)
+        for peer, node in nodes.items():
+            for session, size_bytes in node.reserved.items():
+                if session in owners:
+                    add(peer, owners[session], Priority.TRAINING, size_bytes)
+        return holders
+
+    def _ending_bytes(self, peer: PeerId) -> int:
+        """The memory of the replicas that a PNode is unloading."""
+        size_bytes = 0
+        for state in self._effects.nodes[peer].servings:
+            if state.state == "ending" or (peer, state.serving) in self._ended:
+                size_bytes += state.reserved_bytes
+        return size_bytes
+
+    # --- decisions ------------------------------------------------------------------------------------------
+
+    def advance(self, waiters: Iterable[Waiter]) -> None:
+        """Updates the queue, promises each PNode to the first waiter that needs it, and lets the work there yield when its turn is over."""
+        nodes, now = self._effects.nodes, self._effects.now
+        self._ended = {replica: until for replica, until in self._ended.items() if until > now}
+        before, self._queue = self._queue, {}
+        places = {id: place for place, id in enumerate(before)}
+        promised: dict[PeerId, str] = {}
+        first_in_line: list[tuple[Waiter, Mapping[PeerId, int]]] = []
+        for waiter in sorted(waiters, key=lambda waiter: (places.get(waiter.id, len(places)), waiter.priority)):
+            turn = before.get(waiter.id) or _Turn(name=waiter.name, loading_at=now, busy_at=now, blocked_at=now)
+            # The PNodes that were chosen before come first, so that work does not yield in vain.
+            missing = waiter.shortfall(dict.fromkeys(turn.peers, 0) | self.reclaimable(waiter.may_evict))
+            if not missing:
+                continue
+            self._queue[waiter.id], turn.peers = turn, tuple(missing)
+            if promised.keys().isdisjoint(missing):
+                first_in_line.append((waiter, missing))
+            else:
+                turn.loading_at = turn.busy_at = turn.blocked_at = now
+            promised = dict.fromkeys(missing, waiter.id) | promised
+        changed, nodes.promised = promised != nodes.promised, promised
+        for waiter, missing in first_in_line:
+            self._make_room(waiter, missing)
+        if changed:
+            for owner in self._ongoing().values():
+                owner.placing.place_if_waiting()
+
+    def _make_room(self, waiter: Waiter, missing: Mapping[PeerId, int]) -> None:
+        """Lets the least important work yield whose memory a waiter lacks."""
+        turn, now = self._queue[waiter.id], self._effects.now
+        holders, victims = self._holders(waiter.may_evict), dict[Holder, int]()
+        for peer, missing_bytes in missing.items():
+            demands, ending_bytes = holders.get(peer, {}), self._ending_bytes(peer)
+            held_bytes = sum(demand.least_bytes for demand in demands.values())
+            victims |= budget(held_bytes + ending_bytes - missing_bytes, demands).missing
+            if victims or ending_bytes:
+                turn.blocked_at = now
+        if now - turn.blocked_at > UNLOAD_S:  # The waiter does not use its turn.
+            self._queue[waiter.id] = self._queue.pop(waiter.id)
+        replicas = [victim for victim in victims if isinstance(victim, Loaded)]
+        sessions = [victim for victim in victims if isinstance(victim, Owner)]
+        for owner in sessions:
+            self._interrupt(owner, turn)
+        # Replicas go on answering for as long as a session takes to yield.
+        is_over = self._is_over(replicas, turn) and not sessions
+        for loaded in replicas:
+            if is_over or not loaded.requested:
+                for peer in loaded.replica.hosts:
+                    self._ended[peer, loaded.replica.serving] = Instant(now + UNLOAD_S)
+                loaded.end()
+
+    def _is_over(self, replicas: Iterable[Loaded], turn: _Turn) -> bool:
+        """Whether the turn of these replicas is over: they have had no requests for a while, or enough time for requests that never cease."""
+        now, limits = self._effects.now, self._effects.limits
+        for loaded in replicas:
+            if not loaded.replica.ready:
+                turn.loading_at = turn.busy_at = now
+            elif loaded.busy:
+                turn.busy_at = now
+        return now - turn.busy_at >= limits.turn_least_s or now - turn.loading_at >= limits.turn_most_s
+
+    def _interrupt(self, owner: Owner, turn: _Turn) -> None:
+        """Places a session anew, without the promised PNodes, once a checkpoint has its finished steps, and at least one of this turn."""
+        since, base_step = owner.placing.running_since
+        if not owner.running or self._effects.now - since < self._effects.limits.turn_least_s:
+            return
+        owner.checkpoints.needed_step = turn.steps.setdefault(owner.id, max(owner.done_step(), base_step + 1))
+        # After its last step, a session ends by itself. An evaluation would not be repeated.
+        if turn.steps[owner.id] <= owner.state.newest().step < owner.recipe.steps and not owner.evaluations.busy:
+            self._effects.emit("turn_over", owner.id, {"step": owner.state.newest().step})
+            owner.placing.roll_back()
