@@ -262,7 +262,7 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
     lab, model = Lab(memory_bytes=4 * GIB).link(), Model("SmolLM2-1.7B")
     assert not refusal(lab, getattr(model, first))
     heartbeat = lab.heartbeat()
-    node = SimpleNamespace(servings=heartbeat.servings, packed=heartbeat.packed)
+    node = SimpleNamespace(servings=heartbeat.servings, packed=heartbeat.packed, budget=())
     need = ReplicaNeeds(
         serving="another",
         model="",

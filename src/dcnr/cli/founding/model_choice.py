@@ -24,6 +24,7 @@ from dcnr.model.memory_budget import memory_option
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.planning import proposal
+from dcnr.planning.recommended import FOR_COMMUNITIES
 from dcnr.platform.available_memory import available_bytes
 from dcnr.platform.cores import physical_cores
 from dcnr.roles.state import state_folder
@@ -69,7 +70,8 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     if not proposed and "model" not in interview.answers:
         raise UsageError(
             f"no recommended model can be served and trained in the {size(pnode.memory_bytes)} that this PNode would offer: "
-            "choose a machine with more memory (--pnode-memory), or name a smaller model with --model"
+            "choose a machine with more memory (--pnode-memory), or name a model. "
+            f"The smallest is --model {[*FOR_COMMUNITIES][-1]}"
         )
     model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
     name = interview.answers["model"]

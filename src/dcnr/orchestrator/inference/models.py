@@ -364,7 +364,7 @@ class ServedModels:
         reason = "" if replicas else f"{why}. It will answer when that has changed"
         queued, too_large = not replicas and self.turns.is_queued(weights.id), ""
         if queued:
-            reason = "training or another model has the memory. It will answer when it is its turn"
+            reason = f"{why}. It takes turns with the work that has the memory, and will answer then"
         elif not replicas:
             too_large = why_hopeless(weights)
             reason = too_large or reason

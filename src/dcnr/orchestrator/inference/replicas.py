@@ -8,7 +8,6 @@ alone, but all use the same id (:attr:`.ModelVersion.id`), so that a PNode loads
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -428,31 +427,26 @@ class ReplicaSet:
         return {peer: why for peer, (_, why) in self._failed.items()} | dict.fromkeys(taken, _YIELDED)
 
     def shortfall(self, freed: Mapping[PeerId, int]) -> dict[PeerId, int]:
-        """The PNodes that would have room for a first replica if they ``freed`` these bytes, each with the memory that it lacks now."""
+        """The PNodes that would have room for a first replica if they ``freed`` these bytes, each with the memory that it lacks now. The
+        order of preference is that of :meth:`_best`."""
         need, effects, nodes = self.weights.need, self.effects, self.effects.nodes
-        beyond_caches = Counter[PeerId]()
-        for peer in freed.keys() & nodes.keys():  # The room for a stage includes spare KV caches already.
-            beyond_caches[peer] = (
-                nodes.free_bytes(nodes[peer], None) + freed[peer] - room_on(nodes[peer], effects, need.serving)
-            )
         for trusted in (True, False):
-            rooms = stage_rooms(need, effects, self._failed, trusted=trusted)
-            for peer in (*freed, *rooms):
-                if peer in rooms and nodes.free_bytes(nodes[peer], None) + freed.get(peer, 0) >= need.size_on(
-                    nodes[peer]
-                ):
-                    return {peer: need.missing_on(nodes[peer], effects)}
-            if trusted:
-                split = divide(
-                    self.weights.layout,
-                    need,
-                    effects,
-                    {peer: room + beyond_caches[peer] for peer, room in rooms.items()},
-                )
-            else:
-                split = self.untrusted.with_freed(beyond_caches, self._failed)
-            if split is not None:
-                return {part.host.peer: freed.get(part.host.peer, 0) for part in split.parts}
+            rooms, gains = stage_rooms(need, effects, self._failed, trusted=trusted), {}
+            for peer in filter(rooms.__contains__, (*freed, *rooms)):
+                emptied_bytes = nodes.free_bytes(nodes[peer], None) + freed.get(peer, 0)
+                missing_bytes = need.missing_on(nodes[peer], effects)
+                if emptied_bytes >= need.size_on(nodes[peer]) or missing_bytes <= 0:
+                    return {peer: missing_bytes}
+                gains[peer] = max(emptied_bytes - room_on(nodes[peer], effects, need.serving), 0)
+            for added in (dict.fromkeys(gains, 0), gains):
+                if trusted:
+                    split = divide(
+                        self.weights.layout, need, effects, {peer: rooms[peer] + added[peer] for peer in rooms}
+                    )
+                else:
+                    split = self.untrusted.with_freed(added, self._failed)
+                if split is not None:
+                    return {part.host.peer: added[part.host.peer] for part in split.parts}
         return {}
 
     def load_another(self, suitable: Collection[PeerId]) -> bool:

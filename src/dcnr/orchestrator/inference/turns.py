@@ -132,7 +132,9 @@ class Turns:
         """Updates the queue, promises each PNode to the first waiter that needs it, and lets the work there yield when its turn is over."""
         nodes, now = self._effects.nodes, self._effects.now
         self._ended = {replica: until for replica, until in self._ended.items() if until > now}
-        before, self._queue = self._queue, {}
+        # A waiter that does not use its turn loses its place.
+        before = {id: turn for id, turn in self._queue.items() if now - turn.blocked_at <= UNLOAD_S}
+        self._queue = {}
         places = {id: place for place, id in enumerate(before)}
         promised: dict[PeerId, str] = {}
         first_in_line: list[tuple[Waiter, Mapping[PeerId, int]]] = []
@@ -140,7 +142,8 @@ class Turns:
             turn = before.get(waiter.id) or _Turn(name=waiter.name, loading_at=now, busy_at=now, blocked_at=now)
             # The PNodes that were chosen before come first, so that work does not yield in vain.
             missing = waiter.shortfall(dict.fromkeys(turn.peers, 0) | self.reclaimable(waiter.may_evict))
-            if not missing:
+            is_blocked = any(size_bytes > 0 or peer in promised for peer, size_bytes in missing.items())
+            if not missing or not (is_blocked or waiter.id in before):
                 continue
             self._queue[waiter.id], turn.peers = turn, tuple(missing)
             if promised.keys().isdisjoint(missing):
@@ -165,8 +168,6 @@ class Turns:
             victims |= budget(held_bytes + ending_bytes - missing_bytes, demands).missing
             if victims or ending_bytes:
                 turn.blocked_at = now
-        if now - turn.blocked_at > UNLOAD_S:  # The waiter does not use its turn.
-            self._queue[waiter.id] = self._queue.pop(waiter.id)
         replicas = [victim for victim in victims if isinstance(victim, Loaded)]
         sessions = [victim for victim in victims if isinstance(victim, Owner)]
         for owner in sessions:

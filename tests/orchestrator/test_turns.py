@@ -1,0 +1,77 @@
+"""Models and sessions that do not fit into a PNode together take turns, and users hear of that at once."""
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from dcnr.protocol import messages as m
+from tests.orchestrator.test_claims import LIMITS, TIGHT, Club, is_ready
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("gradient_bits", [0, 8])
+def test_a_requested_model_and_a_session_alternate_until_the_session_has_finished(gradient_bits):
+    club = Club(TIGHT, preemptible=False, gradient_bits=gradient_bits, steps=24 if gradient_bits else 12)
+    club.world.checker.causes += 10  # Each turn costs a placement.
+    club.run_until("orchestrator tells: step_done step=1")
+    assert (club.told[-1].queued, club.told[-1].too_large) == (True, False)
+    (node,) = club.ask(m.ListNodes())[0].nodes
+    assert (node.next_turn, [grant.priority for grant in node.budget]) == ("words", ["training"])
+    club.run_till(lambda: is_ready(club.told))
+    assert not club.client.ended
+    club.run_to_end()
+    assert club.client.ended == "finished"
+
+
+def test_two_requested_models_alternate():
+    club = Club(TIGHT, preemptible=False, steps=1)
+    other = club.ask(m.FollowReplicas(target="other", precision="fp16"))
+    for waiting, serving in ((other, club.told), (club.told, other)):
+        assert waiting[-1].queued
+        club.run_till(lambda waiting=waiting: is_ready(waiting))
+        assert not is_ready(serving)
+
+
+def restart(club, memory_bytes):
+    (pnode,) = club.pnodes
+    club.kill(pnode)
+    pnode.capabilities = replace(pnode.capabilities, memory_bytes=memory_bytes)
+    club.start(pnode)
+
+
+def advised_bytes(advice):
+    return int(re.search(r"dcnr limits --memory (\d+)MiB", advice)[1]) << 20
+
+
+def test_a_model_that_fits_nowhere_is_refused_with_the_memory_that_helps():
+    club = Club(TIGHT, preemptible=False)
+    assert club.ask(m.CheckFit(model="words")) == [m.Fit(least_bytes=TIGHT - 4000)]
+    restart(club, TIGHT // 2)
+    club.run_for(1.0)
+    assert not club.told[-1].too_large, "a larger PNode may be starting too"
+    club.run_for(4.0)
+    (fit,) = club.ask(m.CheckFit(model="words"))
+    assert (club.told[-1].too_large, club.told[-1].reason) == (True, fit.refusal)
+    restart(club, advised_bytes(fit.refusal))
+    club.run_till(lambda: is_ready(club.told))
+
+
+def test_requests_wait_for_a_large_pnode_that_was_just_lost():
+    club = Club(TIGHT, TIGHT // 2, preemptible=False, steps=1)
+    club.kill(club.pnodes[0])
+    club.run_for(LIMITS.client_patience_s - 5)
+    assert not any(update.too_large for update in club.told)
+    club.run_for(10.0)
+    assert club.told[-1].too_large
+
+
+def test_a_session_that_will_take_turns_with_current_names_the_memory_for_both():
+    club = Club(TIGHT)
+    club.ask(m.PromoteSession(session="", step=0, release="words"))
+    club.run_until("orchestrator tells: waiting")
+    assert not club.ask(m.CheckFit(model="other"))[0].turns, "it has the same base"
+    (fit,) = club.ask(m.CheckFit(session=club.session))
+    restart(club, advised_bytes(fit.turns))
+    club.run_for(1.0)
+    assert club.ask(m.CheckFit(session=club.session)) == [replace(fit, turns="")]
