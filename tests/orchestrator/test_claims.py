@@ -32,7 +32,7 @@ class Club(Stage):
     """A subscriber of the last orchestrator keeps a release loaded on the first PNode. A session begins after 20 s."""
 
     def __init__(self, *sizes, orchestrators=1, preemptible=True, certified=None, **recipe):
-        recipe = Recipe(steps=12, batch_size=2, microbatches=2, **recipe)
+        recipe = Recipe(**{"steps": 12, "batch_size": 2, "microbatches": 2} | recipe)
         super().__init__(
             pnodes=len(sizes),
             recipe=recipe,
@@ -48,9 +48,10 @@ class Club(Stage):
             pnode.capabilities = replace(pnode.capabilities, memory_bytes=size, contributing_class="c" * 64)
         self.run_for(1.0)
         self.ask(m.CreateNetwork(definition=canonical_json(NETWORK.definition)))
-        for name in ("words", "other"):
-            release = a_release(name, NETWORK, STATES)
-            self.world.store.objects.update({weights_key(one.sha256): STATES[v] for v, one in release.weights.items()})
+        other = {vnode: data + b" other" for vnode, data in STATES.items()}
+        for name, states in (("words", STATES), ("same", STATES), ("other", other)):
+            release = a_release(name, NETWORK, states)
+            self.world.store.objects.update({weights_key(one.sha256): states[v] for v, one in release.weights.items()})
             self.ask(m.CreateRelease(description=release.to_bytes()))
         self.told = self.ask(m.FollowReplicas(target="words", preemptible=preemptible), self.orchestrators[-1])
         self.run_till(lambda: is_ready(self.told))
@@ -101,7 +102,7 @@ def test_a_kept_model_stays_beside_training_that_has_room():
 
 
 @pytest.mark.parametrize("hopeless", [False, True])
-def test_a_model_stays_if_it_has_requests_or_its_memory_would_not_help(hopeless):
+def test_a_model_stays_for_its_turn_or_if_its_memory_would_not_help(hopeless):
     club = Club(TIGHT, preemptible=hopeless)
     club.run_until("orchestrator tells: waiting")
     if hopeless:

@@ -26,7 +26,7 @@ def test_a_requested_model_and_a_session_alternate_until_the_session_has_finishe
 
 def test_two_requested_models_alternate():
     club = Club(TIGHT, preemptible=False, steps=1)
-    other = club.ask(m.FollowReplicas(target="other", precision="fp16"))
+    other = club.ask(m.FollowReplicas(target="other"))
     for waiting, serving in ((other, club.told), (club.told, other)):
         assert waiting[-1].queued
         club.run_till(lambda waiting=waiting: is_ready(waiting))
@@ -70,7 +70,7 @@ def test_a_session_that_will_take_turns_with_current_names_the_memory_for_both()
     club = Club(TIGHT)
     club.ask(m.PromoteSession(session="", step=0, release="words"))
     club.run_until("orchestrator tells: waiting")
-    assert not club.ask(m.CheckFit(model="other"))[0].turns, "it has the same base"
+    assert [bool(club.ask(m.CheckFit(model=name))[0].turns) for name in ("same", "other")] == [False, True]
     (fit,) = club.ask(m.CheckFit(session=club.session))
     restart(club, advised_bytes(fit.turns))
     club.run_for(1.0)
