@@ -26,11 +26,12 @@ def unused_account(tmp_path, monkeypatch):
     ("memory", "gflops", "download", "model"),
     [
         (8, 240, 50, "SmolLM3-3B"),
-        (6, 240, 50, "SmolLM2-1.7B"),
+        (7, 240, 50, "SmolLM2-1.7B"),
+        (6, 240, 50, "SmolLM2-360M"),
         (8, 240, 4, "SmolLM2-1.7B"),
         (8, 70, 50, "SmolLM2-1.7B"),
         (8, 10, 50, "SmolLM2-1.7B"),
-        (2, 240, 50, "SmolLM2-360M"),
+        (4, 240, 50, "SmolLM2-360M"),
     ],
 )
 def test_the_proposal_follows_memory_speed_and_disk(memory, gflops, download, model):
