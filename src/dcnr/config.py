@@ -627,7 +627,7 @@ class Limits:
     retaining_bytes: int = 256 << 20
     """Most bytes of tensors for auditors that wait in memory for the disk. More are dropped, and those steps cannot be audited."""
     peer_snapshot_patience_s: float = 300.0
-    """Deadline for a peer snapshot, plus the time of its bytes at ``upload_least_bytes_per_s``. It equals ``transfer_timeout_s``."""
+    """Deadline for a peer snapshot after its step, plus the time of its bytes at ``upload_least_bytes_per_s``. It equals ``transfer_timeout_s``."""
     move_patience_s: float = 15.0
     """Time for which training may pause while VNodes move to another PNode. The estimated transfer time of their states extends it."""
     replica_holder_distrust_s: float = 300.0

@@ -325,6 +325,14 @@ def test_after_a_mark_that_was_too_slow_the_links_are_left_alone() -> None:
     assert sum(": SnapshotAt " in line for line in stage.lines) > asked
 
 
+def test_the_deadline_of_a_peer_snapshot_begins_after_its_step() -> None:
+    stage = a_stage(ENDLESS, limits=Limits(peer_snapshot_least_s=0.02, peer_snapshot_patience_s=0.4))
+    step = marked(stage, 3).step
+    stage.world._compute_us = (300_000, 300_000)
+    marked(stage, step + 3)
+    assert not told(stage, "mark_failed")
+
+
 def test_a_mark_may_take_the_time_of_its_bytes() -> None:
     """All states go to one guard or another, at the lowest speed of an upload."""
     limits = Limits(

@@ -7,14 +7,20 @@ from dataclasses import replace
 import pytest
 
 from dcnr.devtools.sim import Only, Patch, run_lost_store, run_seed
+from dcnr.devtools.sim.cost_model import CostModelExecutor
 from dcnr.devtools.sim.scale import ScaleWorld
 from dcnr.devtools.sim.scenario import with_int8_base
 from dcnr.model.lora import LoRA
 from dcnr.orchestrator.audit.auditors import Auditors
+from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment
 from dcnr.orchestrator.data_parallel.strategy import DataParallel
+from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.data_parallel import step_estimator
 from dcnr.orchestrator.placement.search import updating_bytes
 from dcnr.orchestrator.steps.batches import Batches
+from dcnr.pnode.data_parallel.tasks import Microbatch
+from dcnr.pnode.inference.replicas import LocalReplicas
+from dcnr.protocol.messages import ServingState
 from tests.sim.test_scale import PATIENCE_S, setting
 from tests.sim.test_updaters import PLAN, SEED, fault
 
@@ -113,3 +119,29 @@ def test_steps_are_shorter_if_long_examples_go_first_and_to_fast_machines(monkey
     by_length = step_s(chosen, 6)
     monkeypatch.setattr(Batches, "sizes", lambda self, step: [])
     assert step_s(chosen, 6) > 1.2 * by_length
+
+
+def test_microbatches_of_five_minutes_and_a_paused_auditor_lose_no_work(monkeypatch) -> None:
+    """Requests leave the auditor a quarter of the speed that was measured before."""
+    audits, results, first_executors = [], [], {}
+    audit, emit, seconds = MicrobatchAssignment.audit, Effects.emit, CostModelExecutor.seconds
+
+    def slow(executor, task, *options):
+        if not isinstance(task, Microbatch):
+            return seconds(executor, task, *options)
+        return 300.0 if first_executors.setdefault(task.microbatch, executor) is executor else 1200.0
+
+    def heard(effects, kind, session, data):
+        if kind == "audited":
+            results.append(data["result"])
+        emit(effects, kind, session, data)
+
+    monkeypatch.setattr(CostModelExecutor, "seconds", slow)
+    monkeypatch.setattr(Effects, "emit", heard)
+    monkeypatch.setattr(MicrobatchAssignment, "audit", lambda *given: audits.append(given) or audit(*given))
+    monkeypatch.setattr(LocalReplicas, "states", lambda self: (ServingState(serving="current", state="ready"),))
+    chosen = laptops(2, trusted_every=2, heartbeat_factor=40)
+    ScaleWorld(replace(chosen, recipe=replace(chosen.recipe, steps=1, batch_size=2, microbatches=2)), seed=0).finish(
+        patience_s=4 * 3600
+    )
+    assert results == ["passed"] * len(audits) != []

@@ -37,7 +37,6 @@ class PeerSnapshot(PendingSnapshot):
     """PNodes that will have the state of a VNode: its host and the host's replica holder."""
     replica_holders: Mapping[PeerId, m.Neighbour]
     """The replica holder of each host: the other PNode that keeps its states."""
-    asked_at: Instant
 
 
 class PeerSnapshots(Snapshots[PeerSnapshot]):
@@ -295,18 +294,23 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             keepers={v: (nodes.neighbour(spots[v].peer), holders[spots[v].peer]) for v in self._vnodes},
             replica_holders=holders,
             waiting={spots[v].peer for v in self._vnodes},
-            asked_at=self._effects.now,
         )
         self._begin(snapshot)
 
-        def give_up() -> None:
-            if self._current is snapshot:
-                missing = {spots[v].peer for v in self._vnodes if v not in snapshot.states}
-                self._fail(
-                    f"it was not complete in time: {', '.join(sorted(missing)) or 'its step was not done'}", missing
-                )
+        patience_s = self._patience_s(snapshot)
 
-        self._effects.after(self._patience_s(snapshot), give_up, self._id)
+        def give_up() -> None:
+            if self._current is not snapshot:
+                return
+            # The uploads begin after the step, which may take hours.
+            left_s = min(snapshot.done_at + patience_s - self._effects.now, patience_s)
+            if left_s > 0 and not snapshot.waiting:
+                self._effects.after(left_s, give_up, self._id)
+                return
+            missing = {spots[v].peer for v in self._vnodes if v not in snapshot.states}
+            self._fail(f"it was not complete in time: {', '.join(sorted(missing))}", missing)
+
+        self._effects.after(patience_s, give_up, self._id)
         return True
 
     def _patience_s(self, snapshot: PeerSnapshot) -> float:
@@ -386,7 +390,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             self._send_abandoned(peer, snapshot.step)
         limits, now = self._effects.limits, self._effects.now
         # A snapshot that was too slow has used the links, and the next one may be just as slow.
-        took_s = now - snapshot.asked_at
+        took_s = max(now - snapshot.done_at, 0.0)
         self._save_interval.put_off(
             Instant(now + max(limits.peer_snapshot_retry_s, limits.peer_snapshot_cost_factor * took_s)),
             Instant(now + max(limits.peer_snapshot_retry_s, limits.peer_snapshot_urgent_factor * took_s)),
