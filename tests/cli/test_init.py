@@ -62,6 +62,7 @@ def test_memory_is_read_as_people_write_it(typed):
         ("--yes --name Club --people moon", "expected lan or internet"),
         ("--yes --name Club --people lan --domain club.test", "leave out --people lan"),
         ("--yes --name Club --pnode-cores 0", "--pnode-cores: expected a number"),
+        ("--yes --name Club --no-compute --pnode-memory 2", "no recommended model can be served and trained"),
         ("--yes --name Club --no-compute --model ./missing.gguf", "file not found"),
     ],
 )
@@ -76,6 +77,7 @@ def test_download_and_wait_are_shown_before_the_consent(tmp_path):
     done = dcnr("init", *options.split(), "--model", str(small_qwen3.write(tmp_path / "tiny")))
     for text in ("apache-2.0", "0 B now", "offers 5.0 GiB", "expected wait", "too small for documents", "needs --yes"):
         assert text in done.output
+    assert "for 100 examples" in done.output
     assert not charter_file().exists()
 
 

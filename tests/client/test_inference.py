@@ -435,6 +435,27 @@ async def test_the_reason_is_told_when_nobody_can_answer() -> None:
         assert not await answers.fits(41)
 
 
+async def test_a_model_that_fits_nowhere_is_not_waited_for() -> None:
+    network = Network(reason="it needs more memory")
+    network.replicas = replace(network.replicas, too_large=True)
+    async with network.client(replace(QUICK, client_patience_s=1e6)) as client, client.answers("it") as answers:
+        with pytest.raises(Unavailable, match="it needs more memory"):
+            await ask(answers)
+
+
+async def test_a_request_waits_for_the_turn_of_its_model_beyond_its_usual_patience() -> None:
+    queued, stuck, limits = Network(reason="memory"), Network(reason="memory"), replace(QUICK, client_patience_s=0.2)
+    queued.replicas = replace(queued.replicas, queued=True)
+    async with queued.client(limits) as client, client.answers("it") as answers:
+        await answers.model()
+        question = asyncio.create_task(ask(answers))
+        async with stuck.client(limits) as other, other.answers("it") as hopeless:
+            with pytest.raises(Unavailable):
+                await ask(hopeless)
+        queued.tell(replica("a"))
+        assert len(tokens(await question)) == 8
+
+
 async def test_a_client_need_not_know_the_node_types_of_a_model() -> None:
     network = Network(reason="1 PNode: paused")
     network.replicas = replace(network.replicas, definition=MODEL.replace(b'"gelu"', b'"package.gelu"'))

@@ -175,6 +175,7 @@ def test_a_replica_starts_again_with_a_smaller_cache_and_orchestrators_count_as_
     (after,) = lab.take(Serve)
     assert after.cache_bytes < before.cache_bytes
     assert after.context >= 1024
+    assert (before.resized, after.resized) == (False, True)
     lab.do(Served(serving="base", state="ready"))
     assert lab.heartbeat().servings[0].state == "ready"
 

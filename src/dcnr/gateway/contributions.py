@@ -98,6 +98,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "ready": serving.replicas > 0,
         "progress": serving.progress,
         "reason": serving.reason,
+        "turns": serving.queued,
         "unaudited": serving.unaudited,
         "validates": serving.validates,
         "queue": people.queue.waiting,

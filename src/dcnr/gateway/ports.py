@@ -27,6 +27,8 @@ class ServingState:
     """Share of the weights that the fastest loading replica has."""
     reason: str = ""
     """Why no replica is ready or loading."""
+    queued: bool = False
+    """Whether the model waits for its turn on PNodes whose memory other work has."""
     weights: str = ""
     """Id of the replicas' weights with adapter and precision, with which fingerprints begin; '' = there is no replica."""
     constraints: bool = False

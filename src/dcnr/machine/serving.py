@@ -29,6 +29,8 @@ class Serve(Effect):
     base: str = ""
     """Id of the base whose replicas share one process; '' = the replica has its own. If that process has other sizes, all its
     replicas have been stopped, and this one waits for its end."""
+    resized: bool = False
+    """Whether the replica has just ended in order to get these sizes, so that its weight files need not be verified again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

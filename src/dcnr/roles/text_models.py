@@ -150,6 +150,7 @@ class TextModel(ChatModel):
             replicas=len(replicas.ready),
             progress=max((replica.progress for replica in replicas.loading), default=0.0),
             reason=replicas.reason,
+            queued=replicas.queued,
             weights=known[0].serving[:FINGERPRINT_DIGITS] if known else "",
             constraints=any(CONSTRAINTS in replica.features for replica in known),
             trusted=any(not replica.audited for replica in known),

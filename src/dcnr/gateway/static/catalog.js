@@ -453,6 +453,10 @@ export const CATALOG = {
   "serving.loading": { en: "The model is loading.", de: "Das Modell wird geladen." },
   "serving.loaded": { en: "The model is loading: {percent} %.", de: "Das Modell wird geladen: {percent} %." },
   "serving.type_already": { en: "You can type already.", de: "Du kannst schon schreiben." },
+  "serving.turns": {
+    en: "The machines are busy with training or another model, and will answer afterwards.",
+    de: "Die Rechner sind mit Training oder einem anderen Modell beschäftigt und antworten danach.",
+  },
   "serving.keep_open": {
     en: "Keep this page open, and the answer will come by itself.",
     de: "Lass diese Seite offen, dann kommt die Antwort von selbst.",

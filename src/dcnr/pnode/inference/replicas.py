@@ -386,7 +386,7 @@ class LocalReplicas:
             )
         return _Reservation(needs=needs, message=message, base=base, packed=packed)
 
-    def _start(self, peer: PeerId, model: _LocalReplica) -> None:
+    def _start(self, peer: PeerId, model: _LocalReplica, *, resized: bool = False) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
         model.permitted, model.source, model.started, model.resizing = None, peer, False, False
         serving = model.message.serving
@@ -415,6 +415,7 @@ class LocalReplicas:
                     context=memory.context,
                     parser_bytes=memory.caches.parser_bytes,
                     base=memory.base,
+                    resized=resized,
                 )
             )
 
@@ -447,7 +448,7 @@ class LocalReplicas:
             else:
                 self._free(model)
         elif event.state == "ended" and model.resizing and model.leases and not model.ending:
-            self._start(next(iter(model.leases)), model)
+            self._start(next(iter(model.leases)), model, resized=True)
         elif event.state == "ended":
             self._free(model)
             del self._models[event.serving]

@@ -133,6 +133,8 @@ class ServingProcesses:
         self._running: dict[str, _Replica] = {}
         self._shared = WeakValueDictionary[str, ServingProcess]()
         """The newest process of each base."""
+        self._last_verified: dict[Sha256, str] = {}
+        """The weight files of the replica that was stopped last. Questions would wait while a resized one hashed them again."""
         self._numbers = count(1)
         """The numbers of requests, and of replicas in shared processes."""
         self._requests = 0
@@ -185,6 +187,9 @@ class ServingProcesses:
             number=next(self._numbers) if effect.base else 0,
             context=effect.context or sys.maxsize,
         )
+        if effect.resized:
+            own = self._last_verified.keys() & {state.sha256 for state in model.states}
+            replica.files = {sha256: self._last_verified[sha256] for sha256 in own}
         self._running[model.serving] = replica
         if len(self._running) == 1:
             self._yield_processor(True)
@@ -215,6 +220,7 @@ class ServingProcesses:
             logger.warning("model %s is not served any more: %s", model.name or model.serving[:12], reason)
             replica.post(Served(serving=model.serving, state="failed", reason=reason))
         else:
+            self._last_verified = replica.files
             replica.post(Served(serving=model.serving, state="ended"))
 
     async def _serve(self, replica: _Replica, effect: Serve) -> str:

@@ -46,7 +46,9 @@ export function QueuePlace() {
   return place > 0 && html`${" "}<b>${placeText(place)}</b>`;
 }
 
-export function Serving({ serving: { ready, error, reason, progress = 0, place, gate, validates }, waiting }) {
+export function Serving({ serving: { ready, error, reason, turns, progress = 0, place, gate, validates }, waiting }) {
+  const advice = waiting ? t("serving.keep_open") : t("serving.type_already");
+  if (turns) return html`<p class="muted">${t("serving.turns")} ${advice}</p>`;
   if (error || reason) return html`<${Failure} tone="warning" error=${error ?? failure("no_machine", reason)} />`;
   const queued = waiting && place > 0 && html`<p><b>${placeText(place)}</b></p>`;
   if (!ready)
@@ -54,7 +56,7 @@ export function Serving({ serving: { ready, error, reason, progress = 0, place, 
       ${queued}
       <p class="muted">
         ${progress > 0 ? t("serving.loaded", { percent: Math.round(100 * progress) }) : t("serving.loading")}${" "}
-        ${waiting ? t("serving.keep_open") : t("serving.type_already")}
+        ${advice}
         <progress value=${progress} aria-label=${t("serving.progress")} />
       </p>`;
   if (queued) return queued;
