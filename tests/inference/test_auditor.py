@@ -28,10 +28,11 @@ from dcnr.kernels.target import find_target
 from dcnr.membership.identity import peer_of
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import INT8_BASE, LoRA, as_unmerged
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import llama
 from dcnr.model.weight_formats import PACKED
+from dcnr.qlora.base import FrozenBase
 from dcnr.roles.serving import load_vocabulary
 from dcnr.runtime import frames
 from dcnr.runtime.keys import PrivateKey, verify
@@ -81,9 +82,10 @@ class Model:
         for data in self.objects.values():
             (folder / sha256_of(data)).write_bytes(data)
         self.definition, precision = canonical_json(self.written.definition), "gguf" if self.written.gguf else "int8"
-        self.id = served_id(sha256_of(self.definition), self.trained.rewrites, self.states, precision)
+        rewrites = as_unmerged(self.trained.rewrites) if "unmerged" in name else self.trained.rewrites
+        self.id = served_id(sha256_of(self.definition), rewrites, self.states, precision)
         self.settings = {
-            "rewrites": self.trained.rewrites,
+            "rewrites": rewrites,
             "files": {vnode: str(folder / sha256) for vnode, sha256 in self.states.items()},
             "precision": precision,
             "vocabulary": VOCABULARY,
@@ -158,6 +160,7 @@ def whole(model):
     # With recurrent state and experts; with shared KV and per-layer embeddings.
     [
         "merged adapter",
+        "unmerged adapter",
         *(pytest.param(n, marks=pytest.mark.trial) for n in ("gguf adapter", "qwen3.5-moe", "gemma4-e2b")),
     ],
 )
@@ -250,6 +253,26 @@ def test_packed_files_keep_the_disk_limit_and_are_repaired(whole, tmp_path):
         file.write_bytes(data[:-5000] + bytes(5000))
     assert model.accused(*whole) == [""] * 3
     assert {file: file.read_bytes() for file in tmp_path.glob(f"*{PACKED}")} == files
+
+
+@pytest.mark.trial
+def test_an_auditor_reads_and_repairs_the_file_of_replicas_and_training(tmp_path):
+    model = Model("unmerged adapter", tmp_path)
+    model.streamed.pack()
+    (file,) = tmp_path.glob(f"*{PACKED}")
+    inode, data = file.stat().st_ino, file.read_bytes()
+    frozen = {vnode: model.settings["files"][vnode] for vnode in model.trained.frozen}
+    FrozenBase.mapped(model.written, rewritten(model.written, (*TRAINING, LoRA(5), INT8_BASE)), frozen)
+    settings = model.settings | {"packed_folder": tmp_path, "parts": (), "part": 0, "positions": 64}
+    for release in ({}, {"rewrites": (), "files": frozen}):
+        load(model.written, settings | release, model.streamed.backend)
+    model.streamed.pack()
+    assert [path.stat().st_ino for path in tmp_path.glob(f"*{PACKED}")] == [inode]
+    with file.open("r+b") as damaged:
+        damaged.seek(len(data) // 2)
+        damaged.write(bytes(5000))
+    assert model.accused(*model.responses([PLAIN])) == [""]
+    assert [path.read_bytes() for path in tmp_path.glob(f"*{PACKED}")] == [data]
 
 
 def test_rows_are_merged_with_the_bits_of_the_whole_layer(model):

@@ -1,11 +1,10 @@
-"""A model that stays on disk: its matrices are packed into one file each, and a decoder maps only those of one block."""
+"""A model that stays on disk: a decoder maps only one block of the packed file that replicas and training map whole."""
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, Final
 
 from dcnr.ids import VNodeId
@@ -13,7 +12,7 @@ from dcnr.inference.compiler import Backend, Weights
 from dcnr.inference.decoder import Decoder, served_vnodes
 from dcnr.inference.model_runner import StoredModel, prepared_backend, vocabulary_sizes
 from dcnr.kernels.matrix import Matrix, Parameter
-from dcnr.kernels.packing import CacheFile, load_matrices
+from dcnr.kernels.packing import Section, load_sections, pack
 from dcnr.model.audit_memory import Blocks
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
@@ -32,32 +31,44 @@ class StreamedModel:
             network, served_vnodes(network, None), self._precision, backend
         )
         self.vocabulary, self.prompt_vocabulary = vocabulary_sizes(network, settings["vocabulary"])
-        self._packed: dict[str, CacheFile] = {}
+        self._sections: dict[str, Section] = {}
 
     def _sources(self, vnodes: Sequence[VNodeId]) -> dict[str, list[Parameter]]:
         return Weights(self.network, self._stored.weights).matrices(self.network.vnodes[vnode] for vnode in vnodes)
 
     def pack(self, on_progress: Callable[[float], None] = lambda share: None) -> None:
-        """Caches the packed matrices, as far as the disk and its limit allow. The others are packed for each use."""
-        sources, written_bytes = self._sources(self.blocks.vnodes), 0
-        for done, (key, parts) in enumerate(sources.items(), 1):
-            file = self._stored.packed_file([key])
-            assert file is not None
-            file = file._replace(most_bytes=file.most_bytes - written_bytes)
-            is_new = not file.path.exists()
-            load_matrices({key: parts}, self._precision, file)
-            if not file.path.exists():
-                return
-            if is_new:
-                written_bytes += file.path.stat().st_size
-            self._packed[key] = file
-            on_progress(done / len(sources))
+        """Finds or writes the packed file. If the disk or its limit has no room for it, as many matrices as fit get a file each, and the
+        others are packed for each use."""
+        sources, whole = self._sources(self.blocks.vnodes), self._stored.packed_file(self.blocks.vnodes)
+        assert whole is not None
+        with suppress(OSError):
+            self._sections = load_sections(sources, self._precision, whole, on_progress)
+            return
+        self._sections, left_bytes = {}, whole.most_bytes
+        with suppress(OSError):
+            for done, (key, parts) in enumerate(sources.items(), 1):
+                file = self._stored.packed_file([key])
+                assert file is not None
+                is_new = not file.path.exists()
+                self._sections |= load_sections({key: parts}, self._precision, file._replace(most_bytes=left_bytes))
+                if is_new:
+                    left_bytes -= file.path.stat().st_size
+                on_progress(done / len(sources))
+
+    def _matrix(self, key: str, parts: Sequence[Parameter]) -> Matrix:
+        """Maps a matrix, or else packs it. Its bytes are checked each time, and their file is written again if they are damaged."""
+        if (section := self._sections.get(key)) is not None:
+            with suppress(OSError, ValueError):
+                return section.mapped(parts, self._precision)
+            sources = self._sources(self.blocks.vnodes)
+            lost = {name: sources[name] for name, other in self._sections.items() if other.cache == section.cache}
+            with suppress(OSError, ValueError):
+                return load_sections(lost, self._precision, section.cache)[key].mapped(parts, self._precision)
+        return pack(parts, self._precision, key)
 
     def decoder(self, vnodes: Sequence[VNodeId], slots: int, kv_tokens: int) -> Decoder:
-        """Compiles a block. Its packed files are checked each time, and written again if they are damaged."""
-        matrices: dict[str, Matrix] = {}
-        for key, parts in self._sources(vnodes).items():
-            matrices |= load_matrices({key: parts}, self._precision, self._packed.get(key))
+        """Compiles a block."""
+        matrices = {key: self._matrix(key, parts) for key, parts in self._sources(vnodes).items()}
         decoder = Decoder(
             self.network,
             self._stored.weights,
@@ -73,13 +84,14 @@ class StreamedModel:
 
     def prefetch(self, vnodes: Sequence[VNodeId]) -> None:
         """Starts to read a block into the system's page cache, which takes no memory of this process."""
-        paths = [self._packed[key].path for key in self._sources(vnodes) if key in self._packed]
-        threading.Thread(target=_read, args=(paths,), name="prefetch", daemon=True).start()
+        sections = [self._sections[key] for key in self._sources(vnodes) if key in self._sections]
+        threading.Thread(target=_read, args=(sections,), name="prefetch", daemon=True).start()
 
 
-def _read(paths: Sequence[Path]) -> None:
+def _read(sections: Sequence[Section]) -> None:
     buffer = bytearray(_READ_BYTES)
-    for path in paths:
-        with suppress(OSError), path.open("rb", buffering=0) as file:
-            while file.readinto(buffer):
-                pass
+    for section in sections:
+        with suppress(OSError), section.cache.path.open("rb", buffering=0) as file:
+            file.seek(section.first)
+            for _ in range(section.first, section.end, _READ_BYTES):
+                file.readinto(buffer)

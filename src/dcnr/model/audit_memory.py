@@ -37,9 +37,10 @@ class Blocks:
         blocks = [self.vnodes[first:end] for first, end in pairwise(self.cuts)]
         costs = [cache_cost(network, precision, block) for block in blocks]
         self._position_bytes = max(cost.position for cost in costs)
-        self.block_bytes = max(serving_bytes(network, precision, block)[0] for block in blocks)
-        """The memory of the largest block's weights, and of a batch's state per sequence."""
-        self.block_bytes += LIMITS.max_num_seqs * max(cost.sequence for cost in costs)
+        self.state_bytes = LIMITS.max_num_seqs * max(cost.sequence for cost in costs)
+        """The memory of a batch's state per sequence in one block."""
+        self.block_bytes = self.state_bytes + max(serving_bytes(network, precision, block)[0] for block in blocks)
+        """The memory of the largest block's weights, and :attr:`state_bytes`."""
 
     def token_bytes(self, further_cuts: Iterable[int] = ()) -> int:
         """The memory for each token of a batch: one block's KV cache, and the activations at the widest cut."""
@@ -47,14 +48,14 @@ class Blocks:
 
 
 def auditor_memory(
-    network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0
+    network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0, *, mapped: bool = False
 ) -> InferenceMemory:
     """The memory of a streaming auditor, whose "cache" holds a batch. The arguments are those of :func:`least_auditor_bytes`."""
     blocks, longest = Blocks(network, precision), max_context(network)
     cache, tokens = CacheCost(blocks.token_bytes(), 0), min(tokens or limits.serving_positions_least, longest)
-    least = max(cache.bytes(kv_capacity(tokens)), object_bytes - blocks.block_bytes)
+    least = max(cache.bytes(kv_capacity(tokens)), 0 if mapped else object_bytes - blocks.block_bytes)
     return InferenceMemory(
-        fixed=limits.serving_overhead_bytes + blocks.block_bytes,
+        fixed=limits.serving_overhead_bytes + (blocks.state_bytes if mapped else blocks.block_bytes),
         cache=cache,
         least=least,
         most=max(least, cache.bytes(kv_capacity(max(longest, limits.serving_positions_least)))),
@@ -64,9 +65,10 @@ def auditor_memory(
 
 
 def least_auditor_bytes(
-    network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0
+    network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0, *, mapped: bool = False
 ) -> int:
     """The least memory in which a model in its serving form is audited. ``tokens``: the longest prompt with its response; 0 = the length
-    for which a PNode must have memory to accept the lease. ``object_bytes``: the largest state, which a download holds in memory."""
-    needs = auditor_memory(network, precision, limits, tokens, object_bytes)
+    for which a PNode must have memory to accept the lease. ``object_bytes``: the largest state, which a download holds in memory.
+    ``mapped``: a replica or a session on the PNode has downloaded and reserved the base, whose packed file the auditor reads too."""
+    needs = auditor_memory(network, precision, limits, tokens, object_bytes, mapped=mapped)
     return needs.fixed + needs.least
