@@ -17,6 +17,7 @@ from dcnr.gateway.ballots import answer_pair
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_keys import PersonalKeys
+from dcnr.gateway.ports import ServingState
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, Piece, served
@@ -256,13 +257,17 @@ class Endless(Model):
     pause: int
     decoded: int = 0
 
-    async def stream(self, prompt, *, max_tokens, drafts=True, **settings):
+    async def stream(self, prompt, *, max_tokens, end_detector, drafts=True, **settings):
         self.asked.append({"drafts": drafts})
+        ends = end_detector()
         for token in [*self.says.encode(), self.end, *b"x" * max_tokens][:max_tokens]:
             for _ in range(self.pause):
                 await asyncio.sleep(0)
             self.decoded += 1
+            enough = ends(token)
             yield Piece(tokens=(token,))
+            if enough:
+                return
 
 
 @pytest.mark.parametrize("texts", [("a", "b" * 20), ("b" * 20, "a")])
@@ -270,6 +275,15 @@ async def test_the_time_of_a_pair_does_not_depend_on_whose_answer_is_longer(text
     slow, fast = Endless(says=texts[0], pause=50), Endless(says=texts[1], pause=1)
     answers = await answer_pair([slow, fast], [Prompt(tokens=(1,))] * 2, 100)
     assert (tuple(one.text for one in answers), slow.decoded) == (texts, 21)
+    assert fast.decoded == 100, "it takes the same share of a common machine in both cases"
+
+
+@pytest.mark.parametrize("texts", [("a", "b" * 20), ("b" * 20, "a")])
+async def test_models_that_take_turns_answer_one_after_the_other_in_the_same_time(texts):
+    waiting = Endless(says=texts[0], pause=1, serving=ServingState(replicas=0, reason="no memory"))
+    loaded = Endless(says=texts[1], pause=1)
+    answers = await answer_pair([waiting, loaded], [Prompt(tokens=(1,))] * 2, 100)
+    assert (tuple(answer.text for answer in answers), loaded.decoded, waiting.decoded) == (texts, 100, 21)
 
 
 @pytest.mark.parametrize(

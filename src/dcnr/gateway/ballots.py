@@ -1,8 +1,8 @@
 """The endpoints of a blind vote: generates a pair of answers, remembers which is the candidate's, and casts the ballot.
 
 Only the texts of the answers depend on which is whose. The seeds and the order are secret, both models use the same sampling
-settings, no shared prefix cache and no speculative decoding, and both decode as many tokens as the longer answer has before either is
-shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate,
+settings, no shared prefix cache and no speculative decoding, and both decode until each has as many tokens as the longer answer,
+before either is shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate,
 whose threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
 
 The tokens of untrusted PNodes are validated, including those after the end of the shorter answer.
@@ -88,18 +88,18 @@ class _AnswerText:
 
 
 async def _decode(
-    model: TextModel, prompt: Prompt, max_tokens: int, most: int, lengths: list[float], side: int
+    model: TextModel, prompt: Prompt, max_tokens: int, most: int, unchecked: list[_AnswerText], side: int
 ) -> AsyncGenerator[TextChunk]:
     """Yields an answer token by token. After its end, the model goes on decoding up to ``max_tokens``, and chunks have no text.
-    ``lengths``: those of both sides' answers before their validation, which begins when the longer one's is reached."""
+    ``unchecked``: both sides' answers before their validation, which begins when both have reached the longer one's length."""
 
     def end_detector() -> Callable[[int], bool]:
-        unchecked = _AnswerText(model, prompt, most)
+        unchecked[side] = _AnswerText(model, prompt, most)
 
         def ends(token: int) -> bool:
-            unchecked.push(token)
-            lengths[side] = unchecked.length
-            return unchecked.decoded >= max(lengths)
+            unchecked[side].push(token)
+            # If the side that is ahead stopped after its own, longer answer, the other would speed up on a shared machine.
+            return min(text.decoded for text in unchecked) >= max(text.length for text in unchecked)
 
         return ends
 
@@ -135,15 +135,20 @@ async def answer_pair(
     waiter: Waiter | None = None,
 ) -> list[TextChunk]:
     """Generates one answer of each model, of up to ``most`` tokens. Models that reason get ``reasoning_most`` more. The time that it takes
-    depends on the longer completion, but not on whose that is. ``waiter`` gets the queue place of the answer that is further back."""
+    depends on the longer completion, but not on whose that is. ``waiter`` gets the queue place of the answer that is further back.
+
+    A model that no PNode has room for is asked after the other, whose memory it may need."""
     pairs = list(zip(models, prompts, strict=True))
     total = most + (reasoning_most if any(reasoning_after(*pair) for pair in pairs) else 0)
     max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
-    lengths, sides = [math.inf] * len(pairs), [Waiter() for _ in pairs]
-    streams = [_decode(*pair, max_tokens, most, lengths, side) for side, pair in enumerate(pairs)]
-    async with aclosing(interleave(streams, None)) as chunks:
-        async for number, chunk in chunks:
+    unchecked, sides = [_AnswerText(*pair, most) for pair in pairs], [Waiter() for _ in pairs]
+    unplaced = [bool(model.serving.reason) for model in models]
+    order = sorted(range(len(pairs)), key=unplaced.__getitem__)
+    streams = [_decode(*pairs[side], max_tokens, most, unchecked, side) for side in order]
+    async with aclosing(interleave(streams, None, window=1 if any(unplaced) else None)) as chunks:
+        async for position, chunk in chunks:
+            number = order[position]
             if waiter:
                 sides[number].note(chunk)
                 waiter.reported = max(side.reported for side in sides)
@@ -249,8 +254,9 @@ def routes() -> list[Route]:
         models = [allowed_model(model, library, found) if found else model for model in models]
         prompts, sources = await _prompts(models, messages, found, library, today, gateway.limits)
         limits, waiter = gateway.limits, gateway.waiter
-        # While a model loads, the pair takes no slot from those who chat.
-        if loading := [model for model in models if not model.serving.replicas]:
+        # While a model loads, the pair takes no slot from those who chat. Models that take turns would be loaded twice for that.
+        loading = [model for model in models if not model.serving.replicas]
+        if loading and not any(model.serving.reason for model in loading):
             with gateway.places.entered(waiter, loading[0].serving.name):
                 await answer_pair(models, prompts, 1, waiter=waiter)
         with gateway.places.entered(waiter, models[1].serving.name):
