@@ -8,7 +8,16 @@ import pytest
 
 import dcnr
 from dcnr.data.text.tokenizer import byte_tokenizer
-from dcnr.devtools.bench import serve, serve_audit, serve_gguf, serve_latency, serve_load, serve_models, serve_quality
+from dcnr.devtools.bench import (
+    serve,
+    serve_adapters,
+    serve_audit,
+    serve_gguf,
+    serve_latency,
+    serve_load,
+    serve_models,
+    serve_quality,
+)
 from dcnr.devtools.bench.serve_llama_cpp import BatchedBenchEngine
 from dcnr.devtools.bench.serve_models import random_model
 from dcnr.errors import ComputeError, UsageError
@@ -190,3 +199,13 @@ def test_mistakes_in_the_options_for_a_gguf_file_are_refused(tmp_path):
     assert "--gguf applies to the benchmark serve or finetune --lora" in refusal("finetune", "--gguf", file)
     with pytest.raises(ComputeError, match="gguf cannot be run"):
         BatchedBenchEngine(file, file, 1, "on").prefill([1])
+
+
+@pytest.mark.plain_processes
+@pytest.mark.trial(long=True)
+def test_a_second_adapter_costs_less_unmerged_than_merged():
+    model = random_model(TINY | {"hidden_size": 256, "max_position_embeddings": 128}).pretrained
+    _, memory, disk, decode = serve_adapters.measure(model, 2, 1)
+    for line in (memory, disk):
+        assert 3 * line["samples"]["unmerged"] < line["samples"]["merged"]
+    assert [len(speeds) for speeds in decode["samples"].values()] == [2, 2]

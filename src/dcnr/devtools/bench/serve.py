@@ -15,15 +15,17 @@ from typing import Final
 
 from dcnr.cli.show.output import warn
 from dcnr.compute.environment import variables
-from dcnr.devtools.bench import serve_cases, serve_latency, serve_llama_cpp, serve_load, serve_quality
+from dcnr.devtools.bench import serve_adapters, serve_cases, serve_latency, serve_llama_cpp, serve_load, serve_quality
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, ratio
 from dcnr.devtools.bench.processes import compute
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
-from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, open_model
+from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, model_folder, open_model
 from dcnr.errors import Unavailable, UsageError
+from dcnr.huggingface import read_pretrained
 from dcnr.inference.compiler import Backend
 from dcnr.installation import pip_command
 from dcnr.model.inference_memory import kv_capacity
+from dcnr.planning.recommended import FOR_DOCUMENTS
 from dcnr.roles.serving import chosen_backend
 
 THREADS: Final = 2
@@ -35,7 +37,7 @@ SETTLING_S: Final = 0.25
 """Pause before each engine runs: the threads of llama.cpp and torch spin for a while after their work."""
 WARM_UP: Final = 16
 """Length of the warm-up prompt, which is not timed because it includes page faults."""
-NETWORK, QUALITY = "network", "quality"
+NETWORK, QUALITY, ADAPTERS = "network", "quality", "adapters"
 OWN, GATEWAY, FP16, LLAMA_CPP, TRANSFORMERS = "dcnr", "gateway", "fp16", "llama.cpp", "transformers"
 MODELS: Final[Mapping[str, tuple[tuple[int, ...], tuple[str, ...]]]] = {
     "gpt2": ((256, 900), (FP16, LLAMA_CPP, TRANSFORMERS)),
@@ -62,7 +64,7 @@ active, and of Qwen3.5-2B."""
 def measure(
     rounds: int, requests: int | None = None, only: str | None = None, baseline: Path | None = None
 ) -> Iterator[Figure]:
-    """Yield each figure, and a line for each engine that is not installed. ``only``: one of :data:`MODELS`, :data:`NETWORK` or
+    """Yield each figure, and a line for each engine that is not installed. ``only``: one of :data:`MODELS`, :data:`NETWORK`, :data:`ADAPTERS` or
     :data:`QUALITY`, or some of :data:`.serve_cases.CASES`. ``requests``: instead, send that many requests to a small model, and then
     measure failover. ``baseline``: the sources of another version."""
     cases = (only or "").split(",")
@@ -75,10 +77,13 @@ def measure(
     if set(cases) <= serve_cases.CASES.keys():
         yield from serve_cases.measure(cases, rounds, baseline=baseline)
         return
+    if only == ADAPTERS:
+        yield from serve_adapters.measure(read_pretrained(model_folder(FOR_DOCUMENTS)), rounds, THREADS)
+        return
     parts = (NETWORK, QUALITY, *MODELS)
     if only is not None and only not in parts:
         raise UsageError(
-            f"--only must be one of {', '.join(parts)}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
+            f"--only must be one of {', '.join(parts)}, {ADAPTERS}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
         )
     for part in parts[:-1] if only is None else (only,):
         if part == NETWORK:
