@@ -149,6 +149,17 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         assert sharing.memory_bytes - plain.memory_bytes > node.servings[0].spare_bytes > 0
         assert_bits_of_the_oracle(client, run)
 
+        # The promoted adapter, training on top of it, and the next candidate need no further file or serving process.
+        inode = packed.stat().st_ino
+        client.promote(run.id, "first")
+        second = client.train("first", str(tmp_path / "chats.jsonl"), steps=1, batch_size=2, eval_every=0)
+        second.wait(progress=False)
+        client.promote(second.id, "second")
+        for name in ("first", "second", second.id):
+            assert list(client.generate(name, "1 x", max_tokens=4))
+        assert [file.stat().st_ino for file in pnode.home.rglob("*.packed")] == [inode]
+        assert len(children_running("dcnr.roles.serving", pnode.pid)) == 1
+
 
 @pytest.mark.plain_processes
 @pytest.mark.trial

@@ -1,4 +1,4 @@
-"""A GGUF base and its adapters on a real network: one process, failover, an audit, and pipeline stages."""
+"""A GGUF or int8 base and its adapters on a real network: one process, failover, an audit, and pipeline stages."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -12,21 +12,25 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.config import LIMITS
+from dcnr.huggingface.adapter_config import SERVING_CONFIG
+from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.tensor_types import without_tensor_types
 from dcnr.model.weight_formats import PACKED
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ResponseReceipt
+from tests.e2e.test_frozen import old_command
 from tests.e2e.test_inference import PROMPT, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import audited, signed
-from tests.gguf_releases import BASE, DEFINITION, WRITTEN
+from tests.gguf_releases import BASE, DEFINITION
 from tests.huggingface.test_adapters import Q, adapter_folder
+from tests.released import python_path
 from tests.waiting import until
 
 NAMES = "base", "a", "b"
-NEEDS = memory(rewritten(WRITTEN, SERVING), "gguf", LIMITS)
 
 
 @dataclass
@@ -35,12 +39,18 @@ class Imported(Half):
         return iter(BASE.items())
 
 
-async def add_releases(net, folder):
-    await net.add_release(Imported(DEFINITION, b""), name="base")
+BASES = {"gguf": Imported(DEFINITION, b""), "int8": Half(without_tensor_types(DEFINITION), b"")}
+
+
+async def add_releases(net, folder, precision):
+    await net.add_release(BASES[precision], name="base")
     for name, rank in (("a", 2), ("b", 5)):
         a, b = np.random.default_rng(rank).normal(size=(2, rank, 64)).astype("f4")
         tensors = {f"{Q}.lora_A.weight": a, f"{Q}.lora_B.weight": b.T.copy()}
-        await net.add_release(dcnr.pretrained(adapter_folder(folder, tensors, r=rank)), name, base="base")
+        adapter = adapter_folder(folder, tensors, r=rank)
+        if precision == "int8":
+            (adapter / SERVING_CONFIG).write_text('{"adapter": "unmerged"}')
+        await net.add_release(dcnr.pretrained(adapter), name, base="base")
 
 
 def mapping(folder):
@@ -52,12 +62,16 @@ def mapping(folder):
     return found
 
 
-@pytest.mark.trial
-async def test_releases_share_a_process_fail_over_and_are_split(tmp_path):
-    room = NEEDS.fixed + NEEDS.least
+@pytest.mark.parametrize(
+    "precision",
+    [pytest.param("gguf", marks=pytest.mark.trial), pytest.param("int8", marks=pytest.mark.trial(long=True))],
+)
+async def test_releases_share_a_process_fail_over_and_are_split(precision, tmp_path):
+    needs = memory(rewritten(analyse(BASES[precision].definition), SERVING), precision, LIMITS)
+    room = needs.fixed + needs.least
     with LocalNetwork(tmp_path / "network", 2, 1, memory_bytes=room - 1) as local:
         async with dcnr.AsyncClient(local.address) as net, AsyncExitStack() as stack:
-            await add_releases(net, tmp_path)
+            await add_releases(net, tmp_path, precision)
             async with net.answers("a") as answers:
                 split = await tokens(answers)
                 assert [len(node.servings) for node in await net.nodes()] == [1, 1]
@@ -86,12 +100,13 @@ async def test_releases_share_a_process_fail_over_and_are_split(tmp_path):
 
 
 @pytest.mark.trial(long=True)
-async def test_a_wrong_response_of_an_adapter_is_proven(tmp_path, monkeypatch):
+@pytest.mark.parametrize("precision", BASES)
+async def test_a_wrong_response_of_an_adapter_is_proven(precision, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "founder"))
     with LocalNetwork(tmp_path / "network", 3, 1, community=True, untrusted={1: "", 2: "responses"}) as local:
         trusted, honest, liar = (child.peer for child in local.pnodes)
         async with dcnr.AsyncClient(local.address) as net:
-            await add_releases(net, tmp_path)
+            await add_releases(net, tmp_path, precision)
             for peer in (trusted, honest):
                 await net.drain(peer)
             async with net.answers("b") as answers:
@@ -115,3 +130,7 @@ async def test_a_wrong_response_of_an_adapter_is_proven(tmp_path, monkeypatch):
             assert "PROVEN WRONG" in checked.output, checked.output
             lie = ResponseReceipt.from_bytes(receipt.body).tokens[0]  # The liar adds 1 to each token.
             assert f"token 1 is {lie}, expected {lie - 1}" in checked.output
+            if precision == "int8":  # Version 0.5 would merge the adapter, so it must give no verdict.
+                older = await asyncio.to_thread(old_command, python_path("f53f83f5"), *check)
+                assert "adapter settings" in older.stdout + older.stderr
+                assert "PROVEN WRONG" not in older.stdout

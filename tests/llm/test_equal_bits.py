@@ -6,11 +6,14 @@ import sys
 
 import pytest
 
+import dcnr
+from dcnr.huggingface.adapter_config import SERVING_CONFIG
 from dcnr.runtime.supervisor import LocalNetwork
 from tests.e2e.test_smollm2 import published
 from tests.huggingface.conftest import _imported
-from tests.llm.comparing import QUESTION, compare
+from tests.llm.comparing import PLAIN, QUESTION, compare, computed, served
 from tests.sources import ROOT
+from tests.waiting import until
 
 pytestmark = pytest.mark.trial
 
@@ -54,3 +57,15 @@ def test_the_defaults_of_training_and_the_example_that_checks_an_answer(local, f
     assert checked(tmp_path / "theirs").stdout.startswith("equal: ")
     wrong = checked(folder)
     assert (wrong.returncode, wrong.stderr[:10]) == (1, "DIFFERENT:")
+
+    # An export keeps its form when it is imported, and a folder that names none is merged.
+    with dcnr.connect(local.address) as net, dcnr.LLM(folder) as llm:
+        net.add_release(dcnr.pretrained(tmp_path / "theirs"), "unmerged", base=folder.name)
+        (tmp_path / "ours" / SERVING_CONFIG).unlink()
+        net.add_release(dcnr.pretrained(tmp_path / "ours"), "merged", base=folder.name)
+        net.promote("merged")
+        dcnr.save_pretrained(net.weights("current"), tmp_path / "merged")
+        unmerged, merged = (computed(llm, tmp_path / name, PLAIN) for name in ("theirs", "merged"))
+    assert served(local, "unmerged", PLAIN) == unmerged != merged == served(local, "merged", PLAIN)
+    until(lambda: served(local, "current", PLAIN) == merged)
+    assert checked(tmp_path / "merged").stdout.startswith("equal: ")

@@ -14,14 +14,17 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.lora import LoRA
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.templates import gpt
+from dcnr.orchestrator.inference.merging import must_merge
 from dcnr.protocol import messages as m
 from dcnr.session.release import WEIGHTS, Release, weights_key
-from dcnr.training.recipe import FEATURES, LORA
-from dcnr.training.release_metadata import derived_origin
+from dcnr.training.recipe import FEATURES, LORA, UNMERGED_ADAPTERS
+from dcnr.training.release_metadata import ADAPTER, MERGED, UNMERGED, derived_origin
 from tests.orchestrator.test_releases import RECIPE, SOON, create, names, promote, roll_back
+from tests.orchestrator.test_replicas import Bench
 from tests.scenarios.stage import Stage
 
 NETWORK = analyse(gpt(layers=1, dim=8, heads=2, vocab=90, context=40).definition())
+OLDER = tuple(name for name in FEATURES if name != UNMERGED_ADAPTERS)
 ADAPTED = rewritten(NETWORK, (*TRAINING, LoRA(2).rewrite))
 
 
@@ -113,3 +116,42 @@ def test_a_pnode_that_would_ignore_an_adapter_does_not_serve_it(old: bool) -> No
     assert stage.ask(m.FollowReplicas(target="base"))[-1].replicas
     found = stage.ask(m.FollowReplicas(target="adapter"))[-1]
     assert (not found.replicas, "too old to serve LoRA adapters" in found.reason) == (old, old)
+
+
+def test_an_older_pnode_serves_no_unmerged_release_so_a_new_one_is_merged() -> None:
+    stage, base = with_base(pnodes=1)
+    uploaded = upload(stage, "early", base)
+    create(stage, early := replace(uploaded, origin={**uploaded.origin, ADAPTER: UNMERGED}))
+    (pnode,) = stage.pnodes
+    stage.kill(pnode)
+    pnode.capabilities = replace(pnode.capabilities, features=OLDER)
+    stage.start(pnode)
+    stage.run_for(10.0)
+    for release, form in ((early, UNMERGED), (replace(early, name="late"), MERGED)):
+        assert Release.from_bytes(create(stage, release).releases[0].description).origin[ADAPTER] == form
+    assert "too old to serve unmerged adapters" in stage.ask(m.FollowReplicas(target="early"))[-1].reason
+    assert stage.ask(m.FollowReplicas(target="late"))[-1].replicas
+
+
+@pytest.mark.parametrize(
+    ("pnodes", "merged"),
+    [
+        ((), False),
+        (("old trusted", "new trusted"), False),
+        (("old trusted", "new trusted small"), True),
+        (("old trusted", "new trusted small", "new"), True),
+        (("old trusted small", "new"), True),
+        (("old", "new trusted small"), True),
+        (("old", "new trusted small", "new"), False),
+        (("old small", "new trusted small"), False),
+    ],
+)
+def test_an_adapter_is_merged_if_only_older_pnodes_could_serve_or_audit_it(
+    pnodes: tuple[str, ...], merged: bool
+) -> None:
+    bench = Bench()
+    for name in pnodes:
+        features, memory_bytes = OLDER if "old" in name else tuple(FEATURES), 1 << (20 if "small" in name else 30)
+        bench.join(name, operator="operator" if "trusted" in name else "", features=features, memory_bytes=memory_bytes)
+    bench.effects.community = object()
+    assert must_merge(NETWORK, bench.effects) == merged

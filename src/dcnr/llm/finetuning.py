@@ -38,7 +38,7 @@ from dcnr.training.dataset import IGNORED_TARGET
 from dcnr.training.defaults import DataSize
 from dcnr.training.fit import context_of, fitted
 from dcnr.training.hyperparameters import Hyperparameters
-from dcnr.training.release_metadata import derived_origin
+from dcnr.training.release_metadata import ADAPTER, UNMERGED, derived_origin
 
 _ONLY_IN_SESSIONS = {"checkpoint_every", "eval_every", "eval_batches", "eval_top_k", "redundancy", "exact", "unchosen"}
 """The hyperparameters that have no meaning in one process."""
@@ -193,6 +193,7 @@ def _save(trainer: Trainer, files: ModelFiles, data: ChatData, output_dir: str |
 
     origin: dict[str, str | int] = {
         **derived_origin(files, adapter=False),
+        ADAPTER: UNMERGED,
         "step": recipe.steps,
         "data": data.manifest.name,
         "examples": data.manifest.train.count,

@@ -50,7 +50,7 @@ class ModelFiles:
     adapters: Mapping[VNodeId, bytes] = field(default_factory=dict)
     """The state objects of the adapter VNodes."""
     unmerged: bool = False
-    """Whether the adapter is the export of a release that is served beside its base."""
+    """Whether the adapter's folder says that it is served beside its base."""
     id: str = ""
     base_id: str = ""
 
