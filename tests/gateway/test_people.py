@@ -256,9 +256,14 @@ class Endless(Model):
 
     pause: int
     decoded: int = 0
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    after: "Endless | None" = None
+    """The model whose memory this one waits for."""
 
     async def stream(self, prompt, *, max_tokens, end_detector, drafts=True, **settings):
         self.asked.append({"drafts": drafts})
+        if self.after:
+            await self.after.ended.wait()
         ends = end_detector()
         for token in [*self.says.encode(), self.end, *b"x" * max_tokens][:max_tokens]:
             for _ in range(self.pause):
@@ -267,7 +272,8 @@ class Endless(Model):
             enough = ends(token)
             yield Piece(tokens=(token,))
             if enough:
-                return
+                break
+        self.ended.set()
 
 
 @pytest.mark.parametrize("texts", [("a", "b" * 20), ("b" * 20, "a")])
@@ -280,8 +286,8 @@ async def test_the_time_of_a_pair_does_not_depend_on_whose_answer_is_longer(text
 
 @pytest.mark.parametrize("texts", [("a", "b" * 20), ("b" * 20, "a")])
 async def test_models_that_take_turns_answer_one_after_the_other_in_the_same_time(texts):
-    waiting = Endless(says=texts[0], pause=1, serving=ServingState(replicas=0, reason="no memory"))
-    loaded = Endless(says=texts[1], pause=1)
+    waiting = Endless(says=texts[0], pause=1)
+    loaded = waiting.after = Endless(says=texts[1], pause=1)
     answers = await answer_pair([waiting, loaded], [Prompt(tokens=(1,))] * 2, 100)
     assert (tuple(answer.text for answer in answers), loaded.decoded, waiting.decoded) == (texts, 100, 21)
 
@@ -302,6 +308,14 @@ async def test_reasoning_is_hidden_and_takes_nothing_from_the_answer(prompt, say
     answers = await answer_pair([thinking, plain], prompts, 10, 50)
     assert [(one.text, one.finish) for one in answers] == [expected, ("n" * 10, "length")]
     assert plain.decoded >= answers[0].tokens, "the time does not tell which model has reasoned"
+
+
+@pytest.mark.parametrize(("queued", "requests"), [(False, 4), (True, 2)])
+async def test_a_pair_loads_its_models_first_unless_they_take_turns(queued, requests):
+    model = Endless(says="Hello", pause=1, serving=ServingState(replicas=0, queued=queued))
+    async with gateway(model, Orchestrator(voting=True)) as call:
+        await call("/api/v1/vote/pair", {"question": "Hi"})
+    assert len(model.asked) == requests
 
 
 async def test_ballots_use_no_drafts():

@@ -137,18 +137,15 @@ async def answer_pair(
     """Generates one answer of each model, of up to ``most`` tokens. Models that reason get ``reasoning_most`` more. The time that it takes
     depends on the longer completion, but not on whose that is. ``waiter`` gets the queue place of the answer that is further back.
 
-    A model that no PNode has room for is asked after the other, whose memory it may need."""
+    If the models take turns in memory, the first one decodes all tokens, because the other's length is not known yet."""
     pairs = list(zip(models, prompts, strict=True))
     total = most + (reasoning_most if any(reasoning_after(*pair) for pair in pairs) else 0)
     max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
     unchecked, sides = [_AnswerText(*pair, most) for pair in pairs], [Waiter() for _ in pairs]
-    unplaced = [bool(model.serving.reason) for model in models]
-    order = sorted(range(len(pairs)), key=unplaced.__getitem__)
-    streams = [_decode(*pairs[side], max_tokens, most, unchecked, side) for side in order]
-    async with aclosing(interleave(streams, None, window=1 if any(unplaced) else None)) as chunks:
-        async for position, chunk in chunks:
-            number = order[position]
+    streams = [_decode(*pair, max_tokens, most, unchecked, side) for side, pair in enumerate(pairs)]
+    async with aclosing(interleave(streams, None)) as chunks:
+        async for number, chunk in chunks:
             if waiter:
                 sides[number].note(chunk)
                 waiter.reported = max(side.reported for side in sides)
@@ -256,7 +253,7 @@ def routes() -> list[Route]:
         limits, waiter = gateway.limits, gateway.waiter
         # While a model loads, the pair takes no slot from those who chat. Models that take turns would be loaded twice for that.
         loading = [model for model in models if not model.serving.replicas]
-        if loading and not any(model.serving.reason for model in loading):
+        if loading and not any(model.serving.queued for model in loading):
             with gateway.places.entered(waiter, loading[0].serving.name):
                 await answer_pair(models, prompts, 1, waiter=waiter)
         with gateway.places.entered(waiter, models[1].serving.name):
