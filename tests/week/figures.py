@@ -61,21 +61,24 @@ def report(journal, memory_mib, *, enforced):
     intervals = [later.begun - earlier.begun for earlier, later in pairwise(questions)]
     rate = f", one every {median(intervals):.0f} s (median)" if intervals else ""
     server = f"{peak_bytes(journal, 'server') >> 20} MiB, {'in a' if enforced else 'without a'} cgroup"
-    begun, ended, _ = journal.notes.get("steps", (0, 0, 0))
-    during = [question for question in answered if begun <= question.begun < ended]
+    during = _overlapping(answered, *journal.notes.get("session", (0, 0)))
     idle = [question for question in answered if question.phase == BASELINE]
     rows = [
         ("figure", "goal", "measured"),
         ("questions that are answered", "all", f"{len(answered)} of {len(questions)}{rate}"),
         ("the PNode's summed PSS", f"<= {memory_mib} MiB", f"{peak_bytes(journal, 'pnode') >> 20} MiB"),
         ("first token during training, against without", f"<= {FIRST_TOKEN_GOAL}", _first_token(during, idle)),
-        ("training between answers, against undisturbed", f">= {SPEED_GOAL}", _speed(journal.notes, during)),
+        ("training between answers, against undisturbed", f">= {SPEED_GOAL}", _speed(journal)),
         ("the server's anonymous memory", f"<= {MEMORY_BYTES >> 20} MiB", server),
     ]
     lines = [f"{phase.name:20}{describe(phase)}" for phase in journal.phases]
     lines += [f"{'all':20}{sum(phase.duration_s for phase in journal.phases):5.0f} s", ""]
     lines += [f"{figure:48}{goal:14}{measured}" for figure, goal, measured in rows]
     return "\n".join(lines)
+
+
+def _overlapping(questions, begun, ended):
+    return [question for question in questions if begun < question.ended and question.begun < ended]
 
 
 def _first_token(during, idle):
@@ -89,11 +92,11 @@ def _first_token(during, idle):
     )
 
 
-def _speed(notes, during):
-    disturbed, undisturbed = notes.get("speeds", (None, None))
-    if not (during and disturbed and undisturbed):
+def _speed(journal):
+    disturbed, undisturbed = journal.notes.get("speeds", (None, None))
+    begun, ended, _ = journal.notes.get("steps", (0, 0, 0))
+    if not (disturbed and undisturbed and _overlapping(journal.questions, begun, ended)):
         return "not measured"
-    begun, ended, _ = notes["steps"]
     return (
         f"{disturbed / undisturbed:.2f}: a step in {1 / disturbed:.0f} s against {1 / undisturbed:.0f} s; "
         f"with the answers {ended - begun:.0f} s"

@@ -191,6 +191,8 @@ class Story:
         self._finish_training(train, events, week=1)
         steps = [event["unix_s"] for event in (events("states_loaded")[0], *events("step_done"))]
         speed = partial(figures.speed_between_answers, questions=self._journal.questions, training=self._meter.training)
+        session = self._notes["session"] = events("session_created")[0]["unix_s"], steps[-1]
+        self._wait(lambda: self._journal.questions[-1].ended > session[1])  # An open question counts too.
         self._notes |= {"steps": steps, "speeds": [speed(begun, ended) for begun, ended in pairwise(steps)]}
 
     def _ask_both_pnodes(self):
@@ -257,9 +259,11 @@ class Story:
 
     def _switch(self, command, release):
         """Changes ``current``, and waits until the member has asked the release."""
-        screen = self._run(command).screen
-        assert "is the current release" in screen, screen
-        assert "warning" not in screen, screen
+        line = self._page.take(self._ana, command)
+        if not (self._continued and self._current() == release):
+            screen = self._ana.run(line).screen
+            assert "is the current release" in screen, screen
+            assert "warning" not in screen, screen
         self._await_serving(lambda serving: serving["ready"] and serving["name"] == release)
         switched = time.time()
         self._wait(lambda: self._journal.questions[-1].begun > switched)
