@@ -45,5 +45,6 @@ async def correct(tab, question, better):
     await ask(tab, question)
     await press(tab, "Write a better one")
     await tab.get_by_label("Better answer").fill(better)
-    await press(tab, "Submit")
+    async with tab.expect_response(lambda reply: reply.url.endswith("/submissions") and reply.request.method == "POST"):
+        await press(tab, "Submit")
     await shows(tab, "Submitted for review.")

@@ -26,7 +26,11 @@ async def test_a_founding_and_two_weeks_in_tight_memory(world, tmp_path, behind_
     model = reciting_model.write(tmp_path / "reciting", 2048)
     club = Club(world, tmp_path, behind_nat=behind_nat)
     club.offer_tiny_models(model)
-    await Story(club, sizes.tiny(model), Journal(tmp_path)).play()
+    journal = Journal(tmp_path)
+    await Story(club, sizes.tiny(model), journal).play()
+    # Unlike a real model, a second tiny one would fit into the memory that training has left.
+    [vote] = [phase for phase in journal.phases if phase.name == "ballots 1"]
+    assert sorted(name.split()[1] for name in vote.pnode) == ["pnode", "serving", "watchdog"]
 
 
 def test_a_steps_speed_leaves_out_the_answers_and_what_was_computed_during_them():
