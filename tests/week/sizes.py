@@ -1,11 +1,15 @@
 """All that differs between the real week and a scaled one."""
 
+import math
 from dataclasses import dataclass
 
+from dcnr.config import LIMITS
 from dcnr.llm.model_files import ModelFiles, open_model
+from dcnr.planning.proposal import week_bytes
 
 PROPOSED, PROPOSED_MEMORY_MIB = "HuggingFaceTB/SmolLM3-3B", 5120
 """What `dcnr init` proposes for the tutorial's laptop."""
+MIB = 1 << 20
 STEPS = 2
 LONGEST_EXAMPLE_TOKENS = 1024
 
@@ -23,16 +27,11 @@ class Size:
     """Longest wait for an answer or a pair of them."""
 
 
-def tight_memory_mib(model):
-    """The limit for a model other than the proposed one."""
-    return 2048
-
-
 def real(name):
     model, _ = open_model(name, "")
     return Size(
         model=model,
-        memory_mib=PROPOSED_MEMORY_MIB if name == PROPOSED else tight_memory_mib(model),
+        memory_mib=PROPOSED_MEMORY_MIB if name == PROPOSED else math.ceil(week_bytes(model.network) / MIB),
         threads=2,
         # A smaller model's step would end between two questions.
         question_every_s=60 if name == PROPOSED else 10,
@@ -43,9 +42,12 @@ def real(name):
 
 def tiny(folder):
     model, _ = open_model(folder, "")
+    # The headroom for the PNode's own process would have room for a second tiny model, but not for a real one.
+    memory_bytes = week_bytes(model.network) - LIMITS.pnode_overhead_bytes
+    assert memory_bytes < 2 * LIMITS.serving_overhead_bytes, "a second serving process would fit"
     return Size(
         model=model,
-        memory_mib=tight_memory_mib(model),
+        memory_mib=math.ceil(memory_bytes / MIB),
         threads=1,
         question_every_s=2,
         least_gap_s=1,

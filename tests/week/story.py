@@ -47,7 +47,7 @@ class Story:
                 self._tab.set_default_timeout(1000 * self._size.patience_s)
                 with self._meter.running(), self._page:
                     if self._continued:
-                        self._restart()
+                        await self._restart()
                     await self._play_phases()
         finally:
             journal.say(
@@ -104,7 +104,7 @@ class Story:
         self._notes["commands left"] = [self._club.page.left, self._page.left]
         journal.save()
 
-    def _restart(self):
+    async def _restart(self):
         """Starts the services of an earlier run, and discards the session of an unfinished phase."""
         club, journal = self._club, self._journal
         journal.say(f"continuing after the phase {journal.phases[-1].name!r}")
@@ -119,6 +119,8 @@ class Story:
         for phase, machine in (("joining", club.ana), ("volunteer", club.ben)):
             if journal.has(phase):
                 machine.run("dcnr service restart join")
+        if journal.has("joining"):
+            await phone.visit(self._tab, f"https://{DOMAIN}/#key={self._notes['keys']['Cem']}", "Chat")
         if journal.has("first answer"):
             self._await_serving(lambda serving: serving["ready"])
 
@@ -138,7 +140,7 @@ class Story:
         }
 
     async def _ask_on_the_phone(self):
-        tab = await self._chat()
+        tab = self._tab
         answer = await phone.ask(tab, texts.QUESTION)
         assert "Tuesday" in answer, answer
         await tab.locator(".citation").first.wait_for()
@@ -153,7 +155,7 @@ class Story:
 
     async def _await_calibration(self):
         """The gate's requests would disturb the measurements. Cem's question also puts the new instructions into his prefix cache."""
-        tab = await self._chat()
+        tab = self._tab
         await tab.reload()
         assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
         self._await_serving(lambda serving: serving["gate"] != "calibrating")
@@ -166,7 +168,7 @@ class Story:
     # --- a week in a community ------------------------------------------------------------------------------
 
     async def _correct(self, week):
-        tab = await self._chat()
+        tab = self._tab
         for question, better in texts.CORRECTIONS[week].items():
             await phone.correct(tab, question, better)
         if week == 1:
@@ -183,7 +185,7 @@ class Story:
     def _train_alone(self):
         """Both steps compute the same examples. The member asks during the first, and the second is the undisturbed one."""
         events = partial(self._events.since, time.time())
-        train = self._start_training()
+        train = self._start_training(events)
         self._await_steps(train, events, 1)
         self._member.silent = True
         self._await_steps(train, events, STEPS)
@@ -201,7 +203,7 @@ class Story:
 
     def _train_with_volunteer(self):
         events = partial(self._events.since, time.time())
-        train = self._start_training()
+        train = self._start_training(events)
         self._finish_training(train, events, week=2)
         nodes = map(json.loads, self._run("dcnr nodes", "--json").output.splitlines())
         [ben] = [node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]]
@@ -223,8 +225,11 @@ class Story:
         assert set(verdicts()) == {"passed"}, f"the audits of the volunteer's gradients: {verdicts()}"
         self._journal.say(self._run("dcnr session show").screen)
 
-    def _start_training(self):
-        return self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} --steps {STEPS}")
+    def _start_training(self, events):
+        train = self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} --steps {STEPS}")
+        self._wait(lambda: events("placed") or train.process.poll())
+        self._print_budget()
+        return train
 
     def _await_steps(self, command, events, count):
         self._wait(lambda: len(events("step_done")) >= count or command.process.poll())
@@ -256,6 +261,7 @@ class Story:
             assert not tally["for_current"], tally
             self._watch()
         assert (tally["outcome"], tally["for_candidate"]) == ("won", len(BALLOTS)), tally
+        self._print_budget()
 
     def _switch(self, command, release):
         """Changes ``current``, and waits until the member has asked the release."""
@@ -277,11 +283,8 @@ class Story:
     def _person(self, name):
         return Person(self._club, self._notes["keys"][name], self._size.patience_s)
 
-    async def _chat(self):
-        """Returns the tab with Cem's chat, which a continued run has to open."""
-        if DOMAIN not in self._tab.url:
-            await phone.visit(self._tab, f"https://{DOMAIN}/#key={self._notes['keys']['Cem']}", "Chat")
-        return self._tab
+    def _print_budget(self):
+        self._journal.say(self._ana.run("dcnr explain ana").screen)
 
     def _current(self):
         return self._person("Ana").call("serving")["name"]

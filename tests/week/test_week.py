@@ -12,10 +12,10 @@ from tests.week import figures, sizes
 from tests.week.club import Club
 from tests.week.journal import Journal, Phase, Question
 from tests.week.pnode_meter import proportional_bytes
+from tests.week.sizes import MIB
 from tests.week.story import Story
 
 world = test_tutorials.world
-MIB = 1 << 20
 
 
 @pytest.mark.timeout(900)
@@ -28,7 +28,6 @@ async def test_a_founding_and_two_weeks_in_tight_memory(world, tmp_path, behind_
     club.offer_tiny_models(model)
     journal = Journal(tmp_path)
     await Story(club, sizes.tiny(model), journal).play()
-    # Unlike a real model, a second tiny one would fit into the memory that training has left.
     [vote] = [phase for phase in journal.phases if phase.name == "ballots 1"]
     assert sorted(name.split()[1] for name in vote.pnode) == ["pnode", "serving", "watchdog"]
 
