@@ -23,6 +23,8 @@ class Size:
     question_every_s: float
     least_gap_s: float
     """Time after a slow answer in which the member does not ask, so that training advances."""
+    trains_until_audited: bool = False
+    """Whether the second session is suspended after its first audit. Two tiny steps take less time than the start of a contributor."""
     patience_s: float
     """Longest wait for an answer or a pair of them."""
 
@@ -51,5 +53,6 @@ def tiny(folder):
         threads=1,
         question_every_s=2,
         least_gap_s=1,
+        trains_until_audited=True,
         patience_s=120,
     )

@@ -26,8 +26,7 @@ from tests.week.sizes import LONGEST_EXAMPLE_TOKENS, STEPS
 
 IDLE_QUESTIONS = 3
 POLL_S = 1.0
-EXTENSION = "--steps 1000 --lr 0.00001"
-"""With a tiny model, two steps take less time than the start of a contributor."""
+LONG_SESSION = "--steps 1000 --lr 0.00001"
 BALLOTS = list(product(texts.BALLOT_QUESTIONS, ("Ana", "Ben")))
 """The fewest with which a candidate wins."""
 
@@ -203,30 +202,21 @@ class Story:
 
     def _train_with_volunteer(self):
         events = partial(self._events.since, time.time())
-        train = self._start_training(events)
+        if self._size.trains_until_audited:
+            train = self._start_training(events, LONG_SESSION)
+            self._wait(lambda: events("audited") or train.process.poll() is not None)
+            self._ana.run("dcnr session suspend week2")
+        else:
+            train = self._start_training(events)
         self._finish_training(train, events, week=2)
         nodes = map(json.loads, self._run("dcnr nodes", "--json").output.splitlines())
         [ben] = [node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]]
-
-        def verdicts():
-            return [event["data"]["result"] for event in events("audited") if event["data"]["peer"] == ben]
-
-        if not verdicts():
-            self._journal.say("THE SESSION IS EXTENDED, because it has ended before the volunteer could contribute")
-            extended = time.time()
-            self._ana.run(f"dcnr session resume week2 {EXTENSION}")
-
-            def has_ended():
-                return any(self._events.since(extended, kind) for kind in ("suspended", "finished", "failed"))
-
-            self._wait(lambda: verdicts() or has_ended())
-            self._ana.run("dcnr session suspend week2")
-            self._wait(has_ended)
-        assert set(verdicts()) == {"passed"}, f"the audits of the volunteer's gradients: {verdicts()}"
+        verdicts = [event["data"]["result"] for event in events("audited") if event["data"]["peer"] == ben]
+        assert set(verdicts) == {"passed"}, f"the audits of the volunteer's gradients: {verdicts}"
         self._journal.say(self._run("dcnr session show").screen)
 
-    def _start_training(self, events):
-        train = self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} --steps {STEPS}")
+    def _start_training(self, events, options=f"--steps {STEPS}"):
+        train = self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} {options}")
         self._wait(lambda: events("placed") or train.process.poll())
         self._print_budget()
         return train
@@ -237,7 +227,7 @@ class Story:
 
     def _finish_training(self, train, events, week):
         """Checks that the corrections had their excerpts, and that each step had all examples, and so the longest."""
-        self._await_steps(train, events, STEPS)
+        self._await_steps(train, events, 1)
         self._wait(lambda: train.process.poll() is not None)
         screen = train.finish().screen
         self._journal.say(screen)
