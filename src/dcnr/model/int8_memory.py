@@ -15,8 +15,8 @@ from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.positions import declared_length
 from dcnr.model.types import CATALOGUE
 
-WORKER_BYTES: Final = 140 << 20
-"""Memory of a process that runs the kernels, without tensors: the interpreter, NumPy, LLVM and the compiled plans (measured: 125 to 170 MiB)."""
+WORKER_BYTES: Final = 128 << 20
+"""Memory of a process that runs the kernels, without tensors: the interpreter, NumPy, LLVM and the compiled plans."""
 SECOND_WORKER_BYTES: Final = 64 << 20
 """Memory of an evaluation's process beside that of training, with which it shares the code of all libraries."""
 _LOGIT_BYTES, _LOGIT_GRADIENT_BYTES = 4, 2

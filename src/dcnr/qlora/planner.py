@@ -73,7 +73,8 @@ class Planner:
         bands = min(blocks(tokens, step * LANES) * step, self._most_bands)
         allowed_bytes = self._least_bytes + spare_bytes
         kept, size_bytes = set(), self._slot_bytes(bands)
-        if lean := size_bytes > allowed_bytes:
+        # Without a backward pass nothing is kept, so one plan serves all lengths.
+        if lean := size_bytes > allowed_bytes or not self._least_bytes:
             bands, size_bytes = self._most_bands, self._least_bytes
         for group, group_bytes in self._group_bytes.items():
             if not lean and size_bytes + bands * group_bytes <= allowed_bytes:

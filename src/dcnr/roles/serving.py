@@ -163,7 +163,11 @@ def load_vocabulary(data: bytes, size: int) -> Vocabulary:
     from dcnr.inference.constraints.matcher import Vocabulary
 
     tokenizer = load_tokenizer(data)
-    return Vocabulary(tokenizer.token_bytes(size), tokenizer.special)
+    tokens, special = tokenizer.token_bytes(size), tokenizer.special
+    del tokenizer
+    vocabulary = Vocabulary(tokens, special)
+    allocator.return_freed_memory()  # Parsing the tokenizer has taken several times what remains.
+    return vocabulary
 
 
 if __name__ == "__main__":

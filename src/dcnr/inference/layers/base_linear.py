@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cache
 from itertools import accumulate
 
 import numpy as np
@@ -82,9 +83,16 @@ def _accumulate(compiler: Compiler, factor: LoRAFactor, low: NDArray, x: NDArray
     compiler.call(adapters.accumulate, low=low, x=x, strips=strips, gradient=factor.gradient)
 
 
+@cache
+def _no_bias(panels: int) -> NDArray:
+    """Zeros that all layers without a bias share. They would be most of the memory of a compiled plan."""
+    return np.zeros((panels, PANEL), np.float32)
+
+
 def _matmul(compiler: Compiler, x: NDArray, matrix: Matrix, bias: NDArray | None, y: NDArray) -> None:
-    padded_bias = np.zeros((matrix.panels, PANEL), np.float32)
+    padded_bias = _no_bias(matrix.panels)
     if bias is not None:
+        padded_bias = padded_bias.copy()
         padded_bias.ravel()[: len(bias)] = bias
     if compiler.backend.target is None:
         from dcnr.inference import torch_layers
