@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import pytest
 
+from dcnr.config import LIMITS
+from dcnr.model import inference_memory
 from dcnr.model.analysis import analyse
-from dcnr.model.int8_memory import packed_bytes, recomputed_bytes
+from dcnr.model.int8_blocks import adapter_bytes
+from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes, recomputed_bytes
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import INT8_BASE, LoRA
 from dcnr.model.memory import contributor_bytes, memory, training_passes
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import llama
+from dcnr.planning.recommended import FOR_DOCUMENTS_CONFIG, unquantized
+from dcnr.training.defaults import DataSize, batches
 
 TOKENS, DIM, HIDDEN = 100, 128, 512
 
@@ -59,3 +64,22 @@ def test_activation_checkpointing_costs_less_than_another_forward_pass():
     written, network = model()
     layer = next(iter(network.adapters))
     assert 0 < training_passes(network, layer) - training_passes(rewritten(written, [LoRA()]), layer) < 1
+
+
+def session_bytes(written, lora, rows=1):
+    """The estimate for one PNode that updates, contributes and evaluates."""
+    network = rewritten(written, [*TRAINING, lora, INT8_BASE])
+    updater = need(network, rows=rows, data_parallel=True).total
+    updater += contributor_bytes(network, rows=rows, threads=1, updates=True)
+    return updater + need(network, rows=rows, training=False).total - packed_bytes(network) + SECOND_WORKER_BYTES
+
+
+def test_smollm3_trains_on_1024_tokens_beside_two_served_adapters_in_5120_mib():
+    written = unquantized(FOR_DOCUMENTS_CONFIG, 1024)
+    network = rewritten(written, [*TRAINING, LoRA(), INT8_BASE])
+    mostly_short = DataSize(train=100, validation=5, mean_tokens=50, chat=True, longest=1024)
+    batch_size, microbatches = batches(None, None, mostly_short, lora=True, int8_base=True)
+    replica = inference_memory.memory(rewritten(written, SERVING), "int8", LIMITS)
+    serving = replica.fixed + replica.least - packed_bytes(network) + 2 * adapter_bytes(network, network.order)
+    training = session_bytes(written, LoRA(), batch_size // microbatches)
+    assert LIMITS.pnode_overhead_bytes + serving + training <= 5120 << 20

@@ -12,8 +12,10 @@ from dcnr.model.kv_cache_support import state_of
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.positions import declared_length
 
-CHUNK_TOKENS: Final = 256
+CHUNK_TOKENS: Final = 192
 """Number of tokens for which the activations of a feed-forward group exist at a time, if memory is short."""
+_SHORT_TOKENS: Final = 256
+"""Length of examples up to which chunks save too little."""
 LOGITS_ROWS: Final = 128
 """Number of positions whose logits exist at a time."""
 _SMALL_ADAPTER_BYTES: Final = 20 << 20
@@ -37,7 +39,7 @@ def blocks_of(network: Network, vnodes: Iterable[VNodeId]) -> list[Block]:
     """Returns the blocks of ``vnodes``, which are in the order of computation, without the output head and the loss."""
     head, loss = output_head(network), network.definition.costs[0].node_id
     infos = (network.vnodes[vnode] for vnode in vnodes if vnode != loss and network.vnodes[vnode] is not head)
-    is_long = declared_length(network.definition) > CHUNK_TOKENS
+    is_long = declared_length(network.definition) > _SHORT_TOKENS
     blocks: list[Block] = []
     for _, members in itertools.groupby(infos, lambda info: info.group):
         group = list(members)

@@ -91,9 +91,8 @@ def _scratch_bytes(model: _Model, rows: int, training: bool) -> tuple[int, int]:
     working = activations + max(activations, chunk) if training else max(activations, chunk)
     infos = network.vnodes.values()
     temporaries = sum({CATALOGUE[info.node.type].scratch(info.settings, info.inputs, info.outputs) for info in infos})
-    temporaries += _PASSED_TENSORS * max(
-        _activation_bytes(block.chunked[-1]) if block.chunked else 0 for block in blocks
-    )
+    passed = max((_activation_bytes(block.chunked[-1]) for block in blocks if block.chunked), default=0)
+    temporaries += _PASSED_TENSORS * passed + (passed if training else 0)  # The loss has a gradient too.
     return working, directions * int16_copy + rows * temporaries
 
 
