@@ -16,6 +16,7 @@ from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import AuditorQuery, Auditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
+from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
 from dcnr.trust.verdict import AuditorOutcome
 from tests.orchestrator.test_trouble import new_effects
@@ -28,6 +29,7 @@ MODEL = analyse(mlp(4, [4], 4).definition())
 def node(operator: str = "", numeric_class: str = "one", *, reserved: bool = False, memory_bytes: int = 100) -> Any:
     return SimpleNamespace(
         available=True,
+        quarantine="",
         paused=False,
         operator=operator,
         capabilities=SimpleNamespace(numeric_class=numeric_class, memory_bytes=memory_bytes),
@@ -192,7 +194,9 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
         return False
 
     auditors = SimpleNamespace(is_proven=lambda peer: True, is_trusted=lambda peer: False, ask=ask)
-    context: Any = SimpleNamespace(auditors=auditors, id="s", microbatches=None, network=MODEL)
+    context: Any = SimpleNamespace(
+        auditors=auditors, id="s", microbatches=None, network=MODEL, log=SimpleNamespace(state=SessionState())
+    )
     spot = SimpleNamespace(peer="audited", numeric_class="one")
     audit: Any = SimpleNamespace(
         interval=SimpleNamespace(state=SimpleNamespace(placement={"vnode": spot})),

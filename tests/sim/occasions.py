@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from dcnr.devtools.sim.scenario import Scenario, ScenarioFault, data_parallel
+from dcnr.devtools.sim.scenario import Scenario, ScenarioFault, data_parallel, with_liar
 from dcnr.model.templates import mlp
 
 Occasion = Callable[[Scenario], Scenario]
@@ -340,6 +340,10 @@ def updaters_are_lost_in_turn(plan: Scenario) -> Scenario:
     plan = contributing(plan, *losses, pnodes=3)
     limits = replace(plan.limits, rebalance_every_s=0.5)
     return replace(plan, recipe=replace(plan.recipe, steps=12), limits=limits)
+
+
+def owner_dies_after_a_verdict(plan: Scenario) -> Scenario:
+    return with_liar(contributing(plan, pnodes=2))
 
 
 def owners_die_while_sums_travel(plan: Scenario) -> Scenario:

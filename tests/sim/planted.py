@@ -224,6 +224,14 @@ PLANTED = (
         occasion=o.owner_dies,
     ),
     _bug(
+        "a new owner does not carry out a logged verdict",
+        "dcnr.orchestrator.session.acquisition",
+        "await replay_verdicts(session, placing)",
+        "pass",
+        "NoWrongStep",
+        occasion=o.owner_dies_after_a_verdict,
+    ),
+    _bug(
         "an update does not wait for the copy of what it changes",
         SNAPSHOTS,
         "            if now and any(s != step for s in self._copying):\n                return True\n",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -40,6 +41,7 @@ def release_facts(info: ReleaseInfo) -> dict[str, Any]:
         "promoted": info.promoted,
         "current": info.current,
         "used_by": list(info.used_by),
+        "unchecked": list(map(asdict, info.unchecked)),
     }
 
 

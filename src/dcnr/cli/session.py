@@ -29,7 +29,7 @@ from dcnr.cli.show.output import (
     warn,
 )
 from dcnr.cli.show.session import audit_facts, audits_in_words, in_words, session_facts
-from dcnr.errors import UsageError
+from dcnr.errors import DCNRError, UsageError
 from dcnr.training.recipe import NOT_REPEATABLE
 
 if TYPE_CHECKING:
@@ -339,7 +339,8 @@ def verify(
 
     check_range(first, last)
     with open_client(network) as net:
-        recorded = collect(net, net.session(session), first, last)
+        run = net.session(session)
+        recorded = collect(net, run, first, last)
 
         def on_step(step: int, equal: bool) -> None:
             if not json and not recorded.mixed and (not equal or step % 10 == 0):
@@ -350,6 +351,12 @@ def verify(
             if reason := begun_before(recorded.base_step, first):
                 say(reason)
         verdict = recompute(net.address, recorded, on_step)
+        if verdict.equal and recorded.vouches_for:
+            try:
+                run.record_verification(recorded.base_step + 1, recorded.vouches_for)
+                warn(f"steps {recorded.base_step + 1} to {recorded.last_step} count as checked now, also in releases")
+            except DCNRError as error:
+                warn(f"warning: the result is not recorded, so the steps still count as unchecked: {error}")
     if json:
         print_json(verdict.to_json())
     elif recorded.mixed:

@@ -42,6 +42,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         )
     warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
     warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
+    warnings += map(printable, now.training_warnings)
     auditors = [
         info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
     ]

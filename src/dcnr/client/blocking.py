@@ -130,6 +130,7 @@ class Run(Blocking[AsyncRun]):
     suspend = waits(AsyncRun.suspend)
     resume = waits(AsyncRun.resume)
     delete = waits(AsyncRun.delete)
+    record_verification = waits(AsyncRun.record_verification)
     collect_garbage = waits(AsyncRun.collect_garbage)
 
 

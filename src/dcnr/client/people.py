@@ -130,7 +130,9 @@ class PeopleRequests(DocumentRequests):
             raise UsageError(
                 f"name must be left out: this is release {release.release.name!r} already", argument="name"
             )
-        return await self.document(m.OpenVote(candidate=release.id, quota=ballots))
+        tally = await self.document(m.OpenVote(candidate=release.id, quota=ballots))
+        self._warn_if_unchecked(release)
+        return tally
 
     async def close_vote(self) -> dict[str, Any]:
         """End the open vote, which the candidate then has not won. Returns the tally of the newest vote."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -21,6 +22,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.weight_formats import GGUF_FORMAT
+from dcnr.people.provenance import describe_unchecked
 from dcnr.platform.durable import Content
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
@@ -164,18 +166,25 @@ class ReleaseRequests(Requests):
         """Make a release of a session's checkpoint, and the current one of its model.
 
         ``source``: ``SESSION[@STEP]``, also of a session that runs; its weights are copied, so the session may be deleted. Without a
-        ``name``, it is a release, to which the model changes. Raises :class:`UsageError` if the name is taken.
+        ``name``, it is a release, to which the model changes. Raises :class:`UsageError` if the name is taken. Logs a warning if
+        the release has ``unchecked`` steps.
         """
-        if not name:
-            release = await self._promotable(source)
-            return await self._await_release(
-                m.PromoteSession(session="", step=0, release=release), "promoting", on_progress
+        if name:
+            check_release_name(name)
+            session, step = await self._checkpoint(source)
+            request = m.PromoteSession(session=session, step=step, release=name)
+        else:
+            request = m.PromoteSession(session="", step=0, release=await self._promotable(source))
+        promoted = await self._await_release(request, "copying" if name else "promoting", on_progress)
+        self._warn_if_unchecked(promoted)
+        return promoted
+
+    @staticmethod
+    def _warn_if_unchecked(info: ReleaseInfo) -> None:
+        if info.unchecked:
+            logging.getLogger(__name__).warning(
+                "warning: in %r, %s", info.release.name, describe_unchecked(info.unchecked)
             )
-        check_release_name(name)
-        session, step = await self._checkpoint(source)
-        return await self._await_release(
-            m.PromoteSession(session=session, step=step, release=name), "copying", on_progress
-        )
 
     async def _promotable(self, source: str) -> str:
         """Resolves ``source`` to the name of an existing release. Raises :class:`UsageError` for a session, whose release needs a new name."""

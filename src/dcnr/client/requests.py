@@ -9,7 +9,7 @@ import json
 import shutil
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from typing import IO, Any, Self
 
@@ -132,8 +132,7 @@ class Requests:
 
     async def publish_charter(self, charters: Sequence[bytes]) -> int:
         """Let the community adopt a new charter, the last one of ``charters``. Returns the version that applies."""
-        request = m.PublishVoteCharter if charters and _demands_vote(charters[-1]) else m.PublishCharter
-        return (await self.expect(request(charters=tuple(charters)), m.CharterPublished)).version
+        return (await self.expect(_publication(tuple(charters)), m.CharterPublished)).version
 
     async def certify(self, certificate: Signed) -> None:
         """Let the community trust PNodes, or revoke that: an operator's signed :class:`~dcnr.trust.operators.OperatorCertificate`."""
@@ -474,15 +473,19 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
         current=entry.current,
         used_by=entry.used_by,
         model_name=entry.model_name,
+        unchecked=entry.unchecked,
     )
 
 
-def _demands_vote(envelope: bytes) -> bool:
-    """Whether the charter in a DSSE envelope demands a vote. The orchestrator checks everything else."""
-    try:
-        return read_charter(base64.b64decode(json.loads(envelope)["payload"])).vote
-    except (ValueError, TypeError, KeyError, ProtocolError):
-        return False
+def _publication(charters: tuple[bytes, ...]) -> m.Message:
+    """The request to publish charters that an orchestrator refuses if it is too old for the last one's rules."""
+    with suppress(ValueError, TypeError, LookupError, ProtocolError):  # The orchestrator says what is wrong.
+        charter = read_charter(base64.b64decode(json.loads(charters[-1])["payload"]))
+        if charter.audited_training:
+            return m.PublishAuditCharter(charters=charters)
+        if charter.vote:
+            return m.PublishVoteCharter(charters=charters)
+    return m.PublishCharter(charters=charters)
 
 
 def check_prompt(prompt: str) -> None:

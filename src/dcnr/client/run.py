@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from math import inf
 from typing import Any
 
@@ -189,6 +189,11 @@ class AsyncRun:
             await self._control("delete")
         except UnknownName:  # Also if the answer to a first request was lost.
             self.standing = "deleted"
+
+    async def record_verification(self, first: int, manifests: Sequence[str]) -> None:
+        """State, as a producer, that the steps from ``first`` on have reproduced these checkpoints. ``dcnr session verify`` calls this."""
+        message = m.RecordVerification(session=self.id, first=first, manifests=tuple(manifests))
+        await self._client.expect(message, m.Controlled)
 
     async def _control(self, action: str, steps: int = 0, learning_rate: float = 0.0) -> str:
         message = m.ControlSession(session=self.id, action=action, steps=steps, learning_rate=learning_rate)

@@ -71,6 +71,7 @@ _GOVERNORS = frozenset(
         "BlockPeer",
         "PublishCharter",
         "PublishVoteCharter",
+        "PublishAuditCharter",
         "ChangePerson",
         "ListPeople",
         "CreateJoinLink",

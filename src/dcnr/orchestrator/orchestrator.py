@@ -54,7 +54,7 @@ from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.domains import Domains
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
-from dcnr.orchestrator.community.rules import forbidden
+from dcnr.orchestrator.community.rules import forbidden, training_warnings
 from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.inference.models import ServedModels
@@ -195,6 +195,8 @@ class OrchestratorMachine:
             auditors=self._auditors,
             succession=self._succession,
         )
+        if self._operators is not None:
+            self._operators.on_trusted = self._sessions.place_if_waiting
         self._followers = Followers(self._effects, self._sessions, self._leases.store_health)
         self._effects.on_event = self._followers.tell
         self._clients = Clients(
@@ -457,7 +459,7 @@ class OrchestratorMachine:
                 return await self._govern(message)
             case m.Certify() | m.ListCertificates() | m.ListInvites() | m.ReportAnswer() | m.PublishVoteCharter():
                 return await self._govern(message)
-            case m.DeliverQueue():
+            case m.DeliverQueue() | m.PublishAuditCharter():
                 return await self._govern(message)
             case _:
                 return await self._clients.answer(request, message)
@@ -472,6 +474,7 @@ class OrchestratorMachine:
                 with suppress(Refused):  # It is ending already.
                     owner.control.suspend()
                 owner.advance()
+        self._sessions.place_if_waiting()
 
     async def _govern(self, message: Any) -> m.Message:
         admissions, operators, response_audits = self._admissions, self._operators, self._response_audits
@@ -488,8 +491,10 @@ class OrchestratorMachine:
                 return await admissions.list_invites(message.invite)
             case m.BlockPeer():
                 return await admissions.block(message)
-            case m.PublishCharter() | m.PublishVoteCharter():
-                return await admissions.publish(message, self._leases.without_votes)
+            case m.PublishCharter() | m.PublishVoteCharter() | m.PublishAuditCharter():
+                return await admissions.publish(
+                    message, self._leases.without_votes, self._leases.without_audited_training
+                )
             case m.Certify():
                 return await operators.certify(message)
             case m.ListCertificates():
@@ -525,4 +530,5 @@ class OrchestratorMachine:
             unconfirmed_people=self._clients.people.unconfirmed,
             # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
             expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),
+            training_warnings=() if peer else training_warnings(effects),
         )

@@ -13,6 +13,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.naming import find_id, imported_model_names
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.shared_log import SharedLog
+from dcnr.orchestrator.unchecked_weights import UncheckedWeights
 from dcnr.protocol import messages as m
 from dcnr.session.record import Record
 from dcnr.session.release import (
@@ -37,6 +38,7 @@ class StoredReleases:
         self._shared_log = SharedLog(effects, entry_key, self._take)
         self.described: dict[str, Release] = {}
         """The descriptions that have been read, by id. That of a deleted release stays only if a session began with it."""
+        self.unchecked = UncheckedWeights(effects, sessions, self.state, self.described, self.append)
         self.on_deleted: list[Callable[[], None]] = []
         """The functions that drop what other parts keep about releases that do not exist any more."""
         self._unreadable: set[str] = set()
@@ -153,6 +155,7 @@ class StoredReleases:
             current=self.state.current == id,
             used_by=self.users(id),
             model_name=self.model_of(id),
+            unchecked=self.unchecked.of_release(id),
         )
 
     def final_progress(self, release: Release) -> m.ReleaseProgress:

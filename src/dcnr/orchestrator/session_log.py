@@ -16,6 +16,7 @@ from dcnr.flow import Asked, NoAnswer
 from dcnr.ids import Epoch, LogIndex, SessionId
 from dcnr.machine import StoreHint
 from dcnr.orchestrator.effects import Effects
+from dcnr.session.audit_facts import AuditFacts
 from dcnr.session.log import FOLDED, Entry, Kind, SessionState, apply_entry, head_key, log_key
 
 Body = Callable[[LogIndex], Mapping[str, Any]]
@@ -111,6 +112,10 @@ class SessionLog:
         if index is None:
             raise NoAnswer
         return index
+
+    async def update_audits(self, change: Callable[[AuditFacts], AuditFacts]) -> None:
+        """Logs a change of the audit facts. The entry is a ``Drop`` of no checkpoint, because older versions refuse unknown kinds."""
+        await self.written(Kind.DROP, lambda index: {"step": 0, "audits": change(self.state.audits).to_json()})
 
     async def acquire(self) -> LogIndex:
         """Appends ``Acquire``, whose index is the new epoch. If this orchestrator is the owner already, that only raises the epoch."""

@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from dcnr.model.types import fewer
 from dcnr.people.votes import describe
+from dcnr.protocol.releases import UncheckedSteps
+
+
+def describe_unchecked(unchecked: Sequence[UncheckedSteps]) -> str:
+    """Says which steps of some weights are unchecked, and what helps."""
+    parts = fewer([f"steps {steps.first:,} to {steps.last:,} of session {steps.session[:12]}" for steps in unchecked])
+    text = f"no trusted PNode has checked what untrusted ones computed in {', '.join(parts)}"
+    if not all(steps.manifest for steps in unchecked):
+        return f"{text}. One of them was caught with a wrong result later: use a newer checkpoint of that session"
+    commands = dict.fromkeys(f"`dcnr session verify {steps.session[:12]}`" for steps in unchecked)
+    return f"{text}. Recompute them with {' and '.join(commands)}"
 
 
 def contributions(provenance: Mapping[str, Any], quote: Callable[[str], str] = str) -> dict[str, str]:
@@ -42,6 +54,8 @@ def contributions(provenance: Mapping[str, Any], quote: Callable[[str], str] = s
             "Audits": audited,
             "Validation loss": losses or "not measured",
         }
+    if unchecked := provenance.get("unchecked"):
+        facts["Unchecked"] = describe_unchecked([UncheckedSteps(**steps) for steps in unchecked])
     if (vote := provenance.get("vote")) is not None:
         facts["Vote"] = f"number {vote['vote']}, {describe(vote)}"
     return {label: text for label, text in facts.items() if text}

@@ -151,6 +151,13 @@ class PublishVoteCharter(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PublishAuditCharter(Message):
+    """:class:`PublishCharter` for a charter that demands audited training. An older orchestrator refuses this call."""
+
+    charters: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CharterPublished(Message):
     version: int
     """Version of the charter that is now in force."""

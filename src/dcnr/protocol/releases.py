@@ -16,6 +16,27 @@ class ListReleases(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class UncheckedSteps(Message):
+    """Steps of a session that untrusted PNodes have computed, and for which no trusted one vouches."""
+
+    session: str
+    manifest: str
+    """The checkpoint through which the steps have entered other weights; '' = the session has discarded it after a verdict."""
+    first: int
+    last: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordVerification(Message):
+    """A producer's statement that ``dcnr session verify`` has reproduced a session's steps. Idempotent; answered by ``Controlled``."""
+
+    session: str
+    first: int
+    manifests: tuple[str, ...]
+    """The checkpoints that were compared, by ascending step. The verified steps end with the last one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseEntry(Message):
     description: bytes
     """The serialized :class:`~dcnr.session.release.Release`."""
@@ -28,6 +49,7 @@ class ReleaseEntry(Message):
     """Ids of the sessions that were initialized from the release."""
     model_name: str = ""
     """Name under which the model was imported; '' = it was not imported."""
+    unchecked: tuple[UncheckedSteps, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -214,6 +214,8 @@ class Status(Message):
     """Number of people who have joined by a link, and wait for a producer's confirmation."""
     expiry_warnings: tuple[str, ...] = ()
     """For the charter and each certificate of an operator that is about to expire or has: when, and the command that renews it."""
+    training_warnings: tuple[str, ...] = ()
+    """The advice to demand audited training, in a community with untrusted PNodes whose charter does not."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

@@ -18,7 +18,7 @@ from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
 from dcnr.membership.invite import Invite
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import decision_key
-from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.orchestrator.community.charter_log import VERSION_FENCE, charter_key
 from dcnr.platform.durable import read_file, remove, replace_whole
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
 from dcnr.roles.state import client_key, state_folder
@@ -154,7 +154,9 @@ async def has_charter(store: Store) -> bool:
 
 
 def _community_of(envelopes: Sequence[bytes]) -> Community:
-    return open_community(id_of(open_envelope(envelopes[0])[0]), envelopes)
+    return open_community(
+        id_of(open_envelope(envelopes[0])[0]), [entry for entry in envelopes if entry != VERSION_FENCE]
+    )
 
 
 def _check_named(community: Community, folder: HomeFolder) -> None:

@@ -18,6 +18,7 @@ from dcnr.json_documents import parsing
 from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.references import Neighbour
+from dcnr.session.audit_facts import AuditFacts
 from dcnr.training.recipe import Recipe
 
 
@@ -238,6 +239,7 @@ class SessionState:
     """Per host, the PNode that can take its place without a rollback: its twin or the second updater. Stored as ``twins``."""
     data_parallel: bool = False
     """Whether the placement is data-parallel, so that it names only the updaters. Stored as ``contributed``."""
+    audits: AuditFacts = field(default_factory=AuditFacts)
 
     @property
     def twins(self) -> Mapping[PeerId, Spot]:
@@ -291,6 +293,7 @@ class SessionState:
             **({"authority": [signed_to_json(signed) for signed in self.authority]} if self.authority else {}),
             **({"twins": {host: spot.to_json() for host, spot in self.standbys.items()}} if self.standbys else {}),
             **({"contributed": True} if self.data_parallel else {}),
+            **({"audits": self.audits.to_json()} if self.audits != AuditFacts() else {}),
         }
         if not self.extensions:
             return value
@@ -318,6 +321,7 @@ def _from_json(value: Mapping[str, Any], before: SessionState) -> SessionState:
         authority=tuple(map(signed_from_json, value.get("authority", ()))),
         standbys={PeerId(host): Spot.from_json(spot) for host, spot in value.get("twins", {}).items()},
         data_parallel=bool(value.get("contributed", False)),
+        audits=AuditFacts.from_json(value.get("audits", {})),
     )
 
 
@@ -360,6 +364,8 @@ def apply_entry(state: SessionState, entry: Entry) -> SessionState:
         if entry.kind in FOLDED:
             state = _from_json(body["folded"], state)
         state = replace(state, last=entry.index, epoch=entry.epoch)
+        if "audits" in body:
+            return replace(state, audits=AuditFacts.from_json(body["audits"]))
         if "validation" in body:
             state = replace(state, validation=dict(body["validation"]))
         dropped = entry.kind in (Kind.DROP, Kind.INVALIDATE)
@@ -404,6 +410,7 @@ def apply_entry(state: SessionState, entry: Entry) -> SessionState:
 def _corrected(state: SessionState, after: int) -> SessionState:
     """Discards the checkpoints and the placement's starting state if they are newer than step ``after``, because they may be wrong."""
     state = replace(state, commits=tuple(c for c in state.commits if c.step <= after), since=CORRECTING)
+    state = replace(state, audits=state.audits.rolled_back(after))
     return state if state.base.step <= after else replace(state, base=state.newest(), keepers={})
 
 
@@ -430,6 +437,7 @@ def placed(
         keepers={},
         standbys={},
         data_parallel=False,
+        audits=state.audits.rolled_back(base.step),
         status="running",
         reason="",
     )

@@ -25,6 +25,8 @@ from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import Definition, json_bytes
 from dcnr.model.lora import SUFFIX, LoRA, is_lora, lora_in
 from dcnr.model.node_type import integer
+from dcnr.protocol.releases import UncheckedSteps
+from dcnr.session.audit_facts import without
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.training.columns import Pairs
@@ -228,6 +230,8 @@ class ReleaseInfo:
     """Ids of the sessions that began with this release's weights."""
     model_name: str = ""
     """The name under which its model was imported; '' = it was not imported."""
+    unchecked: tuple[UncheckedSteps, ...] = ()
+    """The steps in its weights for which no trusted PNode vouches, until ``dcnr session verify`` has reproduced them."""
 
     @property
     def shown_model(self) -> str:
@@ -288,6 +292,9 @@ class Releases:
     name) or ``rollback`` (with ``model``, and the ``release`` that stops being its current one; with ``current``, that
     release of another model becomes the network's current one at the same time). The ``add`` of an adapter also has ``base``.
     One with ``pin`` adds no release (:meth:`dcnr.orchestrator.releases.StoredReleases.pin`).
+
+    ``audited`` has the ``unchecked`` steps in the ``weights`` of a release or checkpoint, as of an ``index`` of their session's log.
+    ``verified`` clears the steps ``first`` to ``last`` of the checkpoints with these ``manifests``.
     """
 
     def __init__(self) -> None:
@@ -300,6 +307,10 @@ class Releases:
         """Ids of the releases that have been promoted at any time."""
         self.pinned: set[str] = set()
         """Ids of the releases that older versions refuse to delete."""
+        self.unchecked: dict[str, list[UncheckedSteps]] = {}
+        """The unchecked steps by release id, and by the manifest of each checkpoint with which another session has begun."""
+        self.log_indexes: dict[str, int] = {}
+        """For the same keys, the length of the session's log when the weights were copied."""
         self._bases: dict[str, str] = {}
         """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
 
@@ -315,6 +326,13 @@ class Releases:
     def model_with(self, release: str) -> str:
         """The name of the model whose current release has this id; '' = there is none."""
         return next((model for model, releases in self.promoted.items() if releases[-1] == release), "")
+
+    def _verified(self, manifests: list[str], first: int, last: int) -> None:
+        for marks in self.unchecked.values():
+            for steps in [steps for steps in marks if steps.manifest in manifests]:
+                marks.remove(steps)
+                rest = without(((steps.first, steps.last),), first, last)
+                marks.extend(replace(steps, first=begin, last=end) for begin, end in rest)
 
     def take(self, data: bytes) -> None:
         """Applies the next log entry. One that no longer applies is ignored, because two orchestrators may have written concurrently."""
@@ -334,6 +352,11 @@ class Releases:
                     self.deleted.add(release)
                     for releases in self.promoted.values():
                         releases[:] = [one for one in releases if one != release]
+                case "audited":
+                    self.unchecked[value["weights"]] = [UncheckedSteps(**steps) for steps in value["unchecked"]]
+                    self.log_indexes[value["weights"]] = int(value["index"])
+                case "verified":
+                    self._verified(value["manifests"], value["first"], value["last"])
                 case "promote" if release in self.known:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]

@@ -109,6 +109,8 @@ class Charter:
     """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
     validate_responses: bool = False
     """Whether the responses of untrusted PNodes are only released after their audit."""
+    audited_training: bool = False
+    """Whether untrusted PNodes train only while a trusted one can audit them."""
     instructions: str = ""
     """Instructions for the model, which gateways put into its system message."""
     gateway_keys: bool = False
@@ -123,9 +125,8 @@ class Charter:
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
         optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
-        return json_bytes(
-            field_values(self, optional=(*optional, "trusted_documents", "validate_responses", "instructions"))
-        )
+        rules = "trusted_documents", "validate_responses", "audited_training", "instructions"
+        return json_bytes(field_values(self, optional=(*optional, *rules)))
 
 
 def id_of(payload: bytes) -> str:
@@ -159,6 +160,7 @@ def read_charter(payload: bytes) -> Charter:
             vote="vote" in value and _flag(value, "vote"),
             trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
             validate_responses="validate_responses" in value and _flag(value, "validate_responses"),
+            audited_training="audited_training" in value and _flag(value, "audited_training"),
             instructions=_instructions(value),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
             standbys=_ids(value, "standbys") if "standbys" in value else (),

@@ -82,6 +82,8 @@ class RecordedSteps:
     losses: Mapping[int, float]
     objects: Mapping[int, Mapping[str, bytes]] = field(default_factory=dict)
     """Serialized state of each trained VNode by checkpoint step, to measure distances; empty unless the session is mixed."""
+    vouches_for: tuple[str, ...] = ()
+    """The manifests of the compared checkpoints, if the session or a release of it has unchecked steps; otherwise empty."""
 
     @property
     def mixed(self) -> bool:

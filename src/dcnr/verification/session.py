@@ -18,9 +18,11 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.orchestrator.placement.numeric_classes import is_portable, offered_classes
+from dcnr.protocol import messages as m
 from dcnr.roles.compute_child import run_child
 from dcnr.session.log import Entry, trained
 from dcnr.session.record import Record
+from dcnr.store.mirror.logs import ReplayedLog
 from dcnr.trust.on_demand import OnDemand
 from dcnr.trust.recomputation import RecomputationVerdict, RecordedSteps, compared, plan, state_file
 
@@ -38,6 +40,11 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
     planned = plan(entries, (c.step for c in files.commits), first, last, mixed=record.recipe.mixed)
     record = replace(record, recipe=trained(record.recipe, entries))
     manifests = {step: run.manifest(files, step) for step in planned.commits}
+    unchecked = _unchecked_commits(net, files)
+    for commit in unchecked:  # A release may have a checkpoint of which the session only keeps the manifest.
+        if planned.base_step < commit.step < planned.commits[-1] and not record.recipe.mixed:
+            manifests[commit.step] = run.manifest(replace(files, commits=(commit,)), commit.step)
+    manifests = dict(sorted(manifests.items()))
     base = run.manifest(files, planned.base_step) if planned.base_step else run.initial(files)
     sources = {} if base is None else dict.fromkeys(base.states, base)
     frozen = record.computed(analyse(from_canonical_json(files.definition))).frozen
@@ -81,12 +88,29 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
             for step, manifest in manifests.items()
         },
         losses=losses,
+        vouches_for=tuple(manifest.sha256 for manifest in manifests.values()) if unchecked else (),
         objects={
             step: {vnode: download(manifest, vnode) for vnode in manifest.states if vnode not in frozen}
             for step, manifest in manifests.items()
             if record.recipe.mixed
         },
     )
+
+
+def _unchecked_commits(net: Client, files: m.SessionFiles) -> list[m.CommitInfo]:
+    """The session's valid checkpoints that have unchecked steps, and that it or a release still uses."""
+    log = ReplayedLog(files.session)
+    for entry in files.entries:
+        log.take(entry)
+    used: set[str] = {commit.manifest for commit in files.commits if log.state.audits.doubtful(commit.step)}
+    if log.state.authority:  # Only communities have audits.
+        for release in net.releases():
+            used.update(steps.manifest for steps in release.unchecked)
+    return [
+        m.CommitInfo(step=base.step, manifest=base.manifest)
+        for base in log.valid
+        if base.manifest and base.manifest in used
+    ]
 
 
 def _settings_of(net: Client, numeric_class: str, record: Record) -> tuple[int, bool]:

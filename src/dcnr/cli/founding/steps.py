@@ -87,7 +87,7 @@ class Founding:
         plan, charter = self._plan, str(charter_file())
         if "charter" not in self._record.done:
             charter_file().unlink(missing_ok=True)
-            self._run_quietly("charter", "new", "--name", plan.name, "--output", charter)
+            self._run_quietly("charter", "new", "--name", plan.name, "--audited-training", "--output", charter)
             self._finish("charter")
         # With a charter, an orchestrator refuses the store of any other community.
         self._install("orchestrator", "--listen", f"0.0.0.0:{ORCHESTRATOR_PORT}", "--charter", charter)

@@ -300,12 +300,27 @@ class WorldChecker:
             if self._awaited.get(flow) is (awaited := _awaited_by(flow)) and not isinstance(awaited, Sleep)
         ]
 
+    def _check_wrong_result(self, checker: SessionChecker) -> None:
+        """Check NoWrongStep for a session with a wrong last checkpoint: a liar was never caught, or the log admits unchecked steps."""
+        facts = checker.state.audits
+        liars = [process for process in self._world.processes if process.misbehave]
+        caught = all(facts.suspects(liar.peer) or liar.name in self.quarantined for liar in liars)
+        if checker.state.status == "finished" and (
+            facts.pending or (caught and not facts.doubtful(checker.state.newest().step))
+        ):
+            raise Violation(
+                "NoWrongStep", f"the last checkpoint is wrong, although the log has the verdicts {facts.verdicts}"
+            )
+
     def at_end(self) -> None:
         """Run the final checks: the last checkpoints are restorable, and no snapshot, flow or handle has leaked."""
         wrong = self.wrong
         for checker in self.sessions:
             if checker.state.commits:
+                before = self.wrong
                 checker.restorable(checker.state.commits[-1])
+                if self.wrong > before:
+                    self._check_wrong_result(checker)
                 self.wrong_at_end = self.wrong - wrong
             kept = [p.name for p in self._world.live_processes() if any(s == checker.session for s, _ in p.guarded)]
             holders_were_told = (

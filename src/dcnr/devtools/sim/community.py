@@ -5,20 +5,24 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any
 
 from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from dcnr.devtools.sim.process import StartArguments
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import Instance, PeerId, SessionId, Sha256
 from dcnr.membership.community import ORCHESTRATOR, Community
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, sign
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import member_key
+from dcnr.orchestrator.community.ledger import entry_key, seal
 from dcnr.orchestrator.community.operators import certificate_key
-from dcnr.trust.charter import Charter, Charters, id_of
+from dcnr.trust.charter import Charter, Charters, id_of, read_charter
+from dcnr.trust.ledger import LedgerEntry, SettledWork
 from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
+from dcnr.trust.verdict import PASSED
 
 _GOVERNOR = "a" * 64
 
@@ -52,6 +56,10 @@ CHARTER = Charter(
     operators=tuple(operator.key.hex() for operator in OPERATORS),
     open=True,
 ).to_bytes()
+AUDITED_TRAINING = replace(
+    read_charter(CHARTER), version=2, previous=(id_of(CHARTER),), audited_training=True
+).to_bytes()
+"""A second version of the charter, which demands audited training."""
 
 
 def certificates(peers: Iterable[PeerId], first: int = 1) -> dict[str, bytes]:
@@ -64,6 +72,19 @@ def certificates(peers: Iterable[PeerId], first: int = 1) -> dict[str, bytes]:
         parts = {"certificate": signed.body.decode(), "key": signed.key.hex(), "signature": signed.signature.hex()}
         objects[certificate_key(number)] = json_bytes(parts)
     return objects
+
+
+def passed_audits(peers: Iterable[PeerId], count: int) -> dict[str, bytes]:
+    """Return store objects with a ledger in which each of these PNodes has passed ``count`` audits."""
+    works = tuple(
+        SettledWork(
+            peer=peer, session=SessionId("earlier"), instance=Instance(1), first=step, last=step, flops=1, result=PASSED
+        )
+        for peer in peers
+        for step in range(1, count + 1)
+    )
+    entry = LedgerEntry(community=id_of(CHARTER), number=1, unix_s=0, works=works, ledger=None)
+    return {entry_key(1): seal(entry, ORCHESTRATORS)}
 
 
 def members(peers: Iterable[PeerId]) -> dict[str, bytes]:

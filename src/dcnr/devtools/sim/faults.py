@@ -72,6 +72,7 @@ class Faults:
 
     def _entry(self, session: str, index: int, kind: str) -> None:
         self._trigger("entry", index)
+        self._trigger("verdict", len(self._world.checker.of(session).state.audits.verdicts))
         self._entries[session, kind] += 1
         if kind in (Kind.ROLLBACK, Kind.ACQUIRE):
             self._trigger(kind.lower(), self._entries[session, kind])

@@ -29,8 +29,8 @@ _ON_INT8_BASE = 2
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScenarioFault:
-    """One fault of a scenario. ``trigger``: ``step`` (opened), ``entry``, ``rollback`` or ``acquire`` (durable), ``token``, or ``time``;
-    ``when``: its number, or microseconds. ``first`` and ``second`` pick processes (modulo their number)."""
+    """One fault of a scenario. ``trigger``: ``step`` (opened), ``entry``, ``rollback``, ``acquire`` or ``verdict`` (durable), ``token``,
+    or ``time``; ``when``: its number, or microseconds. ``first`` and ``second`` pick processes (modulo their number)."""
 
     kind: str
     trigger: str
@@ -77,6 +77,8 @@ class Scenario(Conditions):
     """Whether the processes form a community, in which PNodes only obey signed epochs."""
     trusted: int = 0
     """Number of PNodes, counted from the last one, that an operator of the community certifies."""
+    audited_training: bool = False
+    """Whether the charter lets untrusted PNodes train only while a trusted one can audit them."""
     released: bool = False
     """Whether sessions begin with the weights of releases, which are those that would follow from their seeds."""
     questions: int = 0
@@ -88,6 +90,8 @@ class Scenario(Conditions):
     liars: tuple[tuple[int, str], ...] = ()
     """Index and kind (:data:`dcnr.pnode.audit.misbehaving.KINDS`) of each PNode that misbehaves on purpose. No seed has any by itself.
     Values that differ from the oracle's are then no violation, but counted (``wrong`` in the stats)."""
+    liars_passed: int = 0
+    """Number of audits that each liar has passed in an earlier session."""
 
     @property
     def recipes(self) -> tuple[Recipe, ...]:
@@ -143,6 +147,34 @@ def with_mixed_machines(plan: Scenario) -> Scenario:
         plan,
         recipe=replace(plan.recipe, exact="best" if plan.recipe.int8_base else exact),
         machines=tuple((draw.random() < 0.7, draw.choice(("", "", "", "GPU", "5"))) for _ in range(plan.pnodes)),
+    )
+
+
+def with_liar(plan: Scenario) -> Scenario:
+    """Return the scenario in a community with a liar that may have a low audit rate, and an owner that dies after the first verdict. In
+    half of them the liar then leaves, and in half the charter demands audited training."""
+    draw = random.Random(f"liar {plan.recipe.seed}")
+    death = replace(_fault(draw, 1), kind="orchestrator", trigger="verdict", when=1, first=0, second=1)
+    death = replace(death, delay_us=draw.choice((0, 0, draw.randint(0, 100_000))))
+    faults = [death, replace(death, kind="crash", duration_us=30_000_000)][: draw.choice((1, 2))]
+    pnodes = max(plan.pnodes, 2)
+    return replace(
+        plan,
+        community=True,
+        audited_training=draw.random() < 0.5,
+        pnodes=pnodes,
+        speeds=(1.0,) * pnodes,
+        trusted=draw.randint(1, pnodes - 1),
+        liars=((0, "scaled"),),
+        liars_passed=draw.choice((0, 3, 6)),
+        classes=1,
+        memory_share=0.0,
+        scatter=True,
+        not_finite=False,
+        second=None,
+        recipe=replace(plan.recipe, steps=12, checkpoint_every=2),
+        limits=replace(plan.limits, idle_audit_wait_s=0.0, idle_audit_wait_share=0.0),
+        faults=(*plan.faults, *faults),
     )
 
 
@@ -204,6 +236,8 @@ class Only:
     """Switch of a simulator run: 1 selects the variant with several CPU types and GPUs, :func:`with_mixed_machines`."""
     lora: int | None = None
     """Switch of a simulator run: 1 makes the sessions of every seed train LoRA adapters, :func:`with_lora`; 2 on an int8 base."""
+    liar: int | None = None
+    """Switch of a simulator run: 1 adds a liar, and kills the owner after its verdict, :func:`with_liar`."""
 
     @classmethod
     def parse(cls, text: str) -> Only:
@@ -239,6 +273,8 @@ class Only:
             plan = with_int8_base(plan)
         elif self.lora:
             plan = with_lora(plan)
+        if self.liar:
+            plan = with_liar(plan)
         least = {n: max(1, min(getattr(self, n) or whole, whole)) for n, whole in _sizes(plan).items()}
         faults = plan.faults
         return replace(

@@ -519,6 +519,11 @@ export const CATALOG = {
   "releases.reviewers": { en: "Reviewed by", de: "Geprüft von" },
   "releases.volunteers": { en: "Machines lent by", de: "Rechner von" },
   "releases.audits": { en: "Audits", de: "Kontrollen" },
+  "releases.unchecked": { en: "Not checked", de: "Nicht kontrolliert" },
+  "releases.unchecked_steps": {
+    en: "No trusted machine has checked steps {first} to {last} of training run {session}.",
+    de: "Kein vertrauenswürdiger Rechner hat die Schritte {first} bis {last} des Trainings {session} kontrolliert.",
+  },
   "releases.loss": { en: "Validation loss", de: "Validierungsfehler" },
   "releases.not_measured": { en: "not measured", de: "nicht gemessen" },
   "releases.added": { en: "Added", de: "Hinzugefügt" },

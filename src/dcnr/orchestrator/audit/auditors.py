@@ -17,11 +17,13 @@ from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.ledger import StoredLedger
+from dcnr.orchestrator.community.rules import may_audit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
 from dcnr.protocol import messages as m
 from dcnr.protocol.auditing import PREEMPTED
+from dcnr.session.audit_facts import AuditFacts
 from dcnr.session.light_pnodes import lacks_torch
 from dcnr.training.recipe import STREAMED_AUDITS
 from dcnr.trust.draws import Draw
@@ -48,6 +50,7 @@ class AuditorRequirements:
     memory_bytes: int = 0
     full: Sequence[PeerId] = ()
     """PNodes that have refused this audit for lack of free memory. Others of their operators may still audit."""
+    facts: AuditFacts | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -222,7 +225,7 @@ class Auditors:
             if node.available
             and peer not in query.excluded
             and peer not in query.full
-            and not nodes.distrusted_s(peer)
+            and may_audit(self._effects, peer, query.facts)
             and node.capabilities.memory_bytes >= query.memory_bytes
             and node.operator not in operators
             and not lacks_torch(query.network, node.capabilities)

@@ -38,6 +38,15 @@ class AuditedSession(Protocol):
     def roll_back(self, fault: WrongResult) -> None:
         """Rolls the session back to a state that the wrong result has not influenced."""
 
+    def log_verdict(self, fault: WrongResult) -> WrongResult:
+        """The first half of :meth:`roll_back`: logs the verdict, and returns it with its rollback target."""
+
+    def carry_out(self, fault: WrongResult) -> None:
+        """The second half of :meth:`roll_back`, for a result of :meth:`log_verdict`."""
+
+    def after_verdicts(self, consequence: Callable[[], None]) -> None:
+        """Defers a quarantine or distrust until all verdicts are logged. Otherwise a crash could remove a liar and keep its steps."""
+
     def keeps(self, step: int) -> bool:
         """Whether the checkpoint of this step must be kept, because wrong or unaudited results since may force a rollback to it."""
 

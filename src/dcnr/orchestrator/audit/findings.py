@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
@@ -102,6 +103,10 @@ class AuditFindings:
         }
         self._effects.emit("audited", self._context.id, data)
 
+    def settle(self, works: Sequence[SettledWork]) -> None:
+        """Gives items to the ledger, once the verdicts behind them are logged."""
+        self._context.session.after_verdicts(partial(self._auditors.settle, works))
+
     def work(
         self, interval: Interval, host: PeerId, peer: PeerId, result: str, auditors: tuple[PeerId, ...] = ()
     ) -> SettledWork:
@@ -141,6 +146,7 @@ class AuditFindings:
             base=interval.base,
             reason=reason,
             peer=peer,
+            suspect=peer,
             unproven=self.unproven.get(peer, 0),
             evidence=interval.evidence.get(peer, Sha256("")),
         )
@@ -177,13 +183,12 @@ class AuditFindings:
 
     def undecided(self, audit: Audit, step: int) -> WrongResult | None:
         """Returns the rollback, if any, that repeats steps whose audit had no result. Either a trusted auditor contradicts an untrusted
-        host from ``step`` on: then the host is distrusted, but not accused. Or the states before the steps were lost: then the session rolls
+        host from ``step`` on: then the host is its suspect, but not accused. Or the states before the steps were lost: then the session rolls
         back to a checkpoint, which auditors can read as well."""
         interval, peer, is_trusted = audit.interval, audit.host.peer, self._auditors.is_trusted
         by = contradicts(audit.claims, audit.outcomes, is_trusted)
         if by and not is_trusted(peer):
             reason = f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
-            self._auditors.distrust(peer, self._context.id)
             return replace(self.proven(interval, peer, step, reason), peer=PeerId(""))
         without = [outcome.auditor for outcome in audit.outcomes if outcome.gone]
         if audit.obstacle != GONE or self._gone >= GONE_MOST or not self._auditors.may_blame(peer, without):

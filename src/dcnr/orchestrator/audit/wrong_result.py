@@ -21,3 +21,5 @@ class WrongResult:
     evidence: Sha256 = Sha256("")
     counted: int = 0
     """The first step that may have wrong results, if it is before ``step``."""
+    suspect: PeerId = PeerId("")
+    """The PNode that was convicted, or that a trusted one has contradicted; empty = none."""

@@ -32,7 +32,7 @@ from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
 from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.community.charter_log import OpenCharterLog, StoredCharters
+from dcnr.orchestrator.community.charter_log import VERSION_FENCE, OpenCharterLog, StoredCharters
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.shared_log import SharedLog
@@ -150,6 +150,8 @@ class Admissions:
 
     def _adopt(self, envelope: bytes) -> None:
         """Applies the next version of the charter log, and tells PNodes and sessions if it changes anything."""
+        if envelope == VERSION_FENCE:
+            return
         charters = self._community.charters
         self._logged.add(envelope)
         try:
@@ -176,17 +178,22 @@ class Admissions:
 
     async def publish(
         self,
-        message: m.PublishCharter | m.PublishVoteCharter,
+        message: m.PublishCharter | m.PublishVoteCharter | m.PublishAuditCharter,
         without_votes: Callable[[], Flow[list[str]]] | None = None,
+        without_audits: Callable[[], Flow[list[str]]] | None = None,
     ) -> m.CharterPublished:
         """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store. ``without_votes``
-        finds the orchestrators that would ignore a demand for a vote."""
+        and ``without_audits`` find the orchestrators that would ignore a demand for a vote, and for audited training."""
         charters = self._community.charters
-        demands = not charters.current.vote and charters.after(message.charters).vote
-        if demands and without_votes is not None and (older := await without_votes()):
-            raise Refused(
-                f"the charter demands a vote, which the older orchestrator at {older[0]} would not enforce: upgrade or stop it first"
-            )
+        old, new = charters.current, charters.after(message.charters)
+        for rule, added, find_older in (
+            ("a vote", new.vote and not old.vote, without_votes),
+            ("audited training", new.audited_training and not old.audited_training, without_audits),
+        ):
+            if added and find_older is not None and (older := await find_older()):
+                raise Refused(
+                    f"the charter demands {rule}, which the older orchestrator at {older[0]} would not enforce: upgrade or stop it first"
+                )
         await self._store(lambda: charters.following(message.charters))
         return m.CharterPublished(version=charters.current.version)
 
@@ -206,6 +213,8 @@ class Admissions:
         charters = self._community.charters
         while envelopes := [one for one in charters.envelopes if one not in self._logged] or missing():
             await self._charters.add(envelopes[0])
+        if charters.current.audited_training:
+            await self._charters.fence()
 
     # --- exclusions -----------------------------------------------------------------------------------------
 

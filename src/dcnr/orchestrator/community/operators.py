@@ -11,7 +11,7 @@ Every orchestrator reads all of them, and keeps :attr:`~dcnr.membership.roster.N
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.ids import PeerId
@@ -39,6 +39,8 @@ class Operators:
         self._community = community
         self._admissions = admissions
         self._certificates = Certificates()
+        self.on_trusted: Callable[[], None] = lambda: None
+        """Called when a PNode turns out to be trusted."""
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._complete = False
         """Whether all certificates that were in the store at this orchestrator's start have been read."""
@@ -131,6 +133,8 @@ class Operators:
             node.operator, node.operator_known, node.trusted_until_unix_s = operator, True, until_unix_s
             news.append(peer)
         self._admissions.tell(news)
+        if any(self._effects.nodes[peer].operator for peer in news):
+            self.on_trusted()
 
     def in_use(self) -> dict[OperatorCertificate, list[PeerId]]:
         """Groups the known PNodes that are not excluded by the certificate with which the trust in them ends."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from dcnr.errors import Refused
+from dcnr.ids import PeerId
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.effects import Effects
+from dcnr.session.audit_facts import AuditFacts
 from dcnr.trust.charter import LIMITS
 
 
@@ -25,6 +27,30 @@ def check_charter(effects: Effects, network: str, dataset: str = "") -> None:
 def trusts(effects: Effects, node: Node) -> bool:
     """Whether an operator of the community certifies the PNode. Without a community, all count as trusted."""
     return effects.community is None or bool(node.operator)
+
+
+def may_audit(effects: Effects, peer: PeerId, facts: AuditFacts | None = None) -> bool:
+    """Whether a PNode is eligible as an auditor of pipeline stages, gradient sums or responses. ``facts``: those of the audited session,
+    in which an untrusted PNode never audits again after a verdict against it."""
+    node = effects.nodes.get(peer)
+    if node is None or node.quarantine or effects.nodes.distrusted_s(peer):
+        return False
+    return facts is None or trusts(effects, node) or not facts.suspects(peer)
+
+
+def demands_auditor(effects: Effects) -> bool:
+    """Whether the charter lets untrusted PNodes train only while a trusted one can audit them."""
+    return effects.community is not None and effects.community.charter.audited_training
+
+
+def training_warnings(effects: Effects) -> tuple[str, ...]:
+    """The advice for a community that has untrusted PNodes, and lets them train without a trusted auditor."""
+    untrusted = any(node.usable and node.operator_known and not node.operator for node in effects.nodes.values())
+    if demands_auditor(effects) or not untrusted:
+        return ()
+    return (
+        "untrusted PNodes may train while no trusted one can check them. `dcnr charter propose --audited-training` makes them wait",
+    )
 
 
 def validates_responses(effects: Effects) -> bool:

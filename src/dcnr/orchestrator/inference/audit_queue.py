@@ -13,6 +13,7 @@ from dcnr.flow import Asked
 from dcnr.ids import PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
+from dcnr.orchestrator.community.rules import may_audit
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.replicas import ReplicaSet
@@ -273,7 +274,8 @@ class AuditQueue:
 
     def _able(self, model: AuditorSet, nodes: Sequence[Node], needs: AuditNeeds) -> list[Node]:
         """The PNodes that can audit, the best first: trusted, idle and fast."""
-        able = (node for node in nodes if not model.obstacle(node, needs))
+        eligible = (node for node in nodes if may_audit(self._effects, node.descriptor.peer))
+        able = (node for node in eligible if not model.obstacle(node, needs))
         return sorted(able, key=lambda node: (not node.operator, self._is_busy(node), -node.capabilities.gflops))
 
     def _is_busy(self, node: Node) -> bool:

@@ -24,6 +24,8 @@ ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
 _ENFORCES_VOTES = "enforces_votes"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
+_ENFORCES_AUDITS = "enforces_audits"
+"""Field of a lease by which an orchestrator says that it knows the charter's demand for audited training."""
 _JOIN_LINKS = "join_links"
 """Field of a lease by which an orchestrator says that it knows unconfirmed people and their submissions."""
 _MODERATES = "moderates"
@@ -106,6 +108,10 @@ class Leases:
         """Addresses of the living orchestrators that are too old to enforce a charter's demand for a vote."""
         return await self._without(_ENFORCES_VOTES)
 
+    async def without_audited_training(self) -> list[str]:
+        """Addresses of the living orchestrators that would let untrusted PNodes train without a trusted auditor."""
+        return await self._without(_ENFORCES_AUDITS)
+
     async def without_moderation(self) -> list[str]:
         """Addresses of the living orchestrators that would skip the log entries of documents and moderation."""
         return await self._without(_MODERATES)
@@ -159,6 +165,7 @@ class Leases:
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
             _ENFORCES_VOTES: True,
+            _ENFORCES_AUDITS: True,
             _MODERATES: True,
             _JOIN_LINKS: True,
         }

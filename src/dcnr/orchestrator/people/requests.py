@@ -6,7 +6,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from itertools import cycle, groupby
 from typing import Any
 
@@ -309,6 +309,8 @@ class People:
         lora = "" if release.lora is None else str(release.lora)
         made = {"origin": dict(release.origin), "licence": release.licence, "lora": lora, "dataset": release.dataset}
         trained = await self._training(release) if "session" in release.origin else {}
+        if unchecked := releases.unchecked.of_release(release.id):
+            trained["unchecked"] = list(map(asdict, unchecked))
         return entry | made | trained | {"vote": None if vote is None else vote.summary()}
 
     async def _training(self, release: Release) -> dict[str, Any]:

@@ -54,6 +54,7 @@ class Voting:
         if not message.candidate:
             await self.check_opening(message.quota)
             return {}
+        await self.releases.unchecked.check_release(candidate)
         electorate, unix_s = await self._electorate(), self.effects.unix_s()
         votes = await self.votes.commit(lambda votes: votes.open(candidate, current, electorate, message.quota, unix_s))
         return self._tally(votes.find(0), "")

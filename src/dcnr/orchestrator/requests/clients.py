@@ -204,6 +204,8 @@ class Clients:
                 return m.SessionList(sessions=() if owner.phase is Phase.DELETED else (self._info(owner),))
             case m.ControlSession(session=name):
                 return await self._as_owner(name, partial(self._control, request, message))
+            case m.RecordVerification(session=name):
+                return await self._as_owner(name, partial(self.releases.unchecked.verified, message))
             case m.CollectGarbage(session=name):
                 return await self._as_owner(name, partial(self._collect, message))
             case m.FollowSession(session=name, after_step=after, evaluations=wanted):
@@ -315,6 +317,9 @@ class Clients:
             case "extend":
                 await self._resume(owner, _extension(owner, message))
             case "delete":
+                if owner.state.audits.verdicts:
+                    await self.releases.fresh()
+                    await self.releases.unchecked.outlast(owner)
                 await owner.control.delete()
                 await self._wait_briefly(self._sessions.remove(owner))
             case action:

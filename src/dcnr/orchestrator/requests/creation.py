@@ -175,6 +175,8 @@ class Creation:
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}, but of {known}")
         same_weights(network, owner.network)
         assert commit.manifest is not None
+        unchecked = self._releases.unchecked
+        await unchecked.record(commit.manifest, unchecked.of_checkpoint(owner, commit), owner.state.last)
         learned = Learned(
             name=session,
             tokenizer=owner.record.tokenizer,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dcnr.orchestrator.phase import ENDED, Phase
+from dcnr.orchestrator.session.corrections import replay_verdicts
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
@@ -22,6 +23,7 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
         await session.effects.flows.run(session.history.load())
     if session.state.since:
         await session.audits.wait_for_distrust()
+    await replay_verdicts(session, placing)
     if session.state.since in ("", *RESUMING):
         placing.next_kind = Kind.PLACE
         placing.place()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dcnr.errors import Refused
 from dcnr.orchestrator.phase import ENDED, ONGOING, Phase
+from dcnr.orchestrator.session.corrections import replay_verdicts
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.session import events
@@ -56,6 +57,7 @@ class Control:
             await session.log.written(Kind.RESUME, lambda index: {})
         else:
             await session.log.written(Kind.EXTEND, lambda index: extension.to_json())
+        await replay_verdicts(session, self._placing)
         if session.phase is Phase.ACQUIRING:
             session.become(Phase.STARTING)
         session.emit(events.Resumed(step=session.state.newest().step))

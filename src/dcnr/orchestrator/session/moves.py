@@ -55,6 +55,7 @@ class Moves:
     async def planned(self, problem: Problem) -> Placement | str:
         self._planning = True
         answer = await plan(self._session.effects, problem)
+        answer = await self._session.audits.trusted.permitted(problem, answer)
         self._planning = False
         return answer
 
@@ -131,9 +132,6 @@ class Moves:
         if complete() and base.step < session.done_step():
             # The session has continued, while the store took its time with the manifest. The next state is moved instead.
             session.strategy.advance()
-        elif complete() and session.audits.rollback_pending and not self._placing.leaving():
-            # A new owner only knows that it must roll back as long as the contradicted PNode is a host.
-            self._stay("the session is about to roll back")
         elif complete():
             self._placing.move(answer, base)
 

@@ -11,6 +11,7 @@ from dcnr.errors import DISK_LIMIT
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
+from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.cost import units_of
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
@@ -118,6 +119,7 @@ class Placing:
         session, hopeless = self._session, list[Problem]()
         while True:
             problem, answer = await self._planner.placement(session.record.age, lambda: self._without(hopeless))
+            answer = await session.audits.trusted.permitted(problem, answer)
             widest = self.problem(last_resort=True, together=True)
             if isinstance(answer, str):
                 hopeless.append(problem)
@@ -272,6 +274,7 @@ class Placing:
             )
             for peer in peers
         }
+        trusted = all(trusts(session.effects, nodes[peer]) for peer in answer.spots.values())
         before, failures = session.state.placement, self.known_failures()
         chosen = await session.effects.flows.run(session.peer_snapshots.choose_base()) if base is None else base
 
@@ -281,6 +284,8 @@ class Placing:
             standbys = {host: spot[peer] for host, peer in answer.standbys.items()}
             state = replace(state, failures=failures, keepers=session.peer_snapshots.logged(chosen), standbys=standbys)
             state = replace(state, data_parallel=answer.data_parallel)
+            if not trusted and not answer.data_parallel:
+                state = replace(state, audits=state.audits.untrusted_after(chosen.step))
             return {"folded": state.to_json(), "why": answer.reasons}
 
         if session.state.last - session.state.epoch >= session.effects.limits.acquire_every:

@@ -197,6 +197,8 @@ class Session(ABC):
 
     def may_begin(self, step: int) -> bool:
         """Whether a step may begin. If a snapshot is due after it, all hosts must have acknowledged that first."""
+        if self.audits.lagging:
+            return False
         # Request the state once: as a peer snapshot or as a checkpoint.
         if self.peer_snapshots.step_in_flight != step and not self.checkpoints.gate(step):
             return False

@@ -41,6 +41,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "voting": (m.PrepareBallot, m.CastBallot, m.OpenVote, m.CloseVote, m.FreezeCandidate),
     "a change of the current model": (m.PromoteSession, m.RollBackModel),
     "training": (m.CreateNetwork, m.CreateSession, m.ControlSession, m.SessionQuery, m.FollowSession, m.ListApproved),
+    "recording a verification": (m.RecordVerification,),
     "admitting a new member": (m.Join, m.CreateInvite, m.JoinByLink, m.CreateJoinLink),
 }
 """Requests that need the store, by the name of the activity in the message that refuses them."""

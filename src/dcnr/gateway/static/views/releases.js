@@ -61,6 +61,9 @@ function contributions({ dataset, dataset_version: version, audits, validation_l
   ];
 }
 
+const uncheckedSteps = (steps) =>
+  t("releases.unchecked_steps", { ...steps, session: steps.session.slice(0, ID_CHARACTERS) });
+
 function resultOf(vote) {
   const [share, low, high] = [vote.share, ...vote.interval].map(percent);
   const sentences = [
@@ -85,6 +88,7 @@ function provenance({ origin, ...release }) {
         [t("releases.training"), origin.step && t("releases.steps", { count: origin.step }) + lora],
         [t("releases.precision"), recipe?.lora && (recipe.lora.base_precision ?? "float32")],
         ...(release.machines ? contributions(release) : []),
+        [t("releases.unchecked"), release.unchecked?.map(uncheckedSteps).join(" ")],
         [t("releases.vote"), release.vote && resultOf(release.vote)],
         [t("releases.id"), release.id],
       ]} />

@@ -4,19 +4,23 @@ all hosts have signed it, and only then does a draw pick the stages that other P
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from dcnr.errors import ProtocolError
-from dcnr.ids import PeerId, VNodeId
+from dcnr.ids import Instance, PeerId, VNodeId
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
 from dcnr.orchestrator.audit.pipeline.forecast import NO_AUDITOR, hosts_without_auditor
 from dcnr.orchestrator.audit.pipeline.idle_audits import IdleAudits
-from dcnr.orchestrator.audit.pipeline.intervals import Intervals
+from dcnr.orchestrator.audit.pipeline.intervals import WAITING_MOST, Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
+from dcnr.orchestrator.audit.pipeline.settlements import Settlements
+from dcnr.orchestrator.audit.pipeline.trusted_auditors import TrustedAuditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.orchestrator.audit.wrong_result import WrongResult
+from dcnr.orchestrator.community.rules import demands_auditor, may_audit
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.trust.draws import Draw
@@ -41,11 +45,13 @@ class Audits:
         self._verdicts = Verdicts(context, lambda: intervals.ended)
         self._disagreements = Disagreements(context, self._checks, self._findings, intervals, self._verdicts)
         self.idle = IdleAudits(context, intervals, self._verdicts, self._idle_passed, self._idle_ended)
+        self.trusted = TrustedAuditors(context)
+        self._settlements = Settlements(context.log)
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
         self.wait_for_distrust = self._auditors.wait_for_distrust
         peer_snapshots = context.peer_snapshots
-        peer_snapshots.on_kept, peer_snapshots.needed = intervals.kept, intervals.states_of
+        peer_snapshots.on_kept, peer_snapshots.needed = self._kept, intervals.states_of
         peer_snapshots.urgent = intervals.is_full
         peer_snapshots.keeps_commit(
             lambda step: any(base.step == step for base in intervals.bases()) or context.session.keeps(step)
@@ -62,14 +68,35 @@ class Audits:
         return bool(self._intervals.unsettled() or self._intervals.backlog)
 
     @property
-    def rollback_pending(self) -> bool:
-        """Whether a wrong result was found, whose rollback waits for the audits of the other hosts."""
-        return any(interval.wrong is not None for interval in self._intervals.unsettled())
+    def lagging(self) -> bool:
+        """Whether the next step must wait for earlier audits, because the charter forbids skipping those that fall behind."""
+        demanded = demands_auditor(self._effects) and bool(self._log.state.audits.unsettled)
+        return demanded and len(self._intervals.unsettled()) > WAITING_MOST
+
+    def _kept(self, kept: RestorePoint) -> None:
+        self._settlements.write_if_due()
+        self._intervals.kept(kept)
+
+    def require_auditors(self) -> None:
+        """Rolls back the unsettled steps if the charter demands a trusted auditor, and a host has none any more."""
+        if not self.wanted or not demands_auditor(self._effects):
+            return
+        for node in self._effects.nodes.values():
+            if not node.gone and (not node.operator_known or (node.operator and not node.linked)):
+                return  # An auditor may just be connecting.
+        state = self._log.state
+        base = next((interval.base for interval in self._intervals.unsettled()), self._intervals.base)
+        if (
+            base is not None
+            and base.step < self._context.record().recipe.steps
+            and (hosts := self.trusted.obstacles(state))
+        ):
+            self._session.roll_back(_unaudited(state.instance, base, min(hosts)))
 
     def began(self, start: RestorePoint, *, taken_over: Sequence[RestorePoint] = ()) -> None:
         """Restarts auditing for a placement that starts from ``start``. After a takeover, it is unknown what the previous owner has
         audited: ``taken_over`` are then the saved states from which steps can be recomputed."""
-        self._intervals.kept(start)  # The steps before it count, although their placement has ended.
+        self._kept(start)  # The steps before it count, although their placement has ended.
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
         self.idle.advance()
@@ -81,7 +108,7 @@ class Audits:
                 self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
 
     def undo_contradicted(self, host: PeerId) -> None:
-        """Rolls back the work of a host that the previous owner has distrusted, but not replaced. Only that owner knew the first wrong step,
+        """Rolls back the work of a host that an owner of an older version has distrusted, but not replaced. That owner logged no verdict,
         so the session returns to its oldest checkpoint."""
         state = self._log.state
         oldest = RestorePoint(step=min((commit.step for commit in state.commits), default=0), states={})
@@ -139,9 +166,9 @@ class Audits:
         interval.first = message.step
         if message.statement:
             self._findings.accuse_of_storing(interval, peer, receipt, message.statement)
-        self._auditors.settle([self._findings.work(interval, peer, peer, FAILED)])
         reason = f"PNode {peer[:12]} has stored another state of VNode {message.vnode} than it had computed"
         self._session.roll_back(self._findings.proven(interval, peer, message.step, reason))
+        self._findings.settle([self._findings.work(interval, peer, peer, FAILED)])
         return True
 
     def unusual(self, peer: PeerId, message: m.Unusual) -> None:
@@ -203,7 +230,32 @@ class Audits:
                 audit = audits.pop()
                 self._decided(audit, await self._verdicts.of_host(audit))
         self._auditors.draws.over(signed, interval.answers)
+        if (
+            interval.reporter is None
+            and interval.wrong is None
+            and not interval.withdrawn
+            and not self._intervals.ended
+        ):
+            self._record_coverage(interval)
         self._settle(interval, self._works(interval, signed))
+
+    def _record_coverage(self, interval: Interval) -> None:
+        """Logs whether a trusted PNode could audit every untrusted host of an interval. If not, the charter may demand a rollback."""
+        is_trusted, obstacles = self._auditors.is_trusted, self.trusted.obstacles(interval.state)
+        unchecked = []
+        for host in interval.hosts:
+            # A host that the draw has spared has no result.
+            result, auditors = interval.results.get(host, (UNAUDITED if interval.obstacle else PASSED, ()))
+            covered = result == PASSED and (host not in obstacles or any(map(is_trusted, auditors)))
+            if not covered and not is_trusted(host):
+                unchecked.append(host)
+        if not unchecked or not demands_auditor(self._effects):
+            self._settlements.add(interval, checked=not unchecked)
+            return
+        for host in unchecked:
+            if host not in obstacles:  # The next placement could be the same, and fail in the same way for ever.
+                self._findings.doubt(host, interval.instance)
+        self._wrong(interval, _unaudited(interval.instance, interval.base, unchecked[0]))
 
     async def _resolve(self, audit: Audit) -> None:
         """Continues an idle audit that has found a difference like a drawn one."""
@@ -263,17 +315,22 @@ class Audits:
         draws: Sequence[Draw],
     ) -> list[Audit]:
         """Returns the audits of the hosts that the lottery has selected, to be run from the end of the list."""
-        audits, reporter = [], interval.reporter
+        audits, reporter, facts = [], interval.reporter, self._log.state.audits
         if reporter is not None:
             self._compare_with_report(interval, claims, reporter)
         for peer, host in interval.hosts.items():
             twin = interval.state.twins.get(peer)
-            if peer in claims and twin is not None and twin == self._log.state.twins.get(peer):
+            if (
+                peer in claims
+                and twin is not None
+                and twin == self._log.state.twins.get(peer)
+                and may_audit(self._effects, twin.peer, facts)
+            ):
                 interval.results[peer] = PASSED, (twin.peer,)
                 continue
             # Together, all draws hit it as often as one alone would.
             rate = 1.0 - (1.0 - self._auditors.rate(peer)) ** (1 / len(draws)) if reporter is None else 1.0
-            drawn = any(draw.share(peer) < rate for draw in draws)
+            drawn = facts.suspects(peer) or any(draw.share(peer) < rate for draw in draws)
             if drawn and peer in claims and not interval.obstacle:
                 audits.append(self._verdicts.audit(interval, host, claims[peer], signed.receipts[peer], draws))
                 continue
@@ -323,6 +380,8 @@ class Audits:
         if result == UNAUDITED and audit.obstacle:
             if (fault := self._findings.undecided(audit, step)) is not None:
                 self._wrong(interval, fault)
+                if fault.suspect:
+                    self._session.after_verdicts(partial(self._auditors.distrust, peer, self._context.id))
             else:
                 interval.obstacles[peer] = audit.obstacle
         self._findings.report(interval, peer, result, auditors, outcomes)
@@ -336,8 +395,10 @@ class Audits:
             self._findings.unproven.setdefault(peer, interval.first)
 
     def _wrong(self, interval: Interval, fault: WrongResult) -> None:
-        """Notes the first wrong result in a range of audited steps. The rollback waits until the other hosts' audits have finished."""
-        interval.wrong = interval.wrong or fault
+        """Logs a wrong result in a range of audited steps. The rollback waits until the other hosts' audits have finished."""
+        fault = self._session.log_verdict(fault)
+        if interval.wrong is None or fault.base.step < interval.wrong.base.step:
+            interval.wrong = fault
 
     def _settle(self, interval: Interval, works: list[SettledWork]) -> None:
         """Concludes the audits of a step range: records the work in the ledger, rolls back after a wrong result, and starts the next."""
@@ -347,9 +408,9 @@ class Audits:
             works = [work for work in works if work.peer in interval.results]
         elif interval.wrong is None:  # Otherwise the session returns to the base, which the hosts would delete.
             intervals.settle(interval.kept.step, interval.hosts)
-        self._auditors.settle(works)
+        self._findings.settle(works)
         if interval.wrong is not None:
-            self._session.roll_back(interval.wrong)
+            self._session.carry_out(interval.wrong)
         elif confirms and not interval.withdrawn and not intervals.ended:
             interval.confirmed(all(interval.results.get(host, ("",))[0] == PASSED for host in interval.hosts))
         self._session.settled()
@@ -372,3 +433,8 @@ class Audits:
             if host in twins:
                 works.append(self._findings.work(interval, host, twins[host], result, (host,)))
         return works
+
+
+def _unaudited(instance: Instance, base: RestorePoint, host: PeerId) -> WrongResult:
+    reason = f"no trusted PNode could audit PNode {host[:12]}, which the charter demands"
+    return WrongResult(instance=instance, step=base.step + 1, base=base, reason=reason)

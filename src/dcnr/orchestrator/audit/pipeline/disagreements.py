@@ -103,19 +103,23 @@ class Disagreements:
         auditors.draws.over(signed, last_receipts(audit.outcomes))
         outcomes = [ours, theirs, *audit.outcomes]
         others = tuple(outcome.auditor for outcome in outcomes if outcome.claims and outcome.auditor != wrong)
+        convictions = []
         if wrong and any(map(auditors.is_trusted, others)):  # Otherwise the others may lie together.
             self._findings.accuse(audit, wrong, interval.kept.step, signed.receipts[wrong], outcomes)
             self._findings.report(interval, wrong, FAILED, others, outcomes[1:])
-            auditors.settle([self._findings.work(interval, host, wrong, FAILED, others)])
+            convictions.append(self._findings.work(interval, host, wrong, FAILED, others))
         else:
             auditors.archive.discard(audit.outcomes)
         if is_pointless():
+            self._findings.settle(convictions)
             return RETURNS
         if not wrong:
             return self._part(interval, host, twin, "no third PNode can compute the step")
         right = twin if wrong == host else host
         what = f"computed a wrong result, as PNodes {right[:12]} and {by[:12]} have found"
-        return self._dismiss(interval, wrong, host, what)
+        decision = self._dismiss(interval, wrong, host, what)
+        self._findings.settle(convictions)
+        return decision
 
     async def _ask_senders(
         self, interval: Interval, pair: Mapping[PeerId, StepReceipt], *, is_last: bool

@@ -129,6 +129,7 @@ class Verdicts:
             excluded=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes if not outcome.no_room)),
             memory_bytes=audit.memory_bytes,
             full=[outcome.auditor for outcome in audit.outcomes if outcome.no_room],
+            facts=self._context.log.state.audits,
             trusted=trusted,
             decides=decides,
             across=audit.across is not None,

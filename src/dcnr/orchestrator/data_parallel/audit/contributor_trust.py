@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from dcnr.ids import Instance, PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.findings import DOUBTS_MOST, TRAINING_FLOPS
 from dcnr.orchestrator.audit.wrong_result import WrongResult
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import may_audit, trusts
 from dcnr.orchestrator.data_parallel.load_balancing import Quota
 from dcnr.orchestrator.session.corrections import Corrections
 from dcnr.orchestrator.session.views import SessionView
@@ -68,6 +69,13 @@ class ContributorTrust:
         effects = self._session.effects
         return effects.community is not None and not (peer in effects.nodes and trusts(effects, effects.nodes[peer]))
 
+    def may_audit(self, peer: PeerId) -> bool:
+        return may_audit(self._session.effects, peer, self._session.state.audits)
+
+    def has_auditor(self, peers: Iterable[PeerId]) -> bool:
+        """Whether one of these contributors is trusted and may audit."""
+        return any(not self.is_untrusted(peer) and self.may_audit(peer) for peer in peers)
+
     def newcomers(self, peers: Iterable[PeerId]) -> Quota:
         """The quota for contributors that have not passed enough audits, if the charter limits their share of a session."""
         community, count = self._session.effects.community, self._session.recipe.microbatches
@@ -93,7 +101,8 @@ class ContributorTrust:
         audit_all = step <= self._all_until or step == self._session.recipe.steps
         floor, rate = self._session.effects.limits.audit_floor, self.auditors.rate
         checked = {peer for peer, factor in trusted.items() if rate(peer) >= 1 or share < floor * factor}
-        return checked | {peer for peer in peers if audit_all or share < rate(peer)}
+        suspects = self._session.state.audits.suspects
+        return checked | {peer for peer in peers if audit_all or suspects(peer) or share < rate(peer)}
 
     # --- what has counted -----------------------------------------------------------------------------------
 
@@ -167,22 +176,33 @@ class ContributorTrust:
 
     # --- what follows ---------------------------------------------------------------------------------------
 
+    def log_conviction(self, peer: PeerId, step: int) -> None:
+        """Log the verdict against a contributor ahead of :meth:`failed`, because its evidence may take minutes to upload."""
+        wrong = self._caught(peer, step, f"PNode {peer[:12]} computed a wrong sum of gradients", final=False)
+        if wrong.unproven:
+            self._corrections.log_verdict(replace(wrong, suspect=peer))
+
     def failed(self, peer: PeerId, step: int, auditors: Sequence[PeerId], evidence: Sha256) -> None:
         """Record and exclude a contributor whose sum two auditors have found to be wrong."""
         names = " and ".join(auditor[:12] for auditor in auditors)
         reason = f"PNode {peer[:12]} computed a wrong sum of gradients, as PNodes {names} have found"
-        wrong = replace(self._caught(peer, step, reason), peer=peer, evidence=evidence)
+        wrong = replace(self._caught(peer, step, reason), peer=peer, suspect=peer, evidence=evidence)
         self._credit.pop(peer, None)
-        self.auditors.settle([replace(self._work(peer, step, 0, FAILED), auditors=tuple(auditors), evidence=evidence)])
+        work = replace(self._work(peer, step, 0, FAILED), auditors=tuple(auditors), evidence=evidence)
         self._exclude(peer, wrong)
+        self._corrections.after_verdicts(partial(self.auditors.settle, [work]))
 
-    def contradicted(self, peer: PeerId, step: int, by: PeerId) -> None:
-        """Exclude from the session a contributor whose sum only one trusted auditor has contradicted. The ledger gets no failed audit."""
+    def contradicted(self, peer: PeerId, step: int, by: PeerId, *, excused: bool) -> None:
+        """Exclude from the session a contributor whose sum only one trusted auditor has contradicted. The ledger gets no failed audit.
+        The contributor is distrusted, unless it is ``excused`` because rounding may explain the difference."""
         reason = (
             f"PNode {by[:12]}, which is trusted, got another result than PNode {peer[:12]}, and no other one can decide"
         )
         self.auditors.suspect(peer)
-        self._exclude(peer, self._wrong([peer], step, reason))
+        wrong = self._wrong([peer], step, reason)
+        self._exclude(peer, wrong if excused else replace(wrong, suspect=peer))
+        if not excused:
+            self._corrections.after_verdicts(partial(self.auditors.distrust, peer, self._session.id))
 
     def forgives(self, peer: PeerId) -> bool:
         """Whether a discarded sum that rounding may explain has no further consequence than closer audits. That holds once an hour."""
@@ -225,12 +245,12 @@ class ContributorTrust:
         self._corrections.roll_back(replace(wrong, unproven=since))
         return True
 
-    def _caught(self, peer: PeerId, step: int, reason: str) -> WrongResult:
+    def _caught(self, peer: PeerId, step: int, reason: str, *, final: bool = True) -> WrongResult:
         """The rollback for a wrong sum of one contributor. A trusted one's sums are in doubt since its last passed audit."""
         if (since := self._unchecked.pop(peer, step)) < step:
             self._unaudited.setdefault(peer, _Unaudited(first=since, since=since))
         wrong = self._wrong([peer], step, reason)
-        if not self.is_untrusted(peer):
+        if final and not self.is_untrusted(peer):
             self._unaudited.pop(peer, None)
         return wrong
 
@@ -254,6 +274,8 @@ class ContributorTrust:
         if wrong is not None and wrong.unproven:
             self._corrections.roll_back(wrong)
         else:  # No wrong sum has counted.
+            if wrong is not None:
+                self._corrections.log_verdict(wrong, counted=False)
             self._corrections.readmit_later()
 
     def begin(self) -> None:

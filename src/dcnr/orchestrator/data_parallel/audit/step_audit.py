@@ -120,6 +120,7 @@ class StepAudit:
         self._flows = Flows(beside=session.effects.flows)
         self._waiting: list[Callable[[None], None]] = []
         self._speeds: dict[PeerId, Throughput] = {}
+        """The speed of each contributor that has the step's weights and may audit."""
         self._newcomers: set[PeerId] = set()
         """The audited contributors that have yet to pass their first audits."""
 
@@ -188,7 +189,7 @@ class StepAudit:
         """Wake the running audits, and draw new ones once all sums are signed."""
         if not self.busy:
             return
-        self._speeds = self._step.speeds()
+        self._speeds = {peer: speed for peer, speed in self._step.speeds().items() if self._trust.may_audit(peer)}
         effects = self._session.effects
         if self._delayed_since is not None:
             self._trust.idle_wait_s -= effects.awake - self._delayed_since
@@ -201,6 +202,8 @@ class StepAudit:
             drawn = self._trust.drawn(
                 peers, self._checkable({each.peer for each in trusted.values()}), self._assignment.step
             )
+            if not self._trust.has_auditor(self._speeds):
+                drawn.update(peers)  # Their audits wait for a trusted contributor, or discard the sums.
             for key, written in trusted.items():
                 if written.peer in drawn:
                     with suppress(ProtocolError):
@@ -331,6 +334,7 @@ class StepAudit:
         size_bytes = 0
         excused = all(self._may_be_rounding(claimed, each) for each in others)
         if result == FAILED and not excused:
+            trust.log_conviction(claimed.peer, claimed.step)
             witness = max(trusted, key=lambda one: (sum(agree(one, other) for other in others), one.has_claimed))
             size_bytes = await self._collect(audit, witness, [each.signed for each in others if agree(witness, each)])
         self._close(audit)
@@ -425,9 +429,7 @@ class StepAudit:
             reason = "a trusted PNode got another sum, so the session continues without it"
             warning = {"peer": peer, "auditors": list(auditors), "reason": reason}
             self._session.effects.emit("audit_undecided", self._session.id, warning)
-            if not excused:
-                trust.auditors.distrust(peer, self._session.id)
-            trust.contradicted(peer, claimed.step, by)
+            trust.contradicted(peer, claimed.step, by, excused=excused)
             return
         trust.auditors.suspect(peer, by)
         self._step.fail(
@@ -480,9 +482,13 @@ class StepAudit:
                 suitable = (
                     list(filter(partial(self._has_class, audit.claimed.receipt.numeric_class), suitable)) or suitable
                 )
-            behind = workloads.keys() - {peer, *rates, *audit.asked} if audit.found else ()
+            behind = audit.found and any(map(trust.may_audit, workloads.keys() - {peer, *rates, *audit.asked}))
             # Nothing is added without a trusted one, either.
-            if not suitable and not all(map(trust.is_untrusted, rates)) and (not behind or effects.reached(until)):
+            if (
+                not suitable
+                and not all(map(trust.is_untrusted, self._step.speeds()))
+                and (not behind or effects.reached(until))
+            ):
                 return None
             if free := [each for each in suitable if workloads[each].free]:
                 if audit.found or not trust.auditors.is_proven(peer):
@@ -490,6 +496,10 @@ class StepAudit:
                 return free[int(effects.draw_key(), 16) % len(free)]
             await self._changed()
         return None
+
+    def _is_indispensable(self, auditor: PeerId) -> bool:
+        """Whether an auditor is the only trusted one. Its audit has no deadline, because the step cannot go on without it."""
+        return [peer for peer in self._speeds if not self._trust.is_untrusted(peer)] == [auditor]
 
     def _has_class(self, numeric_class: str, peer: PeerId) -> bool:
         contributor = self._step.contributor(peer)
@@ -516,7 +526,8 @@ class StepAudit:
         while audit.computed is None and assignment.audits(auditor, share):
             if audit.idle and self._must_yield(auditor):
                 break
-            if effects.reached(Instant(began_at + with_pauses(effects, auditor, patience_s))):
+            late = effects.reached(Instant(began_at + with_pauses(effects, auditor, patience_s)))
+            if late and (audit.idle or not self._is_indispensable(auditor)):
                 if audit.idle:  # The auditor may hang, and would delay the step again with each further sum.
                     self._backlog.clear()
                 else:

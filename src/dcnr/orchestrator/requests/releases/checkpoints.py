@@ -62,6 +62,8 @@ class CheckpointReleases:
         if commit is None or commit.manifest is None:
             known = ", ".join(str(commit.step) for commit in owner.state.commits) or "none"
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}; it has {known}")
+        unchecked, index = self._releases.unchecked.of_checkpoint(owner, commit), owner.state.last
+        self._releases.unchecked.check(name, unchecked)
         owner.commits.held.append(step)
         try:
             validated = {VALIDATION: await self._check_loss(owner, commit)} if limits_loss(self._effects) else {}
@@ -71,6 +73,7 @@ class CheckpointReleases:
             release = await self._of_session(owner, step, name, weights, validated)
             release = self._creation.servable(release, owner.written)
             await self._effects.write(training_key(release.id), record)
+            await self._releases.unchecked.record(release.id, unchecked, index)
             again = release.id in self._releases.state.deleted
             if await self._creation.add(release) or again:
                 await self._effects.write(training_key(release.id), record)

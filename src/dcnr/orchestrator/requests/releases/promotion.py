@@ -40,6 +40,7 @@ class Promotion:
     async def promote(self, release: Release) -> m.ReleaseProgress:
         await self._rule.fresh()
         self._check_promotable(release)
+        await self._releases.unchecked.check_release(release)
         model = release.network_name
         while self._state.current != release.id:
             self._check_promotable(release)  # After a lost race, another release may be the current one.
@@ -124,6 +125,7 @@ class Promotion:
                 f"{base.name!r}, from which it was trained, would replace the current release of another model"
             )
         self._check_promotable(base)
+        self._releases.unchecked.check(base.name, self._releases.unchecked.of_release(base.id))
         return base
 
     def _trained_from(self, id: str) -> Release | None:

@@ -299,6 +299,12 @@ class PublishVoteCharter(_message.Message):
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     def __init__(self, charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
+class PublishAuditCharter(_message.Message):
+    __slots__ = ("charters",)
+    CHARTERS_FIELD_NUMBER: _ClassVar[int]
+    charters: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class CharterPublished(_message.Message):
     __slots__ = ("version",)
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -1638,7 +1644,7 @@ class UnauditedModel(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1662,6 +1668,7 @@ class Status(_message.Message):
     DOMAINS_FIELD_NUMBER: _ClassVar[int]
     UNCONFIRMED_PEOPLE_FIELD_NUMBER: _ClassVar[int]
     EXPIRY_WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1685,7 +1692,8 @@ class Status(_message.Message):
     domains: _containers.RepeatedCompositeFieldContainer[DomainState]
     unconfirmed_people: int
     expiry_warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    training_warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DomainState(_message.Message):
     __slots__ = ("name", "expires_unix_s", "problem")
@@ -1789,21 +1797,45 @@ class ListReleases(_message.Message):
     newest_format: int
     def __init__(self, name: _Optional[str] = ..., newest_format: _Optional[int] = ...) -> None: ...
 
+class UncheckedSteps(_message.Message):
+    __slots__ = ("session", "manifest", "first", "last")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    MANIFEST_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    session: str
+    manifest: str
+    first: int
+    last: int
+    def __init__(self, session: _Optional[str] = ..., manifest: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ...) -> None: ...
+
+class RecordVerification(_message.Message):
+    __slots__ = ("session", "first", "manifests")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    MANIFESTS_FIELD_NUMBER: _ClassVar[int]
+    session: str
+    first: int
+    manifests: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, session: _Optional[str] = ..., first: _Optional[int] = ..., manifests: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class ReleaseEntry(_message.Message):
-    __slots__ = ("description", "added_unix_s", "promoted", "current", "used_by", "model_name")
+    __slots__ = ("description", "added_unix_s", "promoted", "current", "used_by", "model_name", "unchecked")
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     ADDED_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     PROMOTED_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     USED_BY_FIELD_NUMBER: _ClassVar[int]
     MODEL_NAME_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_FIELD_NUMBER: _ClassVar[int]
     description: bytes
     added_unix_s: float
     promoted: bool
     current: bool
     used_by: _containers.RepeatedScalarFieldContainer[str]
     model_name: str
-    def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: bool = ..., current: bool = ..., used_by: _Optional[_Iterable[str]] = ..., model_name: _Optional[str] = ...) -> None: ...
+    unchecked: _containers.RepeatedCompositeFieldContainer[UncheckedSteps]
+    def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: bool = ..., current: bool = ..., used_by: _Optional[_Iterable[str]] = ..., model_name: _Optional[str] = ..., unchecked: _Optional[_Iterable[_Union[UncheckedSteps, _Mapping]]] = ...) -> None: ...
 
 class ReleaseList(_message.Message):
     __slots__ = ("releases",)

@@ -1,0 +1,114 @@
+"""What a session's log says about its audits: the verdicts, and the steps of untrusted PNodes that no trusted PNode could audit."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+
+from dcnr.ids import PeerId
+from dcnr.protocol.ranges import Ranges
+
+ENDLESS = 2**53
+"""The last step of a range that lasts as long as its placement."""
+
+
+def within(steps: Ranges, first: int, last: int) -> Ranges:
+    """Returns the part of ``steps`` from ``first`` to ``last``."""
+    clipped = ((max(begin, first), min(end, last)) for begin, end in steps)
+    return tuple((begin, end) for begin, end in clipped if begin <= end)
+
+
+def without(steps: Ranges, first: int, last: int) -> Ranges:
+    return *within(steps, 1, first - 1), *within(steps, last + 1, ENDLESS)
+
+
+def merged(*steps: tuple[int, int]) -> Ranges:
+    """Returns the union of ranges of steps, sorted and disjoint."""
+    union: list[tuple[int, int]] = []
+    for first, last in sorted(within(steps, 1, ENDLESS)):
+        if union and first <= union[-1][1] + 1:
+            union[-1] = union[-1][0], max(union[-1][1], last)
+        else:
+            union.append((first, last))
+    return tuple(union)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoggedVerdict:
+    """An audit's decision to roll the session back to the state after step ``target``, because of a result of ``step``."""
+
+    step: int
+    target: int
+    doubted_from: int
+    """Any other rollback to before this step also carries out the verdict."""
+    reason: str
+    suspect: PeerId = PeerId("")
+    """The PNode that was convicted, or that a trusted one has contradicted; empty = none."""
+    index: int = 0
+    """Log index of the verdict."""
+    pending: bool = True
+    """Whether the session has yet to roll back."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditFacts:
+    """The part of a session's state that recovery, the choice of auditors and promotion read."""
+
+    verdicts: tuple[LoggedVerdict, ...] = ()
+    """The verdicts that are pending or have a suspect."""
+    unsettled: Ranges = ()
+    """The steps of untrusted pipeline hosts whose audits are not over. A placement logs them before they are computed."""
+    unchecked: Ranges = ()
+    """The steps that count although no trusted PNode could audit them, or that a suspect has computed before the oldest checkpoint."""
+
+    @property
+    def pending(self) -> list[LoggedVerdict]:
+        return [verdict for verdict in self.verdicts if verdict.pending]
+
+    def suspects(self, peer: PeerId) -> bool:
+        return any(verdict.suspect == peer for verdict in self.verdicts)
+
+    def doubtful(self, step: int) -> Ranges:
+        """The steps in the checkpoint of ``step`` for which no trusted PNode vouches."""
+        wrong = ((verdict.target + 1, step) for verdict in self.pending)
+        return within(merged(*self.unchecked, *self.unsettled, *wrong), 1, step)
+
+    def rolled_back(self, step: int) -> AuditFacts:
+        """Returns the facts after the session has discarded all steps after ``step``."""
+        verdicts = []
+        for verdict in self.verdicts:
+            if step > verdict.target and step >= verdict.doubted_from:
+                verdicts.append(verdict)
+            elif verdict.suspect:
+                verdicts.append(replace(verdict, pending=False))
+        unsettled, unchecked = within(self.unsettled, 1, step), within(self.unchecked, 1, step)
+        return AuditFacts(verdicts=tuple(verdicts), unsettled=unsettled, unchecked=unchecked)
+
+    def untrusted_after(self, step: int) -> AuditFacts:
+        """Returns the facts for a placement with untrusted hosts that starts after ``step``."""
+        return replace(self, unsettled=merged(*self.unsettled, (step + 1, ENDLESS)))
+
+    def with_unchecked(self, first: int, last: int) -> AuditFacts:
+        return replace(self, unchecked=merged(*self.unchecked, (first, last)))
+
+    def settled(self, first: int, last: int) -> AuditFacts:
+        """Returns the facts after the audits of these steps. Audits end in order, so earlier steps that are unsettled get none."""
+        unchecked = merged(*self.unchecked, *within(self.unsettled, 1, first - 1))
+        return replace(self, unsettled=without(self.unsettled, 1, last), unchecked=unchecked)
+
+    def verified(self, first: int, last: int) -> AuditFacts:
+        """Returns the facts after ``dcnr session verify`` has reproduced these steps."""
+        unsettled, unchecked = without(self.unsettled, first, last), without(self.unchecked, first, last)
+        return replace(self, unsettled=unsettled, unchecked=unchecked)
+
+    def to_json(self) -> dict[str, Any]:
+        return asdict(self)
+
+    @staticmethod
+    def from_json(value: Mapping[str, Any]) -> AuditFacts:
+        return AuditFacts(
+            verdicts=tuple(LoggedVerdict(**verdict) for verdict in value.get("verdicts", ())),
+            unsettled=merged(*value.get("unsettled", ())),
+            unchecked=merged(*value.get("unchecked", ())),
+        )

@@ -1,0 +1,123 @@
+"""Verdicts outlive their owner, and the charter can keep untrusted PNodes from training without a trusted auditor."""
+
+from dataclasses import replace
+
+import pytest
+
+from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.run import ScenarioWorld
+from dcnr.devtools.sim.scenario import Only
+from dcnr.membership.roster import Roster
+from dcnr.orchestrator.audit.pipeline.audits import Audits
+from dcnr.orchestrator.data_parallel.audit import step_audit
+from tests.sim import occasions
+from tests.sim.test_untrusted import events, finished
+
+__all__ = ["events"]
+
+pytestmark = pytest.mark.trial
+
+STRATEGIES = pytest.mark.parametrize(
+    "strategy", [occasions.calm, occasions.contributing], ids=["pipeline", "data-parallel"]
+)
+NIGHT_US = 20 * occasions.SECOND_US
+
+
+def club(strategy, *faults, steps=6, pnodes=2, **changes):
+    """The last PNode is trusted."""
+
+    def change(plan):
+        plan = strategy(plan, *faults, pnodes=pnodes, **{"community": True, "trusted": 1, "scatter": True, **changes})
+        return replace(plan, recipe=replace(plan.recipe, steps=steps, checkpoint_every=2, eval_every=0, delay=0))
+
+    return change
+
+
+def reasons(events, kind):
+    return " ".join(data["reason"] for found, data in events if found == kind)
+
+
+@STRATEGIES
+@pytest.mark.usefixtures("busy_auditors")
+def test_no_wrong_step_stays_if_the_owner_dies_after_the_verdict_and_the_liar_leaves(strategy):
+    faults = occasions.fault("orchestrator", "verdict", 1), occasions.fault("crash", "verdict", 1, duration_us=NIGHT_US)
+    passed = 20 if strategy is occasions.contributing else 0
+    stats = finished(club(strategy, *faults, liars=((0, "scaled"),), liars_passed=passed))
+    assert stats["wrong"]
+    assert (stats["acquires"], stats["unchecked"]) == (2, [()])
+
+
+def test_a_session_that_is_stopped_after_a_verdict_rolls_back_when_it_resumes(monkeypatch):
+    settle = Audits._settle
+    monkeypatch.setattr(
+        Audits, "_settle", lambda audits, interval, works: settle(audits, replace(interval, wrong=None), works)
+    )
+    stop = occasions.fault("stop_resume", "verdict", 1)
+    assert finished(club(occasions.calm, stop, steps=12, liars=((0, "scaled"),)))["wrong"]
+
+
+@STRATEGIES
+def test_training_waits_while_the_trusted_pnode_is_off_and_then_goes_on(events, strategy):
+    night = occasions.fault("crash", "step", 3, first=1, duration_us=NIGHT_US)
+    assert finished(club(strategy, night, audited_training=True))["unchecked"] == [()]
+    assert "no trusted PNode is available: switch one on" in reasons(events, "waiting")
+
+
+@STRATEGIES
+def test_without_the_rule_the_log_has_the_steps_of_the_night(strategy):
+    night = occasions.fault("crash", "step", 5, first=1, duration_us=10 * NIGHT_US)
+    (((first, last),),) = finished(club(strategy, night))["unchecked"]
+    assert first <= 5 < last == 6
+
+
+def with_trusted(monkeypatch, **capabilities):
+    """Changes what the second PNode offers."""
+    spawn = ScenarioWorld.spawn
+
+    def changed(world, role, address, offered, *more, **options):
+        if role == "pnode" and address.startswith("127.0.0.2:"):
+            offered = replace(offered, **capabilities)
+        return spawn(world, role, address, offered, *more, **options)
+
+    monkeypatch.setattr(ScenarioWorld, "spawn", changed)
+
+
+def test_steps_with_open_audits_are_computed_again_if_the_auditor_goes_off(events, monkeypatch):
+    with_trusted(monkeypatch, often_away=True)  # So it hosts nothing.
+    night = occasions.fault("crash", "step", 3, first=1, duration_us=NIGHT_US)
+    assert finished(club(occasions.calm, night, audited_training=True, scatter=False))["unchecked"] == [()]
+    assert "no trusted PNode could audit" in reasons(events, "corrected")
+    assert "switch one on" in reasons(events, "waiting")
+
+
+@pytest.mark.parametrize(
+    ("offer", "remedy"), [({}, "raise its --memory"), ({"numeric_class": "other"}, "another numeric class")]
+)
+def test_a_trusted_pnode_that_cannot_audit_is_named_with_the_remedy(events, monkeypatch, offer, remedy):
+    with_trusted(monkeypatch, memory_bytes=100, **offer)
+    capable = occasions.fault("join", "time", 5 * occasions.SECOND_US, first=2)
+    finished(club(occasions.calm, capable, steps=2, pnodes=3, trusted=2, audited_training=True, scatter=False))
+    assert remedy in reasons(events, "waiting")
+
+
+def test_the_only_trusted_contributor_audits_a_newcomer_in_both_steps_however_long_it_takes(events, monkeypatch):
+    monkeypatch.setattr(step_audit, "with_pauses", lambda effects, peer, patience_s: 0.0)
+    finished(club(occasions.contributing, steps=2, audited_training=True))
+    assert {(data["first"], data["result"]) for kind, data in events if kind == "audited"} == {
+        (1, "passed"),
+        (2, "passed"),
+    }
+
+
+@STRATEGIES
+def test_a_distrusted_pnode_audits_nothing(events, monkeypatch, strategy):
+    monkeypatch.setattr(Roster, "distrusted_s", lambda nodes, peer: 0.0 if nodes[peer].operator else 60.0)
+    finished(club(strategy, steps=2, pnodes=4))
+    assert len({tuple(data["auditors"]) for kind, data in events if kind == "audited" and data["auditors"]}) == 1
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.parametrize("only", ["liar=1", "liar=1,contributors=1"])
+@pytest.mark.parametrize("seed", range(20))
+def test_the_owner_dies_after_a_verdict_amid_other_faults(seed, only):
+    assert run_seed(seed, change=Only.parse(only).of).violation == ""
