@@ -146,7 +146,8 @@ def test_a_pnode_that_withholds_its_data_from_its_only_auditor_earns_nothing(mon
 
     def two(plan: Scenario) -> Scenario:
         recipe = replace(plan.recipe, steps=10, checkpoint_every=2)
-        return replace(calm(plan, 2), recipe=recipe, second=None, liars=((1, WITHHELD),))
+        limits = replace(plan.limits, rebalance_every_s=1e9)  # A host of the whole model has nothing to withhold.
+        return replace(calm(plan, 2), recipe=recipe, limits=limits, second=None, liars=((1, WITHHELD),))
 
     monkeypatch.setattr(Auditors, "settle", settled)
     assert run_seed(1, change=two).violation == ""

@@ -136,6 +136,9 @@ class Placing:
                     )
                     return None
                 continue  # Other PNodes may be used, or they have changed meanwhile, when nothing was waiting for them.
+            trusted = {pnode.peer for pnode in widest.candidates if pnode.trusted}
+            if any(pnode.peer in trusted and not pnode.trusted for pnode in problem.candidates):
+                continue  # Its certificate was read meanwhile, so it may become an updater.
             needs = self.needs_of(answer)
             if widest.has_room(answer, needs):
                 session.effects.nodes.reserve(session.id, needs, updates=session.strategy_of(answer).exclusive)
