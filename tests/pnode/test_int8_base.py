@@ -38,7 +38,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.int8_base import INT8_CLASS, NO_KERNELS
 from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
 from dcnr.model.kv_cache_support import matrices_of
-from dcnr.model.lora import LoRA
+from dcnr.model.lora import LoRA, as_unmerged
 from dcnr.model.rewrite import TRAINING, rewritten
 from dcnr.model.tensor_types import with_tensor_types
 from dcnr.model.weight_formats import WEIGHT_FORMATS
@@ -142,6 +142,18 @@ def test_training_evaluation_and_serving_fit_a_laptop(name, gib, order):
     lab, model = Lab(memory_bytes=gib * GIB).link(), Model(name)
     assert [refusal(lab, getattr(model, work)) for work in order.split()] == [""] * len(order.split())
     assert lab.machine._memory.free_bytes() >= 0
+
+
+def test_current_a_candidate_their_auditor_and_training_count_the_base_once():
+    lab, model = Lab(memory_bytes=2 * GIB).link(), Model("tiny")
+    candidate = replace(model.adapter, rewrites=as_unmerged(model.adapter.rewrites))
+    auditor = replace(candidate, serving="audit-adapter", audits="adapter")
+    assert not any(
+        refusal(lab, work) for work in (model.updater, candidate, auditor, replace(model.base, current=True))
+    )
+    shared = {grant.priority: grant.shared_bytes for grant in lab.heartbeat().budget}
+    base_bytes = packed_bytes(model.network)
+    assert shared == {"current": 0, "requested": base_bytes, "training": base_bytes}
 
 
 def test_an_adapter_release_has_a_packed_file_of_its_own():

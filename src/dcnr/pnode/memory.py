@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection, Hashable
 from typing import Protocol
 
 from dcnr.model.memory_budget import Budget, Demand, Priority, budget
 from dcnr.protocol import messages as m
+
+_UNLIMITED_BYTES = 1 << 62
 
 
 class MemoryUsers(Protocol):
@@ -47,29 +48,29 @@ class PNodeMemory:
 
     def free_bytes(self, without: Collection[Hashable] = (), down_to: Priority = Priority.IDLE) -> int:
         """Returns the memory that is not reserved for work of at least the priority ``down_to``; negative if that exceeds the limit."""
-        return self._left_by(budget(sys.maxsize, self._demands(without, down_to)))
+        return self._left_by(budget(_UNLIMITED_BYTES, self._demands(without, down_to)))
 
     def beyond_free_bytes(self, user: Hashable, demand: Demand) -> int:
         """Returns the bytes by which a new demand exceeds the unreserved memory."""
-        return max(-self._left_by(budget(sys.maxsize, self._demands() | {user: demand})), 0)
+        return max(-self._left_by(budget(_UNLIMITED_BYTES, self._demands() | {user: demand})), 0)
 
     def _left_by(self, unlimited: Budget[Hashable]) -> int:
         """The limit without the grants of an unlimited budget, in which all work keeps exactly what it has."""
-        return self.limit_bytes - (sys.maxsize - unlimited.free_bytes)
+        return self.limit_bytes - (_UNLIMITED_BYTES - unlimited.free_bytes)
 
     def activation_bytes(self) -> int:
         """Returns the share of the unreserved memory in which one forward pass on an int8 base may keep its activations.
 
         It is asked anew for each microbatch, so later work takes the memory back.
         """
-        unlimited = budget(sys.maxsize, self._demands())
+        unlimited = budget(_UNLIMITED_BYTES, self._demands())
         passes = sum(users.open_passes() for users in self.users)
         return max(self._left_by(unlimited) - unlimited.headroom_bytes, 0) // max(passes, 1)
 
     def report(self) -> tuple[m.MemoryGrant, ...]:
         """Returns the present budget, for heartbeats."""
         demands, reported = self._demands(), []
-        for user, grant in budget(sys.maxsize, demands).grants.items():
+        for user, grant in budget(_UNLIMITED_BYTES, demands).grants.items():
             demand = demands[user]
             if demand.least_bytes:
                 reported.append(

@@ -368,13 +368,9 @@ class LocalReplicas:
         self, message: m.ServeModel, network: Network, trained: Network, own: tuple[VNodeId, ...] | None
     ) -> _Reservation:
         """Returns the reservation of the process that has the replica's base, or a new and empty one for its VNodes ``own``."""
-        if message.audits:
-            largest = max((state.size_bytes for state in message.states), default=0)
-            needs = auditor_memory(network, message.precision, self._limits, object_bytes=largest)
-            return _Reservation(needs=needs, message=message, base="", packed=None)
         states = {ref.vnode: ref.sha256 for ref in message.states if ref.vnode not in trained.adapter_vnodes}
         mapped_base = base_id(trained, states, message.precision)
-        base = "" if message.parts else mapped_base
+        base = "" if message.parts or message.audits else mapped_base
         if base and (shared := next((each for each in self._reservations().values() if each.base == base), None)):
             return shared
         longest = min(message.context or declared_length(network.definition), max_context(network))
@@ -384,7 +380,19 @@ class LocalReplicas:
             packed = PackedFile(
                 network=network.id, objects=frozenset(states.values()), stage=own, size_bytes=size_bytes
             )
+        if message.audits:
+            return self._auditor_reservation(message, network, packed)
         return _Reservation(needs=needs, message=message, base=base, packed=packed)
+
+    def _auditor_reservation(self, message: m.ServeModel, network: Network, packed: PackedFile | None) -> _Reservation:
+        """An auditor shares the ``packed`` weights if a replica or a session has them. Otherwise it only has memory for one block."""
+        if packed is not None and packed in (*self.packed().values(), *self._hosts.packed().values()):
+            needs = auditor_memory(network, message.precision, self._limits, mapped=True)
+            needs = replace(needs, fixed=needs.fixed + packed.size_bytes)
+            return _Reservation(needs=needs, message=message, base="", packed=packed)
+        largest = max((state.size_bytes for state in message.states), default=0)
+        needs = auditor_memory(network, message.precision, self._limits, object_bytes=largest)
+        return _Reservation(needs=needs, message=message, base="", packed=None)
 
     def _start(self, peer: PeerId, model: _LocalReplica, *, resized: bool = False) -> None:
         model.status = Served(serving=model.message.serving, state="loading")
