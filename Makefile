@@ -3,8 +3,8 @@
 # Further options of pytest for `make test`.
 OPTIONS =
 # Where `make week` keeps its homes and logs, and its model if that is not the one that `dcnr init` proposes.
-FOLDER = build/week
-MODEL =
+WEEK_FOLDER ?= build/week
+WEEK_MODEL ?=
 # Containers often set this. Then pytest and its plugins would be compiled again in each process.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -24,7 +24,7 @@ trials:
 
 week:
 	@tools/bootstrap test
-	.venv/bin/python -m tests.week "$(FOLDER)" $(MODEL)
+	.venv/bin/python -m tests.week "$(WEEK_FOLDER)" $(WEEK_MODEL)
 
 lint:
 	@tools/bootstrap test
