@@ -443,9 +443,10 @@ async def test_a_model_that_fits_nowhere_is_not_waited_for() -> None:
             await ask(answers)
 
 
-async def test_a_request_waits_for_the_turn_of_its_model_beyond_its_usual_patience() -> None:
+@pytest.mark.parametrize("state", [{"queued": True}, {"replicas": (replica("a", state="loading"),)}])
+async def test_a_request_outlasts_its_usual_patience_for_a_turn_or_a_resize(state: dict[str, Any]) -> None:
     queued, stuck, limits = Network(reason="memory"), Network(reason="memory"), replace(QUICK, client_patience_s=0.2)
-    queued.replicas = replace(queued.replicas, queued=True)
+    queued.replicas = replace(queued.replicas, **state)
     async with queued.client(limits) as client, client.answers("it") as answers:
         await answers.model()
         question = asyncio.create_task(ask(answers))

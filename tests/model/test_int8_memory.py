@@ -7,7 +7,7 @@ import pytest
 from dcnr.config import LIMITS
 from dcnr.model import inference_memory
 from dcnr.model.analysis import analyse
-from dcnr.model.int8_blocks import adapter_bytes
+from dcnr.model.int8_blocks import trained_bytes
 from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes, recomputed_bytes
 from dcnr.model.kv_cache_support import serving_bytes
 from dcnr.model.lora import INT8_BASE, LoRA
@@ -80,6 +80,6 @@ def test_smollm3_trains_on_1024_tokens_beside_two_served_adapters_in_5120_mib():
     mostly_short = DataSize(train=100, validation=5, mean_tokens=50, chat=True, longest=1024)
     batch_size, microbatches = batches(None, None, mostly_short, lora=True, int8_base=True)
     replica = inference_memory.memory(rewritten(written, SERVING), "int8", LIMITS)
-    serving = replica.fixed + replica.least - packed_bytes(network) + 2 * adapter_bytes(network, network.order)
+    serving = replica.fixed + replica.least - packed_bytes(network) + 2 * trained_bytes(network, network.order)
     training = session_bytes(written, LoRA(), batch_size // microbatches)
     assert LIMITS.pnode_overhead_bytes + serving + training <= 5120 << 20

@@ -137,6 +137,7 @@ def test_an_older_pnode_serves_no_unmerged_release_so_a_new_one_is_merged() -> N
     ("pnodes", "merged"),
     [
         ((), False),
+        (("old trusted asleep", "new"), True),
         (("old trusted", "new trusted"), False),
         (("old trusted", "new trusted small"), True),
         (("old trusted", "new trusted small", "new"), True),
@@ -153,5 +154,6 @@ def test_an_adapter_is_merged_if_only_older_pnodes_could_serve_or_audit_it(
     for name in pnodes:
         features, memory_bytes = OLDER if "old" in name else tuple(FEATURES), 1 << (20 if "small" in name else 30)
         bench.join(name, operator="operator" if "trusted" in name else "", features=features, memory_bytes=memory_bytes)
+        bench.effects.nodes[name].linked = "asleep" not in name
     bench.effects.community = object()
     assert must_merge(NETWORK, bench.effects) == merged

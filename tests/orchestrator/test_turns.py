@@ -64,6 +64,7 @@ def test_requests_wait_for_a_large_pnode_that_was_just_lost():
     assert not any(update.too_large for update in club.told)
     club.run_for(10.0)
     assert club.told[-1].too_large
+    assert club.told[-1].reason.endswith("has that, but is not connected")
 
 
 def test_a_session_that_will_take_turns_with_current_names_the_memory_for_both():

@@ -24,6 +24,7 @@ from dcnr.machine import (
     Emit,
     Kept,
     Member,
+    MemoryOffered,
     Obtain,
     Persist,
     Persisted,
@@ -151,9 +152,25 @@ def test_current_a_candidate_their_auditor_and_training_count_the_base_once():
     assert not any(
         refusal(lab, work) for work in (model.updater, candidate, auditor, replace(model.base, current=True))
     )
-    shared = {grant.priority: grant.shared_bytes for grant in lab.heartbeat().budget}
-    base_bytes = packed_bytes(model.network)
-    assert shared == {"current": 0, "requested": base_bytes, "training": base_bytes}
+    current, beside, training = lab.heartbeat().budget
+    assert (current.priority, current.shared_bytes, training.shared_bytes) == (
+        "current",
+        0,
+        packed_bytes(model.network),
+    )
+    end_training(lab)
+    lab.do(Served(serving="base", state="ended"), Served(serving="adapter", state="ended"))
+    (alone,) = lab.heartbeat().budget
+    assert 0 < alone.least_bytes - beside.least_bytes < packed_bytes(model.network), "it needs a block of its own now"
+
+
+def test_a_lowered_limit_shrinks_the_caches_before_the_pnode_has_to_rest():
+    lab = Lab(memory_bytes=2 * GIB).link()
+    assert not refusal(lab, Model("tiny").base)
+    settle(lab)
+    (replica,) = lab.heartbeat().budget
+    lab.do(MemoryOffered(memory_bytes=replica.least_bytes))
+    assert (lab.machine.activity().exceeded, settle(lab).parser_bytes) == ("", 0)
 
 
 def test_an_adapter_release_has_a_packed_file_of_its_own():
@@ -187,6 +204,7 @@ def test_a_replica_starts_again_with_a_smaller_cache_and_orchestrators_count_as_
     (after,) = lab.take(Serve)
     assert after.cache_bytes < before.cache_bytes
     assert after.context >= 1024
+    assert lab.heartbeat().servings[0].progress == 1.0, "for which clients wait longer"
     assert (before.resized, after.resized) == (False, True)
     lab.do(Served(serving="base", state="ready"))
     assert lab.heartbeat().servings[0].state == "ready"

@@ -390,8 +390,13 @@ class Answers:
             return 0.0
         if self._replicas.queued:
             return _TURN_PATIENCE_S
-        loads = any(one.state == "loading" for one in allowed)
-        return _LOADING_PATIENCE_S if loads and completion.patient else self._client.limits.client_patience_s
+        limits, loading = self._client.limits, [replica for replica in allowed if replica.state == "loading"]
+        if loading and completion.patient:
+            return _LOADING_PATIENCE_S
+        if any(replica.progress >= 1 and not replica.audited for replica in loading):
+            # A replica whose KV cache is resized has its weights, but first finishes its responses.
+            return limits.response_finish_s + limits.client_patience_s
+        return limits.client_patience_s
 
     def _obstacle(self, replica: m.Replica, completion: _Completion) -> str:
         """Why a request must not go to a replica because that is untrusted, or ''."""

@@ -67,11 +67,11 @@ def border_edges(group: Sequence[VNodeInfo]) -> tuple[list[int], list[int]]:
     return sorted(read - written), sorted(written - read)
 
 
-def adapter_bytes(network: Network, vnodes: Iterable[VNodeId]) -> int:
+def trained_bytes(network: Network, vnodes: Iterable[VNodeId]) -> int:
     """Returns the size of the LoRA matrices among ``vnodes``."""
     return sum(network.vnodes[vnode].parameter_bytes for vnode in vnodes if vnode not in network.frozen)
 
 
 def has_large_adapter(network: Network) -> bool:
     """Whether the kernels have copies of the LoRA matrices of only one block at a time."""
-    return adapter_bytes(network, network.adapter_vnodes) > _SMALL_ADAPTER_BYTES
+    return trained_bytes(network, network.adapter_vnodes) > _SMALL_ADAPTER_BYTES

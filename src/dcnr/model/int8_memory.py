@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 from dcnr.ids import VNodeId
-from dcnr.model.int8_blocks import CHUNK_TOKENS, LOGITS_ROWS, Block, adapter_bytes, blocks_of, has_large_adapter
+from dcnr.model.int8_blocks import CHUNK_TOKENS, LOGITS_ROWS, Block, blocks_of, has_large_adapter, trained_bytes
 from dcnr.model.kv_cache_support import precision_for, serving_bytes
 from dcnr.model.lora import INT8
 from dcnr.model.network import Network, VNodeInfo
@@ -36,8 +36,8 @@ def packed_bytes(network: Network, vnodes: Iterable[VNodeId] | None = None) -> i
 def bank_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:
     """Returns the size of the LoRA matrices of ``vnodes`` of which the kernels have copies at one time."""
     if not has_large_adapter(network):
-        return adapter_bytes(network, vnodes)
-    return max((adapter_bytes(network, block.vnodes) for block in _blocks(network, vnodes)), default=0)
+        return trained_bytes(network, vnodes)
+    return max((trained_bytes(network, block.vnodes) for block in _blocks(network, vnodes)), default=0)
 
 
 def checkpoint_bytes(network: Network, vnodes: Collection[VNodeId]) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from dcnr.ids import VNodeId
-from dcnr.model.int8_blocks import adapter_bytes
+from dcnr.model.int8_blocks import trained_bytes
 from dcnr.model.int8_memory import WORKER_BYTES, bank_bytes, checkpoint_bytes, packed_bytes, workspace_bytes
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import DTYPE_BYTES, compute_dtype
@@ -157,7 +157,7 @@ def _int8_contributor_bytes(
     network: Network, held: tuple[VNodeId, ...], *, rows: int, window: int, delay: int, updates: bool
 ) -> int:
     need = memory(network, held, rows=rows, window=window, training=True, data_parallel=True)
-    adapters = adapter_bytes(network, held)
+    adapters = trained_bytes(network, held)
     # A sum, the gradients of one microbatch, those that wait in a group, and with a delay the weights and sum of another step.
     # Gradients that wait for their credit take the place of the updater's total, which only exists after all microbatches.
     own = (2 + 2 * delay) * adapters + (window - 1) * adapters // 4

@@ -46,6 +46,12 @@ class PNodeMemory:
         for users in self.users:
             users.obey(plan)
 
+    def set_limit(self, limit_bytes: int) -> None:
+        """Takes the volunteer's new limit, and shrinks the caches if that suffices to keep it."""
+        self.limit_bytes, plan = limit_bytes, budget(limit_bytes, self._demands())
+        if not plan.missing and plan.free_bytes >= 0:
+            self.apply(plan)
+
     def free_bytes(self, without: Collection[Hashable] = (), down_to: Priority = Priority.IDLE) -> int:
         """Returns the memory that is not reserved for work of at least the priority ``down_to``; negative if that exceeds the limit."""
         return self._left_by(budget(_UNLIMITED_BYTES, self._demands(without, down_to)))

@@ -269,7 +269,7 @@ class PNodeMachine:
                 self._handover.pause(now, on, reason)
             case MemoryOffered(memory_bytes=memory_bytes):
                 self._shrunk |= memory_bytes < self._memory.limit_bytes
-                self._memory.limit_bytes = memory_bytes
+                self._memory.set_limit(memory_bytes)
             case Throttled(seconds=seconds):
                 self._compute_queue.skip(seconds)
             case Shutdown(reason=reason):

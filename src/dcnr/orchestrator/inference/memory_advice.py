@@ -12,6 +12,7 @@ from dcnr.model.shared_base import adapter_bytes
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
+from dcnr.orchestrator.inference.replica_placement import unfit
 from dcnr.orchestrator.inference.splitting import fewest_stages
 from dcnr.protocol import messages as m
 from dcnr.session.demands import replica_demand
@@ -30,9 +31,12 @@ def model_fit(weights: ModelVersion, current: ModelVersion | None) -> m.Fit:
     """Whether the connected PNodes can serve a model, audit it, and hold it beside ``current``."""
     effects, demand = weights.effects, replace(demand_of(weights), priority=Priority.REQUESTED)
     fit = m.Fit(least_bytes=demand.least_bytes)
-    if refusal := why_too_large(weights, _connected(effects)):
+    able = [
+        node for node in _connected(effects) if node.leaving or not unfit(weights.need, effects, node, trusted=False)
+    ]
+    if refusal := why_too_large(weights, able):
         return replace(fit, refusal=refusal)
-    trusted = _trusted(effects)
+    trusted = [node for node in able if trusts(effects, node)]
     if why_too_large(weights, trusted) and weights.auditor_bytes > _offer(trusted[0]):
         problem = (
             f"only untrusted PNodes have room for {weights.name!r}, and their auditor needs {mb(weights.auditor_bytes)}"
@@ -54,6 +58,10 @@ def why_too_large(weights: ModelVersion, nodes: Iterable[Node]) -> str:
     if fewest_stages(weights.layout, list(map(_offer, largest)), weights.effects.limits):
         return ""
     problem = f"{weights.name!r} needs {mb(demand.least_bytes)} of memory for inference"
+    for peer, node in weights.effects.nodes.items():
+        if _holds(node, demand):
+            obstacle = unfit(weights.need, weights.effects, node, trusted=False) if node.usable else "not connected"
+            return f"{problem}. PNode {peer[:12]} has that, but is {obstacle}"
     return _with_remedy(problem, needed_bytes([demand]), largest[0], "PNode") + ", or choose a smaller model"
 
 
@@ -72,16 +80,20 @@ def why_in_turns(effects: Effects, current: Demand, other: Demand, joining: Dema
     """Why the trusted PNodes cannot hold other work beside ``current``, and what would help; '' = they can, or there are none.
     ``joining``: the other work's demand in the process of ``current``, if it would run there."""
     nodes, together = _trusted(effects), (current, joining or other)
-    if not nodes or _holds(nodes[0], *together):
-        return ""
-    # With several PNodes, each of the two may have its own, or be split.
-    if len(nodes) > 1 and sum(map(_offer, nodes)) >= current.least_bytes + other.least_bytes:
-        return ""
     size_bytes = needed_bytes(together)
-    problem = (
-        f"{other.name} and the current model may have to take turns, during which questions wait. "
-        f"Together they need {mb(size_bytes)} of memory"
-    )
+    if not nodes or size_bytes <= _offer(nodes[0]):
+        return ""
+    # With several PNodes, each of the two may have its own, or be split. Each further one runs a further process.
+    pooled_bytes = sum(map(_offer, nodes[:2]))
+    pooled_bytes += sum(max(_offer(node) - effects.limits.serving_overhead_bytes, 0) for node in nodes[2:])
+    if len(nodes) > 1 and pooled_bytes >= current.least_bytes + other.least_bytes:
+        return ""
+    trouble = "may have to take turns, during which questions wait"
+    if _holds(nodes[0], *together):
+        if other.priority is not Priority.TRAINING:
+            return ""
+        trouble = "leave too little room for validations and the PNode's own process, which may exceed its limit"
+    problem = f"{other.name} and the current model {trouble}. Together they need {mb(size_bytes)} of memory"
     return _with_remedy(problem, size_bytes, nodes[0], "PNode" if effects.community is None else "trusted PNode")
 
 

@@ -22,7 +22,10 @@ def serves_unmerged(node: Node) -> bool:
 def must_merge(written: Network, effects: Effects) -> bool:
     """Whether only PNodes that merge could serve or audit an adapter of this model; trusted PNodes count first. A release keeps the
     decision, so it goes by the memory that PNodes offer, and not by what is free at the moment."""
-    nodes = [node for node in effects.nodes.values() if node.usable and LORA in node.capabilities.features]
+    known = [node for node in effects.nodes.values() if LORA in node.capabilities.features]
+    nodes = [node for node in known if node.usable]
+    if not any(trusts(effects, node) for node in nodes):  # The founder's laptop may be asleep.
+        nodes += [node for node in known if trusts(effects, node)]
     if written.gguf or all(map(serves_unmerged, nodes)):
         return False
     trusted = [node for node in nodes if trusts(effects, node)]

@@ -48,6 +48,8 @@ class _Reservation:
     """Id of the base by which further replicas find the process; '' = it is not shared."""
     packed: PackedFile | None
     """The file of packed weights that ``reserved_bytes`` includes, if training or another process could map it too."""
+    block: PackedFile | None = None
+    """The file that an auditor streams, with the size of the one block that ``reserved_bytes`` includes."""
     caches: Caches | None = None
     """The memory that the process has beyond its minimum; ``None`` = it is not admitted yet."""
 
@@ -176,7 +178,7 @@ class LocalReplicas:
         demand = Demand(
             name=f"auditor of {names}" if memory.message.audits else names,
             priority=priority,
-            least_bytes=memory.reserved_bytes + sum(model.adapter_bytes for model in models),
+            least_bytes=self._own_bytes(memory) + sum(model.adapter_bytes for model in models),
             pinned=priority is not Priority.PREEMPTIBLE,
         )
         if self._is_resizable(memory):
@@ -190,6 +192,15 @@ class LocalReplicas:
                 held=memory.caches,
             )
         return mapping(demand, memory.packed)
+
+    def _own_bytes(self, memory: _Reservation) -> int:
+        """The memory of a process, without an auditor's block for as long as other work has reserved the whole file."""
+        if memory.block is not None and self._is_mapped(memory.block):
+            return memory.reserved_bytes - memory.block.size_bytes
+        return memory.reserved_bytes
+
+    def _is_mapped(self, file: PackedFile | None) -> bool:
+        return file in (*self.packed().values(), *self._hosts.packed().values())
 
     def _priority(self, model: _LocalReplica) -> Priority:
         if self._is_preemptible(model):
@@ -244,7 +255,7 @@ class LocalReplicas:
         """Returns the replicas' states for orchestrators. Memory that a training session or an older replica has is not counted again."""
         counted, reserved, spare = set(self._hosts.packed().values()), {}, {}
         for serving, memory in self._reservations().items():
-            reserved[serving] = memory.reserved_bytes
+            reserved[serving] = self._own_bytes(memory)
             if memory.packed is not None and memory.packed in counted:
                 reserved[serving] -= memory.packed.size_bytes
             spare[serving] = self._spare_bytes(memory)
@@ -385,17 +396,17 @@ class LocalReplicas:
         return _Reservation(needs=needs, message=message, base=base, packed=packed)
 
     def _auditor_reservation(self, message: m.ServeModel, network: Network, packed: PackedFile | None) -> _Reservation:
-        """An auditor shares the ``packed`` weights if a replica or a session has them. Otherwise it only has memory for one block."""
-        if packed is not None and packed in (*self.packed().values(), *self._hosts.packed().values()):
-            needs = auditor_memory(network, message.precision, self._limits, mapped=True)
-            needs = replace(needs, fixed=needs.fixed + packed.size_bytes)
-            return _Reservation(needs=needs, message=message, base="", packed=packed)
+        """An auditor holds one block of the ``packed`` weights at a time. If other work has mapped them, it downloads none."""
         largest = max((state.size_bytes for state in message.states), default=0)
         needs = auditor_memory(network, message.precision, self._limits, object_bytes=largest)
-        return _Reservation(needs=needs, message=message, base="", packed=None)
+        beside = auditor_memory(network, message.precision, self._limits, mapped=True)
+        if self._is_mapped(packed):
+            needs = replace(beside, fixed=needs.fixed)
+        block = packed and replace(packed, size_bytes=needs.fixed - beside.fixed)
+        return _Reservation(needs=needs, message=message, base="", packed=None, block=block)
 
     def _start(self, peer: PeerId, model: _LocalReplica, *, resized: bool = False) -> None:
-        model.status = Served(serving=model.message.serving, state="loading")
+        model.status = Served(serving=model.message.serving, state="loading", progress=1.0 if resized else 0.0)
         model.permitted, model.source, model.started, model.resizing = None, peer, False, False
         serving = model.message.serving
 
@@ -403,7 +414,7 @@ class LocalReplicas:
             return self._models.get(serving) is model and model.source == peer and not (model.started or model.failed)
 
         def progress(share: float) -> None:
-            model.status = replace(model.status, progress=FETCHED * share)
+            model.status = replace(model.status, progress=max(FETCHED * share, model.status.progress))
 
         def then(problem: str) -> None:
             if problem:
