@@ -58,6 +58,6 @@ def test_training_with_checkpoints_and_evaluations_stays_a_little_below_its_esti
 
         until(is_evaluated)
     growth = max(samples) - samples[0]
-    print(f"idle {samples[0] >> 20} MiB, training adds {growth >> 20} MiB, estimated {estimate >> 20} MiB")
+    print(f"idle {samples[0] >> 20} MiB, training adds {growth >> 20} MiB, estimated {estimate >> 20} MiB")  # noqa: T201
     assert samples[0] < LIMITS.pnode_overhead_bytes
     assert 0.8 < growth / estimate <= 1

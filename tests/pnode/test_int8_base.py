@@ -278,7 +278,7 @@ def test_an_idle_replica_gets_its_kv_cache_back_after_training(order):
 @pytest.mark.trial
 def test_a_replica_waits_for_its_kv_cache_while_another_has_the_memory():
     lab, model = Lab(memory_bytes=int(5.25 * GIB)).link(), Model("SmolLM2-1.7B")
-    assert not any(refusal(lab, work) for work in (model.base, model.updater))
+    assert not any(refusal(lab, work) for work in (model.base, replace(model.updater, rows=3)))
     small = settle(lab)
     end_training(lab)
     assert not refusal(lab, model.adapter)

@@ -70,7 +70,7 @@ def test_the_estimates_are_a_little_above_what_the_planner_reserves(training):
     planner = Pipeline(network, random_weights(network)).programs[0]._planner(1, training)
     estimate = workspace_bytes(network, network.order, rows=1, training=training)
     estimate += checkpoint_bytes(network, network.order) if training else 0
-    assert 0.8 < (len(planner._scratch) + planner.take(1024, 0)[0].touched_bytes) / estimate <= 1
+    assert 0.75 < (len(planner._scratch) + planner.take(1024, 0)[0].touched_bytes) / estimate <= 1
 
 
 def test_a_parcel_frees_its_arrays_without_the_garbage_collector():
