@@ -353,7 +353,7 @@ def test_an_older_pnode_that_needs_more_than_estimated_is_left_alone_until_memor
         node.capabilities, features=tuple(set(node.capabilities.features) - {UNMERGED_ADAPTERS})
     )
     hosts._take_memory = lambda host: 10
-    stage.run_for(250.0)
+    stage.run_for(200.0)
     assert 2 <= stage.lines.count("orchestrator tells: ticket_refused") <= 6
     del hosts._take_memory
     ballast.size_bytes = 0

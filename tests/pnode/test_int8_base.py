@@ -278,11 +278,12 @@ def test_an_idle_replica_gets_its_kv_cache_back_after_training(order):
 @pytest.mark.trial
 def test_a_replica_waits_for_its_kv_cache_while_another_has_the_memory():
     lab, model = Lab(memory_bytes=int(5.25 * GIB)).link(), Model("SmolLM2-1.7B")
-    assert not any(refusal(lab, work) for work in (model.base, replace(model.updater, rows=3)))
-    small = settle(lab)
+    assert not any(refusal(lab, work) for work in (model.base, model.updater))
+    settle(lab)
     end_training(lab)
     assert not refusal(lab, model.adapter)
     assert lab.take(Serve)
+    small = settle(lab)
     assert not restart_within(lab, LIMITS.kv_cache_restore_s + 5, model.base, model.adapter)
     lab.do(Served(serving="adapter", state="ended"))
     assert restart_within(lab, 1, model.base).cache_bytes > small.cache_bytes

@@ -422,6 +422,7 @@ class Placing:
         # Jitter keeps sessions of two orchestrators that blocked each other from colliding again.
         jitter, node = 0.5 + effects.share(self._session.id), effects.nodes[peer]
         until = Instant(effects.awake + (patience_s or limits.recover_wait_s) * jitter)
+        refusal = self._refused.get(peer)
         if patience_s:
             room_bytes = max(room_bytes, node.memory_free_bytes)
         backoff_s = max(self._backoff_s, limits.heartbeat_interval_s)
@@ -440,6 +441,8 @@ class Placing:
                 # Each attempt costs a log entry, so back off in case the memory does not suffice, or only seems to be free.
                 self._backoff_s = min(2 * backoff_s, limits.recover_wait_s)
                 break
+        if peer in self._older_patience_s and self._refused.get(peer, refusal) is not refusal:
+            return  # A later refusal has a longer wait.
         self._refused.pop(peer, None)
         self._updating.discard(peer)
         self.place_if_waiting()
