@@ -146,7 +146,8 @@ def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_
         # A plan counts the replica's packed weights and spare KV cache as free, as placement does.
         (node,) = (node for node in client.nodes() if node.descriptor.peer == pnode.peer)
         (plain,), (sharing,) = usable([node]), usable([node], run.info().network)
-        assert sharing.memory_bytes - plain.memory_bytes > node.servings[0].spare_bytes > 0
+        assert plain.memory_bytes - node.memory_free_bytes == node.servings[0].spare_bytes > 0
+        assert sharing.memory_bytes - plain.memory_bytes == node.packed[0].size_bytes > 0
         assert_bits_of_the_oracle(client, run)
 
         # The promoted adapter, training on top of it, and the next candidate need no further file or serving process.
