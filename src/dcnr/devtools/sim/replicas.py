@@ -186,7 +186,7 @@ class ServingProcesses:
                 self.end(process, replica, f"{lost} with another pipeline stage of the model does not answer")
                 raise Unavailable(_ENDED)
             token = next_token(replica.model.name, text, request.sampling.seed)
-            return (token,), m.TokenSignature()
+            return (token,), m.TokenSignature(vocabulary=replica.model.vocabulary)
         for step in replica.stage.schedule(nonce, request, text, self._world.random):
             if replica.stalled or (output := self._run_stages(replica, step)) is None:
                 replica.stalled = True
