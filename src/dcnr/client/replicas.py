@@ -252,6 +252,8 @@ class ReplicaTracker:
                 context = max_context(network) if isinstance(network, Network) else update.context
             self._model = replace(self._model, context=context)
         self.reason, self.unaudited, self.validate = update.reason, update.unaudited, update.validate
+        if self.queued and not update.queued:  # The wait for a turn does not count towards a request's timeout.
+            self.moved_at = self.updated_at
         self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
         for one in before:

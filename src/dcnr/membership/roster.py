@@ -355,16 +355,20 @@ class Roster(dict[PeerId, Node]):
             others -= reclaimable_bytes(node, network.id if network.int8_base else None, session)
         return max(0, node.capabilities.memory_bytes - others - node.foreign_bytes)
 
+    def transient_bytes(self, node: Node) -> int:
+        """The memory of work that no reservation covers, and that ends by itself: evaluations, audits of stages, and withdrawn sessions."""
+        return max(self.free_bytes(node, None) - node.memory_free_bytes, 0) if node.budget else 0
+
     def promised_to_others(self, id: str) -> list[PeerId]:
         """The PNodes on which the model version, auditor or session ``id`` must not start, because it is another one's turn."""
         return [peer for peer, waiter in self.promised.items() if waiter != id]
 
 
-def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, ignored: Collection[str | None]) -> int:
-    """Bytes of a model's packed weights that sessions and replicas, except the ``ignored`` ones, have reserved on a PNode. They may be
-    those of another release, which only the PNode notices."""
+def packed_bytes(node: Node | m.NodeInfo, network: NetworkId, ignored: Collection[str | None], digest: str = "") -> int:
+    """Bytes of a model's packed weights that sessions and replicas, except the ``ignored`` ones, have reserved on a PNode. Without
+    their ``digest``, or on an older PNode, they may be those of another release, which only the PNode notices."""
     files = (each for each in node.packed if each.network == network and each.user not in ignored)
-    return max((each.size_bytes for each in files), default=0)
+    return max((file.size_bytes for file in files if not digest or file.digest in ("", digest)), default=0)
 
 
 def reclaimable_bytes(node: Node | m.NodeInfo, int8_base: NetworkId | None, session: SessionId | None) -> int:

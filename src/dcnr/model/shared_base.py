@@ -19,6 +19,11 @@ def base_id(trained: Network, states: Mapping[VNodeId, Sha256], precision: str) 
     return sha256_of("\n".join((trained.id, *base)).encode())
 
 
+def packed_digest(objects: Collection[Sha256]) -> str:
+    """Returns the digest by which heartbeats name the packed form of these weight files."""
+    return sha256_of("\n".join(sorted(set(objects))).encode())
+
+
 def adapter_sizes(trained: Network) -> dict[VNodeId, int]:
     """Returns the bytes of each layer's unmerged adapter, which is kept in float32."""
     adapters = {} if trained.merges_adapters else trained.adapters

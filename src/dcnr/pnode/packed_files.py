@@ -9,6 +9,7 @@ from dcnr.ids import NetworkId, Sha256, VNodeId
 from dcnr.model.int8_memory import packed_bytes
 from dcnr.model.memory_budget import Demand
 from dcnr.model.network import Network
+from dcnr.model.shared_base import packed_digest
 from dcnr.protocol import messages as m
 
 
@@ -23,7 +24,9 @@ class PackedFile:
     size_bytes: int = field(compare=False)
 
     def report(self, user: str) -> m.PackedWeights:
-        return m.PackedWeights(user=user, network=self.network, size_bytes=self.size_bytes)
+        return m.PackedWeights(
+            user=user, network=self.network, size_bytes=self.size_bytes, digest=packed_digest(self.objects)
+        )
 
 
 def packed_base(network: Network, states: Iterable[m.StateRef]) -> PackedFile | None:

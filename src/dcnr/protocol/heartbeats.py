@@ -83,6 +83,8 @@ class PackedWeights(Message):
     """The session or replica whose reservation includes the weights."""
     network: NetworkId
     size_bytes: int
+    digest: str = ""
+    """The :func:`~dcnr.model.shared_base.packed_digest` of the weights; '' from an older PNode."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

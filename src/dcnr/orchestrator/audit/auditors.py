@@ -200,6 +200,10 @@ class Auditors:
     def _answer(self, search: _Search) -> bool:
         """Ends a search with the best free auditor, or with none; ``False`` = it has to keep waiting."""
         suitable, query = self._suitable(search.query), search.query
+        # A series of audits must not keep the memory from work whose turn it is.
+        nodes = self._effects.nodes
+        taken = nodes.promised_to_others(query.session)
+        suitable = [peer for peer in suitable if peer not in taken or query.session in nodes[peer].reserved]
         busy = {running.auditor for running in self._running.values() if not running.audit.idle}
         free = [peer for peer in suitable if peer not in busy]
         useful = free

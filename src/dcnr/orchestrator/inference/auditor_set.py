@@ -176,7 +176,7 @@ class AuditorSet:
 
     def _yielding_bytes(self, node: Node) -> int:
         """The minimums of the work on a PNode that takes turns with an auditor: sessions, other auditors and other models."""
-        size_bytes = sum(node.reserved.values())
+        size_bytes = sum(node.reserved.values()) + self.effects.nodes.transient_bytes(node)
         for state in node.servings:
             if not state.serving.startswith(self.weights.id[:FINGERPRINT_DIGITS]):
                 size_bytes += state.reserved_bytes - (state.spare_bytes if node.budget else 0)
@@ -188,7 +188,8 @@ class AuditorSet:
             return {}
         node, needs = self.awaited
         peer, missing_bytes = node.descriptor.peer, self.missing_bytes(node, needs)
-        return {peer: missing_bytes} if missing_bytes <= freed.get(peer, 0) else {}
+        freed_bytes = freed.get(peer, 0) + self.effects.nodes.transient_bytes(node)
+        return {peer: missing_bytes} if missing_bytes <= freed_bytes else {}
 
     def _memory_advice(self, node: Node, needs: AuditNeeds) -> str:
         size_bytes = node.capabilities.memory_bytes + max(self.missing_bytes(node, needs), 0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 from dcnr.ids import PeerId, SessionId
@@ -48,8 +48,7 @@ class TrainingClaims:
                 self._searched[id] = owner.placing.problem(last_resort=True, together=True), freed
         for id, (problem, freed) in self._searched.items():
             if before.get(id) != (problem, freed) or (id not in self._needs and owners[id].active):
-                placement = await self.claim(id, problem, freed)
-                self._needs[id] = {} if placement is None else owners[id].placing.needs_of(placement)
+                self._needs[id] = await self._claim_training(owners[id], problem, freed)
         return {peer for peers in self._claimed.values() for peer in peers}
 
     def _waits(self, owner: Owner) -> bool:
@@ -57,16 +56,34 @@ class TrainingClaims:
         unreported = self._effects.now - owner.reported_at > self._effects.limits.recover_wait_s
         return owner.phase is Phase.WAITING or (owner.phase is Phase.FOLLOWED and unreported)
 
-    async def claim(self, session: SessionId, problem: Problem, kept: Mapping[PeerId, int]) -> Placement | None:
-        """Claims the first PNodes of ``kept`` whose memory makes a placement possible, and returns that; ``None`` = that of all does not."""
+    async def claim(self, session: SessionId, problem: Problem, kept: Mapping[PeerId, int]) -> set[PeerId]:
+        """Claims the PNodes of ``kept`` that a placement without training needs, and returns them."""
+        for larger, freed in self._enlarged(problem, kept):
+            answer = await plan(self._effects, larger)
+            if isinstance(answer, Placement):
+                return self._add_claim(session, freed.intersection(answer.spots.values()))
+        return set()
+
+    async def _claim_training(self, owner: Owner, problem: Problem, kept: Mapping[PeerId, int]) -> dict[PeerId, int]:
+        """Claims the PNodes of ``kept`` that a session needs. Returns the bytes of all its hosts and auditors; none = it would not fit."""
+        auditors = owner.audits.trusted
+        for larger, freed in self._enlarged(problem, kept):
+            answer = await auditors.permitted(larger, await plan(self._effects, larger))
+            if isinstance(answer, Placement):
+                needs = owner.placing.needs_of(answer) | auditors.needs(answer, larger)
+                self._add_claim(owner.id, freed.intersection(needs))
+                return needs
+        return {}
+
+    def _add_claim(self, session: SessionId, peers: set[PeerId]) -> set[PeerId]:
+        self._claimed.setdefault(session, set()).update(peers)
+        return peers
+
+    def _enlarged(self, problem: Problem, kept: Mapping[PeerId, int]) -> Iterator[tuple[Problem, set[PeerId]]]:
+        """Yields the problem with the memory of ever more of the first PNodes of ``kept``, and those PNodes."""
         nodes, rooms = self._effects.nodes, dict[PeerId, int]()
         free = {peer: nodes.free_bytes(nodes[peer], None) for peer in kept if peer in nodes}
         for peer, free_bytes in free.items():
             rooms[peer] = free_bytes + kept[peer]
             larger = (replace(c, memory_bytes=max(c.memory_bytes, rooms.get(c.peer, 0))) for c in problem.candidates)
-            answer = await plan(self._effects, replace(problem, candidates=tuple(larger)))
-            if isinstance(answer, Placement):
-                needed = rooms.keys() & {*answer.spots.values(), *answer.standbys.values()}
-                self._claimed.setdefault(session, set()).update(needed)
-                return answer
-        return None
+            yield replace(problem, candidates=tuple(larger)), set(rooms)

@@ -65,7 +65,10 @@ def waiting_session(owner: Owner, needs: Mapping[PeerId, int]) -> Waiter:
         nodes = owner.effects.nodes
         if not all(map(nodes.usable, needs)):
             return {}
-        return {peer: size_bytes - owner.placing.room_bytes(peer) for peer, size_bytes in needs.items()}
+        return {
+            peer: size_bytes - owner.placing.room_bytes(peer) + nodes.transient_bytes(nodes[peer])
+            for peer, size_bytes in needs.items()
+        }
 
     name = f"training of session {owner.id[:8]}"
     return Waiter(id=owner.id, name=name, priority=Priority.TRAINING, shortfall=shortfall, may_evict=is_model)

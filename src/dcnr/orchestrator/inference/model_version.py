@@ -14,7 +14,7 @@ from dcnr.model.kv_cache_support import kernel_families
 from dcnr.model.lora import as_unmerged
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
-from dcnr.model.shared_base import adapter_bytes, base_id
+from dcnr.model.shared_base import adapter_bytes, base_id, packed_digest
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
@@ -97,6 +97,7 @@ class ModelVersion:
         if not WEIGHT_FORMATS[self.precision].always_paged:
             whole = self.layout.size(0, len(self.layout.vnodes), self.layout.cached(1, limits))
             older_bytes = limits.serving_overhead_bytes + whole
+        adapters = self.trained.adapter_vnodes
         return ReplicaNeeds(
             serving=self.id,
             model=f"{network.id} {self.precision}",
@@ -111,6 +112,7 @@ class ModelVersion:
             memory=size,
             network=network.id,
             base=base_id(self.trained, self.states, self.precision),
+            packed=packed_digest([sha256 for vnode, sha256 in self.states.items() if vnode not in adapters]),
         )
 
     @cached_property

@@ -266,8 +266,8 @@ class ServedModels:
         """Frees the :meth:`kept` memory with which a placement would fit. Returns whether the PNodes have reported it as free."""
         effects, kept = self._effects, self.kept()
         staying = {peer: effects.nodes[peer].foreign_bytes - size for peer, size in kept.items()}
-        placement = await self._claims.claim(session, problem, kept)
-        if placement is None or not (claimed := kept.keys() & placement.spots.values()):
+        claimed = await self._claims.claim(session, problem, kept)
+        if not claimed:
             return False
         self._yield(claimed)
         deadline = effects.now + UNLOAD_S
@@ -336,7 +336,7 @@ class ServedModels:
             served.reconcile()
         if self._effects.community is not None:
             self.audits.reconcile()
-        self.turns.advance(self._waiters())
+        self.turns.advance(list(self._waiters()))
         for subscription in self._subscriptions.values():
             newer = subscription.next
             # Without memory for both, the old weights have to go first, when they have no requests. They stay if the new ones cannot be

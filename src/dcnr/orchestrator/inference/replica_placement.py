@@ -55,6 +55,8 @@ class ReplicaNeeds:
     network: NetworkId
     base: str = ""
     """Id of the base, whose replicas on a PNode share a process; '' = this one shares nothing."""
+    packed: str = ""
+    """Digest of the base's packed weights, which training may have mapped already."""
 
     def sharing_on(self, node: Node) -> list[ServingState]:
         """The replicas on a PNode whose process this one would join."""
@@ -68,7 +70,8 @@ class ReplicaNeeds:
                 process_bytes += sum(state.spare_bytes for state in sharing)
             return room_on(node, effects, self.serving) + process_bytes
         # Other replicas of the model have other weights.
-        mapped = packed_bytes(node, self.network, [state.serving for state in node.servings]) if self.base else 0
+        replicas = [state.serving for state in node.servings]
+        mapped = packed_bytes(node, self.network, replicas, self.packed) if self.base else 0
         return room_on(node, effects, self.serving) + mapped
 
     def size_on(self, node: Node) -> int:
@@ -100,9 +103,7 @@ class ReplicaNeeds:
 
 def room_on(node: Node, effects: Effects, serving: str) -> int:
     """The memory that a PNode has for the replica ``serving``, including the replicas that it would preempt and the caches that would shrink."""
-    room_bytes = effects.nodes.free_bytes(node, None)
-    if node.budget:  # Only the PNode knows its evaluations, and when a withdrawn session has ended.
-        room_bytes = min(room_bytes, node.memory_free_bytes)
+    room_bytes = effects.nodes.free_bytes(node, None) - effects.nodes.transient_bytes(node)
     for state in node.servings:
         if state.serving == serving:
             continue

@@ -7,7 +7,7 @@ which work there has to yield. That first gets something done, and then queues u
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -21,6 +21,8 @@ from dcnr.orchestrator.owner import Owner
 
 UNLOAD_S: Final = 15.0
 """Longest wait for a PNode to begin unloading a replica. It does not if another orchestrator leases that too."""
+_REST_PER_100_PNODES_S: Final = 0.1
+"""Least time between two decisions. Each looks at every PNode, and any PNode's heartbeat can ask for one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -65,7 +67,7 @@ class _Turn:
     blocked_at: Instant
     """The last time at which other work was in the waiter's way."""
     steps: dict[SessionId, int] = field(default_factory=dict)
-    """For each session in the waiter's way, the step that it stores before it yields."""
+    """For each session in the waiter's way, the steps that it had finished when it was asked to yield."""
 
 
 class Turns:
@@ -74,6 +76,7 @@ class Turns:
     def __init__(self, effects: Effects, ongoing: OngoingSessions, loaded: Callable[[], Iterable[Loaded]]) -> None:
         self._effects, self._ongoing, self._loaded = effects, ongoing, loaded
         self._queue: dict[str, _Turn] = {}
+        self._advance_at = 0.0
         self._ended: dict[tuple[PeerId, str], Instant] = {}
         """The replicas that were told to end, each with the time until which its PNode may not have reported that."""
 
@@ -94,7 +97,8 @@ class Turns:
         for peer in sorted(self._effects.nodes, key=importance):
             held_bytes = sum(demand.least_bytes for demand in holders.get(peer, {}).values())
             if (size_bytes := held_bytes + self._ending_bytes(peer)) or peer in self._effects.nodes.promised:
-                sizes[peer] = size_bytes
+                # Until its next heartbeat, the reservations on a PNode may overlap.
+                sizes[peer] = min(size_bytes, self._effects.nodes[peer].capabilities.memory_bytes)
         return sizes
 
     def _holders(self, may_evict: Callable[[Holder], bool]) -> dict[PeerId, dict[Holder, Demand]]:
@@ -128,9 +132,13 @@ class Turns:
 
     # --- decisions ------------------------------------------------------------------------------------------
 
-    def advance(self, waiters: Iterable[Waiter]) -> None:
+    def advance(self, waiters: Sequence[Waiter]) -> None:
         """Updates the queue, promises each PNode to the first waiter that needs it, and lets the work there yield when its turn is over."""
         nodes, now = self._effects.nodes, self._effects.now
+        if now < self._advance_at:
+            return
+        if waiters:
+            self._advance_at = now + len(nodes) // 100 * _REST_PER_100_PNODES_S
         self._ended = {replica: until for replica, until in self._ended.items() if until > now}
         # A waiter that does not use its turn loses its place.
         before = {id: turn for id, turn in self._queue.items() if now - turn.blocked_at <= UNLOAD_S}
@@ -141,7 +149,9 @@ class Turns:
         for waiter in sorted(waiters, key=lambda waiter: (places.get(waiter.id, len(places)), waiter.priority)):
             turn = before.get(waiter.id) or _Turn(name=waiter.name, loading_at=now, busy_at=now, blocked_at=now)
             # The PNodes that were chosen before come first, so that work does not yield in vain.
-            missing = waiter.shortfall(dict.fromkeys(turn.peers, 0) | self.reclaimable(waiter.may_evict))
+            freed = self.reclaimable(waiter.may_evict)
+            missing = waiter.shortfall({peer: freed[peer] for peer in turn.peers}) if turn.peers else {}
+            missing = missing or waiter.shortfall(freed)
             is_blocked = any(size_bytes > 0 or peer in promised for peer, size_bytes in missing.items())
             if not missing or not (is_blocked or waiter.id in before):
                 continue
@@ -164,6 +174,7 @@ class Turns:
         holders, victims = self._holders(waiter.may_evict), dict[Holder, int]()
         for peer, missing_bytes in missing.items():
             demands, ending_bytes = holders.get(peer, {}), self._ending_bytes(peer)
+            ending_bytes += self._effects.nodes.transient_bytes(self._effects.nodes[peer])
             held_bytes = sum(demand.least_bytes for demand in demands.values())
             victims |= budget(held_bytes + ending_bytes - missing_bytes, demands).missing
             if victims or ending_bytes:
@@ -195,8 +206,10 @@ class Turns:
         since, base_step = owner.placing.running_since
         if not owner.running or self._effects.now - since < self._effects.limits.turn_least_s:
             return
-        owner.checkpoints.needed_step = turn.steps.setdefault(owner.id, max(owner.done_step(), base_step + 1))
-        # After its last step, a session ends by itself. An evaluation would not be repeated.
-        if turn.steps[owner.id] <= owner.state.newest().step < owner.recipe.steps and not owner.evaluations.busy:
+        step = owner.checkpoints.needed_step = max(turn.steps.setdefault(owner.id, owner.done_step()), base_step + 1)
+        # An evaluation would not be repeated, and an audit might find no memory later.
+        if owner.evaluations.busy or owner.audits.is_open(step):
+            return
+        if step <= owner.state.newest().step < owner.recipe.steps:  # After its last step, a session ends by itself.
             self._effects.emit("turn_over", owner.id, {"step": owner.state.newest().step})
             owner.placing.roll_back()

@@ -352,9 +352,10 @@ class Placing:
         session.hosting.begin()
 
     def reserve(self) -> None:
-        """Reserve the memory that the logged placement needs on its PNodes."""
+        """Reserve the memory that the logged placement needs on its PNodes, and on the auditors that the charter demands."""
         session = self._session
-        session.effects.nodes.reserve(session.id, self.needs(), updates=session.strategy.exclusive)
+        needs = self.needs() | session.audits.trusted.needs(session.state)
+        session.effects.nodes.reserve(session.id, needs, updates=session.strategy.exclusive)
 
     def needs(self) -> dict[PeerId, int]:
         state = self._session.state

@@ -139,6 +139,7 @@ class Hosts(dict[SessionId, Host]):
     def obey(self, plan: Budget[Hashable]) -> None:
         for host in [host for host in self.values() if host in plan.missing]:
             self.drop(host)
+            self._answer(host.owner, host.tickets, PREEMPTED, plan.missing[host])
 
     def open_passes(self) -> int:
         return sum(host.open_passes() for host in self._users())

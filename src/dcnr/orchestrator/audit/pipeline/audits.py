@@ -73,6 +73,10 @@ class Audits:
         demanded = demands_auditor(self._effects) and bool(self._log.state.audits.unsettled)
         return demanded and len(self._intervals.unsettled()) > WAITING_MOST
 
+    def is_open(self, step: int) -> bool:
+        """Whether a drawn audit of this step or an earlier one is still queued or running."""
+        return any(interval.first <= step for interval in self._intervals.unsettled())
+
     def _kept(self, kept: RestorePoint) -> None:
         self._settlements.write_if_due()
         self._intervals.kept(kept)

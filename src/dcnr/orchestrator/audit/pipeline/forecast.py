@@ -7,6 +7,7 @@ from dataclasses import replace
 from dcnr.model.memory import mb
 from dcnr.orchestrator.audit.auditors import AuditorRequirements
 from dcnr.orchestrator.audit.context import AuditContext
+from dcnr.orchestrator.community.rules import demands_auditor
 from dcnr.trust.verdict import MEMORY
 
 NO_AUDITOR = "no_auditor"
@@ -15,7 +16,7 @@ NO_AUDITOR = "no_auditor"
 
 def hosts_without_auditor(context: AuditContext) -> list[dict[str, str]]:
     """The data of a :data:`NO_AUDITOR` event for each untrusted host without a twin that none of the connected PNodes can audit."""
-    if not context.wanted:
+    if not context.wanted or demands_auditor(context.effects):  # Then the placement has reserved an auditor's memory.
         return []
     state, auditors = context.log.state, context.auditors
     classes = {spot.peer: spot.numeric_class for spot in state.placement.values()}

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
 
-from dcnr.ids import PeerId, VNodeId
+from dcnr.ids import PeerId
 from dcnr.model.memory import mb
 from dcnr.model.types import fewer
 from dcnr.orchestrator.audit.context import AuditContext
@@ -28,28 +28,43 @@ class TrustedAuditors:
 
     def obstacles(self, state: SessionState) -> dict[PeerId, str]:
         """The untrusted hosts of a logged placement that no trusted PNode can audit now, each with the reason and what would help."""
-        return self._obstacles(state.spots(), state.window, {host: twin.peer for host, twin in state.twins.items()})
+        return self._assign(state)[1]
 
-    def _obstacles(
-        self, spots: Mapping[VNodeId, PeerId], window: int, twins: Mapping[PeerId, PeerId]
-    ) -> dict[PeerId, str]:
+    def needs(self, placement: SessionState | Placement, problem: Problem | None = None) -> dict[PeerId, int]:
+        """The memory of the auditors that the charter demands for a placement, each with its own stage."""
+        return self._assign(placement, problem)[0] if demands_auditor(self._effects) else {}
+
+    def _assign(
+        self, placement: SessionState | Placement, problem: Problem | None = None
+    ) -> tuple[dict[PeerId, int], dict[PeerId, str]]:
+        """Chooses an auditor for each untrusted host, with the free memory of ``problem``. Returns :meth:`needs` and :meth:`obstacles`."""
+        if isinstance(placement, Placement):
+            spots, twins = placement.spots, placement.standbys
+        else:
+            spots, twins = placement.spots(), {host: twin.peer for host, twin in placement.twins.items()}
         network, recipe, nodes = self._context.network, self._context.record().recipe, self._effects.nodes
         trusted = [peer for peer, node in nodes.items() if node.operator and node.available]
-        own_bytes = bytes_needed(network, recipe, window, spots, twins)
-        obstacles = {}
+        own_bytes = bytes_needed(network, recipe, placement.window, spots, twins)
+        rooms = {peer: nodes.free_bytes(nodes[peer], self._context.id, network) for peer in trusted}
+        if problem is not None:
+            rooms |= {pnode.peer: pnode.memory_bytes for pnode in problem.candidates}
+        needs, obstacles, window = dict[PeerId, int](), {}, min(WINDOW_MOST, placement.window)
         for host in dict.fromkeys(spots.values()):
             if self._is_trusted(host) or twins.get(host) in trusted:
                 continue
             stage = [vnode for vnode, peer in spots.items() if peer == host]
-            stage_bytes = hosted_bytes(network, recipe, stage, recipe.rows, min(WINDOW_MOST, window), training=True)
-            reasons = {peer: self._why_not(peer, host, stage_bytes + own_bytes.get(peer, 0)) for peer in trusted}
-            if all(reasons.values()):
+            stage_bytes = hosted_bytes(network, recipe, stage, recipe.rows, window, training=True)
+            sizes = {peer: stage_bytes + own_bytes.get(peer, 0) for peer in trusted}
+            reasons = {peer: self._why_not(peer, host, sizes[peer] - rooms[peer]) for peer in trusted}
+            if auditor := next((peer for peer in trusted if not reasons[peer]), None):
+                needs[auditor] = max(needs.get(auditor, 0), sizes[auditor])
+            else:
                 named = [f"trusted PNode {peer[:12]} {reason}" for peer, reason in reasons.items()]
                 obstacles[host] = "; ".join(fewer(named)) or _NOBODY
-        return obstacles
+        return needs, obstacles
 
-    def _why_not(self, auditor: PeerId, host: PeerId, needed_bytes: int) -> str:
-        """Why a trusted PNode cannot audit a host; '' = it can. ``needed_bytes`` includes its own stage."""
+    def _why_not(self, auditor: PeerId, host: PeerId, missing_bytes: int) -> str:
+        """Why a trusted PNode cannot audit a host; '' = it can."""
         network, nodes = self._context.network, self._effects.nodes
         node = nodes[auditor]
         if not may_audit(self._effects, auditor):
@@ -59,19 +74,18 @@ class TrustedAuditors:
         numeric_class = offer_for(network, node.capabilities).numeric_class
         if host not in nodes or offer_for(network, nodes[host].capabilities).numeric_class != numeric_class:
             return f"has another numeric class than PNode {host[:12]}: start both with the same version and --portable"
-        missing_bytes = needed_bytes - nodes.free_bytes(node, self._context.id, network)
         return f"lacks {mb(missing_bytes)} for that: raise its --memory" if missing_bytes > 0 else ""
 
     async def permitted(self, problem: Problem, answer: Placement | str) -> Placement | str:
         """Returns the ``answer`` to a placement problem if the charter permits it, or else another placement, or why there is none."""
         if isinstance(answer, str) or not demands_auditor(self._effects):
             return answer
-        obstacles = self._obstacles(answer.spots, answer.window, answer.standbys)
+        _, obstacles = self._assign(answer, problem)
         if not obstacles:
             return answer
         for narrower in _with_room_for_audits(problem):
             other = await plan(self._effects, narrower)
-            if isinstance(other, Placement) and not self._obstacles(other.spots, other.window, other.standbys):
+            if isinstance(other, Placement) and not self._assign(other, problem)[1]:
                 return other
         return f"the charter lets untrusted PNodes train only while a trusted one can audit them, but {min(obstacles.values())}"
 

@@ -444,14 +444,16 @@ class ServingState(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: bool = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ...) -> None: ...
 
 class PackedWeights(_message.Message):
-    __slots__ = ("user", "network", "size_bytes")
+    __slots__ = ("user", "network", "size_bytes", "digest")
     USER_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
     user: str
     network: str
     size_bytes: int
-    def __init__(self, user: _Optional[str] = ..., network: _Optional[str] = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    digest: str
+    def __init__(self, user: _Optional[str] = ..., network: _Optional[str] = ..., size_bytes: _Optional[int] = ..., digest: _Optional[str] = ...) -> None: ...
 
 class MemoryGrant(_message.Message):
     __slots__ = ("name", "priority", "least_bytes", "shared_bytes", "cache_bytes")
