@@ -41,6 +41,7 @@ from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
 from dcnr.model.kv_cache_support import matrices_of
 from dcnr.model.lora import LoRA, as_unmerged
 from dcnr.model.rewrite import TRAINING, rewritten
+from dcnr.model.shared_base import packed_digest
 from dcnr.model.tensor_types import with_tensor_types
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.orchestrator.inference.replica_placement import ReplicaNeeds
@@ -304,9 +305,14 @@ def test_a_new_replica_counts_on_the_packed_file_of_training_but_not_on_that_of_
         node_types=frozenset(),
         memory=None,
         base="base",
+        packed=packed_digest([state.sha256 for state in model.base.states]),
         network=model.network.id,
     )
-    full = SimpleNamespace(nodes=SimpleNamespace(free_bytes=lambda node, session: 0), may_preempt=lambda replica: False)
+    nodes = SimpleNamespace(free_bytes=lambda node, session: 0, transient_bytes=lambda node: 0)
+    full = SimpleNamespace(nodes=nodes, may_preempt=lambda replica: False)
+    assert need.free_on(node, full) == shares * packed_bytes(model.network)
+    assert replace(need, packed="other weights").free_on(node, full) == 0
+    node.packed = [replace(file, digest="") for file in node.packed]  # As an older PNode reports them.
     assert need.free_on(node, full) == shares * packed_bytes(model.network)
 
 

@@ -44,6 +44,14 @@ PLANTED: dict[str, tuple[str, str, list[Edit]]] = {
 """For each bug, the misbehavior that exploits it, the invariant that breaks, and its edits of functions' source."""
 
 
+def plant(edits: Iterable[Edit], monkeypatch: pytest.MonkeyPatch) -> None:
+    for function, old, new in edits:
+        source, defined = textwrap.dedent(inspect.getsource(function)), dict[str, Any]()
+        assert source.count(old) == 1
+        exec(source.replace(old, new), function.__globals__, defined)
+        monkeypatch.setattr(function, "__code__", defined[function.__name__].__code__)
+
+
 def run(seeds: Iterable[int], kind: str = "") -> Counter[str]:
     counts = Counter[str]()
     for seed in seeds:
@@ -76,10 +84,6 @@ def test_no_misbehavior_gets_an_honest_pnode_accused(seeds: range) -> None:
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_in_the_attribution_is_found(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     kind, invariant, edits = PLANTED[bug]
-    for function, old, new in edits:
-        source, defined = textwrap.dedent(inspect.getsource(function)), dict[str, Any]()
-        assert source.count(old) == 1
-        exec(source.replace(old, new), function.__globals__, defined)
-        monkeypatch.setattr(function, "__code__", defined[function.__name__].__code__)
+    plant(edits, monkeypatch)
     with pytest.raises(Violation, match=f"{invariant}: "):
         run(range(30), kind)

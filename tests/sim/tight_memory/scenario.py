@@ -4,6 +4,7 @@ Its invariants, beside those of every simulated world:
 
 - *Finishes*: every request, ballot, audit and session finishes, although a member goes on asking.
 - *Answers*: unless a fault was recent, no request fails, and every untrusted response is checked.
+- *KeepsSteps*: without faults, no steps are undone because their audit has found no memory.
 - *WithinLimit*: no PNode reserves more than its memory.
 - *NoNeedlessTurn*: where everything fits together, no work yields and no evaluation is skipped.
 """
@@ -230,6 +231,8 @@ class Run:
         elif isinstance(effect, Emit):
             self._note(f"{process.name}: {effect.kind} {effect.data}")
             kind = "model_yielded" if effect.data.get("reason") == _YIELDED else effect.kind
+            if kind == "corrected" and not self.plan.faults:
+                raise Violation("KeepsSteps", effect.data["reason"])
             if kind in ("model_yielded", "turn_over", "evaluation_skipped", "ticket_refused"):
                 self.counts[kind] += 1
                 if self.plan.all_fits and not self.plan.faults:

@@ -125,7 +125,9 @@ class ReadOnlyPlacement(ABC):
         self.registry.placements[self.id] = self
         locations = None if operator else self._training_locations()
         # Without optimizer states, a PNode that has room to train frozen weights may have none for a second copy.
-        if locations is not None and (not self.network.frozen or self._fits(locations)):
+        # Nor may the copy take the memory of an audit that the charter demands.
+        audited = locations is not None and session is not None and bool(session.audits.trusted.needs(session.state))
+        if locations is not None and (not (self.network.frozen or audited) or self._fits(locations)):
             self._load_manifest(locations)
             return
         problem = replace(self._problem(), network=self.network, training=False, only=self._vnodes, rows=self.rows)

@@ -183,8 +183,9 @@ class Turns:
         sessions = [victim for victim in victims if isinstance(victim, Owner)]
         for owner in sessions:
             self._interrupt(owner, turn)
-        # Replicas go on answering for as long as a session takes to yield.
-        is_over = self._is_over(replicas, turn) and not sessions
+        is_over = self._is_over(replicas, turn)
+        if sessions:
+            return  # Replicas go on answering for as long as a session takes to yield.
         for loaded in replicas:
             if is_over or not loaded.requested:
                 for peer in loaded.replica.hosts:

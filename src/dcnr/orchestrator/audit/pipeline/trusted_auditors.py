@@ -45,7 +45,9 @@ class TrustedAuditors:
         network, recipe, nodes = self._context.network, self._context.record().recipe, self._effects.nodes
         trusted = [peer for peer, node in nodes.items() if node.operator and node.available]
         own_bytes = bytes_needed(network, recipe, placement.window, spots, twins)
-        rooms = {peer: nodes.free_bytes(nodes[peer], self._context.id, network) for peer in trusted}
+        rooms, session = {}, self._context.id
+        for peer in trusted:
+            rooms[peer] = max(nodes.free_bytes(nodes[peer], session, network), nodes[peer].reserved.get(session, 0))
         if problem is not None:
             rooms |= {pnode.peer: pnode.memory_bytes for pnode in problem.candidates}
         needs, obstacles, window = dict[PeerId, int](), {}, min(WINDOW_MOST, placement.window)
