@@ -24,7 +24,11 @@ PLANTED: dict[str, tuple[int, str, Edit]] = {
         (memory_budget._caches, " and sum(demand.held) <= unreserved_bytes", ""),
     ),
     "a requested model never yields": (107, "Finishes", (Turns._make_room, "is_over or ", "")),
-    "a session yields without progress": (107, "Finishes", (Turns._interrupt, "step <= owner", "owner")),
+    "a session yields without progress": (
+        274,
+        "Finishes",
+        (Turns._interrupt, "max(turn.steps.setdefault(owner.id, owner.done_step()), base_step + 1)", "0"),
+    ),
     "no promise": (107, "Finishes", (Turns.advance, "!= nodes.promised, promised", "!= nodes.promised, {}")),
     "an auditor gets no turn": (106, "Answers", (AuditorSet._yielding_bytes, "return size_bytes", "return 0")),
     "a session does not claim its auditor's memory": (

@@ -80,6 +80,7 @@ class Run:
                     raise Violation("Finishes", f"no progress for {stall_s:.0f} s: {', '.join(+self._open)}")
             finally:
                 loop.end()
+                loop.end()  # A canceled request starts the report of its response.
         return self.counts
 
     @property
