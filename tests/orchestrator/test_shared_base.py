@@ -7,6 +7,7 @@ import pytest
 from dcnr.devtools.sim.releases import a_release
 from dcnr.machine import Serve, Served
 from dcnr.model.lora import LoRA
+from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
@@ -68,6 +69,19 @@ def test_a_pnode_with_room_for_one_model_gets_both_releases_of_a_vote(groups):
     assert network.told["a"].replicas[0].context == network.told["base"].replicas[0].context
     assert network.ask("other") == [[]], "it has the same definition, but other weights"
     assert "less free memory" in network.told["other"].reason
+
+
+def test_an_auditor_beside_its_base_is_counted_as_its_pnode_counts_it():
+    network = Network()
+    network.add("only", 2 << 30)
+    network.ask("a")
+    (served,), (message,) = network.models._served.values(), network.asked["only"].values()
+    node, lab = network.effects.nodes["only"], network.labs["only"]
+    auditors = AuditorSet(effects=network.effects, weights=served.weights)
+    missing_bytes = auditors.missing_bytes(node, AuditNeeds(split=True, serving_class=None))
+    lab.deliver(replace(message, serving="audit-a", audits=message.serving))
+    granted_bytes = lab.heartbeat().budget[-1].least_bytes
+    assert missing_bytes + network.effects.nodes.free_bytes(node, None) == granted_bytes < served.weights.auditor_bytes
 
 
 def test_a_pnode_that_serves_the_base_is_preferred():

@@ -50,7 +50,8 @@ class Blocks:
 def auditor_memory(
     network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0, *, mapped: bool = False
 ) -> InferenceMemory:
-    """The memory of a streaming auditor, whose "cache" holds a batch. The arguments are those of :func:`least_auditor_bytes`."""
+    """The memory of a streaming auditor, whose "cache" holds a batch. The arguments are those of :func:`least_auditor_bytes`.
+    ``mapped``: a replica or a session on the PNode has downloaded and reserved the base, whose packed file the auditor reads too."""
     blocks, longest = Blocks(network, precision), max_context(network)
     cache, tokens = CacheCost(blocks.token_bytes(), 0), min(tokens or limits.serving_positions_least, longest)
     least = max(cache.bytes(kv_capacity(tokens)), 0 if mapped else object_bytes - blocks.block_bytes)
@@ -65,10 +66,9 @@ def auditor_memory(
 
 
 def least_auditor_bytes(
-    network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0, *, mapped: bool = False
+    network: Network, precision: str, limits: Limits, tokens: int = 0, object_bytes: int = 0
 ) -> int:
     """The least memory in which a model in its serving form is audited. ``tokens``: the longest prompt with its response; 0 = the length
-    for which a PNode must have memory to accept the lease. ``object_bytes``: the largest state, which a download holds in memory.
-    ``mapped``: a replica or a session on the PNode has downloaded and reserved the base, whose packed file the auditor reads too."""
-    needs = auditor_memory(network, precision, limits, tokens, object_bytes, mapped=mapped)
+    for which a PNode must have memory to accept the lease. ``object_bytes``: the largest state, which a download holds in memory."""
+    needs = auditor_memory(network, precision, limits, tokens, object_bytes)
     return needs.fixed + needs.least

@@ -13,6 +13,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.inference_memory import InferenceMemory, kv_capacity
 from dcnr.model.memory_budget import memory_option
+from dcnr.model.shared_base import adapter_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.class_mismatches import ClassMismatches
 from dcnr.orchestrator.inference.model_version import ModelVersion
@@ -163,16 +164,27 @@ class AuditorSet:
         largest = max((state.size_bytes for state in weights.manifest.states.values()), default=0)
         return auditor_memory(weights.network, weights.precision, self.effects.limits, object_bytes=largest)
 
-    def _least_bytes(self, needs: AuditNeeds) -> int:
-        memory = self._memory
+    @cached_property
+    def _memory_beside_base(self) -> InferenceMemory:
+        return auditor_memory(self.weights.network, self.weights.precision, self.effects.limits, mapped=True)
+
+    @cached_property
+    def _adapter_bytes(self) -> int:
+        return adapter_bytes(self.weights.trained)
+
+    def _least_bytes(self, needs: AuditNeeds, node: Node | None = None) -> int:
+        """The memory of a streaming auditor, which is less on a ``node`` whose other work has mapped the model's base."""
+        memory, need = self._memory, self.weights.need
+        if node is not None and need.base and any(file.digest == need.packed for file in node.packed):
+            memory = self._memory_beside_base
         further = max(0, memory.cache.bytes(kv_capacity(needs.tokens)) - memory.least)
-        return self.weights.auditor_bytes + _FREE_PER_BATCH_BYTE * further
+        return memory.fixed + memory.least + self._adapter_bytes + _FREE_PER_BATCH_BYTE * further
 
     def missing_bytes(self, node: Node, needs: AuditNeeds) -> int:
         """The memory that a PNode lacks for a streaming auditor; not positive = it has enough."""
         serving = auditor_id(self.weights.id)
         held = sum(state.reserved_bytes for state in node.servings if state.serving == serving)
-        return self._least_bytes(needs) - room_on(node, self.effects, serving) - held
+        return self._least_bytes(needs, node) - room_on(node, self.effects, serving) - held
 
     def _yielding_bytes(self, node: Node) -> int:
         """The minimums of the work on a PNode that takes turns with an auditor: sessions, other auditors and other models."""
@@ -257,7 +269,7 @@ class AuditorSet:
             state = lease.state_on(node)
             if state is not None and state.state == "failed":
                 # If other work has taken the memory meanwhile, the auditor waits for its turn instead.
-                if room_on(node, self.effects, state.serving) >= self.weights.auditor_bytes:
+                if self.missing_bytes(node, AuditNeeds(split=False, serving_class=None)) <= 0:
                     self._failed[peer] = Instant(now + limits.serving_retry_s), state.reason
                 self.end(peer)
             elif lease.update([state], self.effects):
