@@ -2,21 +2,45 @@
 
 from types import SimpleNamespace
 
+import pytest
+
+from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.unchecked_weights import UncheckedWeights
-from dcnr.session.audit_facts import AuditFacts, LoggedVerdict
-from dcnr.session.log import SessionState
-from dcnr.session.release import Releases
+from dcnr.orchestrator.session.corrections import _due_rollback
+from dcnr.orchestrator.unchecked_weights import UncheckedWeights, copy_of
+from dcnr.session.audit_facts import ENDLESS, AuditFacts, LoggedVerdict
+from dcnr.session.log import Base, SessionState
+from dcnr.session.record import InitialCheckpoint
+from dcnr.session.release import Release, Releases
+
+WITH_RULE = SimpleNamespace(community=SimpleNamespace(charter=SimpleNamespace(audited_training=True)))
+
+
+def session(id, init=None, **facts):
+    return SimpleNamespace(id=id, record=SimpleNamespace(init=init), state=SessionState(audits=AuditFacts(**facts)))
+
+
+def weights_of(owners):
+    state = Releases()
+
+    def find(name):
+        if name not in owners:
+            raise UnknownName(name)
+        return owners[name]
+
+    async def append(do, **fields):
+        state.take(json_bytes({"do": do, **fields}))
+        return True
+
+    return UncheckedWeights(WITH_RULE, SimpleNamespace(find=find), state, {}, append)
 
 
 def unchecked(*entries, marked=(), verdicts=()):
     """The steps of a release of step 10, which was made at log index 7."""
-    state = Releases()
-    for entry in ({"do": "audited", "weights": "v1", "unchecked": marked, "index": 7}, *entries):
-        state.take(json_bytes(entry))
-    owner = SimpleNamespace(state=SessionState(audits=AuditFacts(verdicts=verdicts)))
-    described = {"v1": SimpleNamespace(origin={"session": "s", "step": 10}, base_id="")}
-    weights = UncheckedWeights(None, SimpleNamespace(find=lambda name: owner), state, described, None)
+    weights = weights_of({"s": session("s", verdicts=verdicts)})
+    checkpoint = {"session": "s", "step": 10, "manifest": "own", "index": 7, "parent": ""}
+    for entry in ({"do": "audited", "weights": "v1", "unchecked": marked, "checkpoint": checkpoint}, *entries):
+        weights.state.take(json_bytes(entry))
     return [(steps.first, steps.last) for steps in weights.of_release("v1")]
 
 
@@ -33,3 +57,33 @@ def test_only_a_later_verdict_marks_a_release():
 
     assert unchecked(verdicts=(verdict(8),)) == [(7, 10)]
     assert unchecked(verdicts=(verdict(7),)) == []
+
+
+@pytest.mark.parametrize("source", ["release", "checkpoint"])
+async def test_a_late_conviction_reaches_earlier_weights_and_their_descendants_and_outlasts_its_session(source):
+    key, init = "of-a", InitialCheckpoint(session="a", step=100, manifest="of-a")
+    if source == "release":
+        key, init = "v1", Release.source.fget(SimpleNamespace(id="v1", manifest=SimpleNamespace(sha256="other")))
+    owners = {"a": session("a"), "b": session("b", init)}
+    weights = weights_of(owners)
+    await weights.record(key, *copy_of(owners["a"], Base(step=100, manifest="of-a")))
+    await weights.record("v2", *copy_of(owners["b"], Base(step=5, manifest="of-b")))
+    assert not weights.of_release("v2")
+
+    verdict = LoggedVerdict(step=510, target=400, doubted_from=50, reason="", suspect="liar", index=1, pending=False)
+    owners["a"] = session("a", verdicts=(verdict,), unchecked=((50, 400),))
+    (steps,) = weights.of_release("v2")
+    assert (steps.session, steps.manifest, steps.first, steps.last) == ("a", "of-a", 50, 100)
+    await weights.outlast(owners["a"])
+    del owners["a"]
+    assert weights.of_release("v2") == (steps,)
+    with pytest.raises(Refused, match=r"session verify a.*train again.*--no-audited-training"):
+        weights.check("v2", [steps])
+
+
+@pytest.mark.parametrize(("last", "target"), [(60, None), (ENDLESS, 400)])
+def test_old_unsettled_steps_never_cost_the_oldest_checkpoint(last, target):
+    commits = tuple(Base(step=step, manifest=str(step)) for step in (400, 500))
+    state = SessionState(commits=commits, audits=AuditFacts(unsettled=((50, last),)))
+    due = _due_rollback(SimpleNamespace(state=state, effects=WITH_RULE, recipe=SimpleNamespace(checkpoint_every=100)))
+    assert (due and due.target) == target

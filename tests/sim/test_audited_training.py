@@ -5,11 +5,16 @@ from dataclasses import replace
 import pytest
 
 from dcnr.devtools.sim import run_seed
+from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.run import ScenarioWorld
 from dcnr.devtools.sim.scenario import Only
+from dcnr.flow import NoAnswer
 from dcnr.membership.roster import Roster
 from dcnr.orchestrator.audit.pipeline.audits import Audits
 from dcnr.orchestrator.data_parallel.audit import step_audit
+from dcnr.orchestrator.session import placing
+from dcnr.orchestrator.unchecked_weights import UncheckedWeights
+from dcnr.protocol import messages as m
 from tests.sim import occasions
 from tests.sim.test_untrusted import events, finished
 
@@ -68,6 +73,60 @@ def test_without_the_rule_the_log_has_the_steps_of_the_night(strategy):
     night = occasions.fault("crash", "step", 5, first=1, duration_us=10 * NIGHT_US)
     (((first, last),),) = finished(club(strategy, night))["unchecked"]
     assert first <= 5 < last == 6
+
+
+def test_a_new_owner_that_adopts_no_hosts_still_doubts_their_earlier_steps(monkeypatch):
+    began, first_placements = Audits.began, {}
+
+    def watched(audits, start, taken_over=()):
+        began(audits, start, taken_over=taken_over)
+        first_placements.setdefault(audits, (bool(taken_over), set(audits._findings.unproven.values())))
+
+    monkeypatch.setattr(Audits, "began", watched)
+    finished(club(occasions.calm, occasions.fault("orchestrator", "step", 11), steps=12, audited_training=True))
+    assert list(first_placements.values()) == [(False, set()), (False, {1})]
+
+
+def test_a_host_that_was_trusted_when_it_was_placed_leaves_unchecked_steps(monkeypatch):
+    monkeypatch.setattr(placing, "trusts", lambda effects, node: True)
+    monkeypatch.setattr(Audits, "_record_coverage", lambda audits, interval: None)  # As if every audit was cut off.
+    (((_, last),),) = finished(club(occasions.calm))["unchecked"]
+    assert last == 6
+
+
+def test_a_suspension_waits_for_the_audit_of_its_checkpoint(events):
+    suspension = occasions.fault("stop_resume", "step", 2)
+    assert finished(club(occasions.calm, suspension, steps=8, audited_training=True))["unchecked"] == [()]
+    assert reasons(events, "suspended")
+    assert not reasons(events, "corrected")
+
+
+def test_a_release_waits_for_the_audit_of_its_checkpoint(events, monkeypatch):
+    checked = []
+
+    def promote(client, action):
+        if any(kind == "checkpoint_committed" for kind, _ in events):
+            client._call(m.PromoteSession(session=client._session, step=2, release="v1"), lambda reply: None)
+        else:
+            client._world.after(50_000, lambda: promote(client, action))
+
+    def check(weights, name, steps):
+        checked.append(steps)
+        raise NoAnswer  # Simulated checkpoints have no weights to copy.
+
+    monkeypatch.setattr(TrainingClient, "control", promote)
+    monkeypatch.setattr(UncheckedWeights, "check", check)
+    finished(club(occasions.calm, occasions.fault("stop", "step", 3), steps=4, audited_training=True))
+    assert checked[0] == []
+
+
+def test_a_pipeline_with_too_much_traffic_for_audits_is_not_placed_on_untrusted_pnodes(events):
+    def change(plan):
+        plan = club(occasions.calm, steps=2, audited_training=True)(plan)
+        return replace(plan, limits=replace(plan.limits, retained_bytes=4))
+
+    assert finished(change)["unchecked"] == [()]
+    assert not reasons(events, "corrected")
 
 
 def with_trusted(monkeypatch, **capabilities):

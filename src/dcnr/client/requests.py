@@ -478,12 +478,12 @@ def info_of(entry: m.ReleaseEntry) -> ReleaseInfo:
 
 
 def _publication(charters: tuple[bytes, ...]) -> m.Message:
-    """The request to publish charters that an orchestrator refuses if it is too old for the last one's rules."""
+    """The request to publish charters that an orchestrator refuses if it is too old for their rules."""
     with suppress(ValueError, TypeError, LookupError, ProtocolError):  # The orchestrator says what is wrong.
-        charter = read_charter(base64.b64decode(json.loads(charters[-1])["payload"]))
-        if charter.audited_training:
+        versions = [read_charter(base64.b64decode(json.loads(envelope)["payload"])) for envelope in charters]
+        if any(version.audited_training for version in versions):
             return m.PublishAuditCharter(charters=charters)
-        if charter.vote:
+        if versions[-1].vote:
             return m.PublishVoteCharter(charters=charters)
     return m.PublishCharter(charters=charters)
 

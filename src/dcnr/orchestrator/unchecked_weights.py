@@ -13,9 +13,24 @@ from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.people.provenance import describe_unchecked
 from dcnr.protocol import messages as m
-from dcnr.session.audit_facts import AuditFacts
+from dcnr.protocol.ranges import Ranges
+from dcnr.session.audit_facts import AuditFacts, within
 from dcnr.session.log import Base
-from dcnr.session.release import Release, Releases, release_in
+from dcnr.session.release import CopiedCheckpoint, Release, Releases, release_in
+
+
+def _marks(session: str, manifest: str, steps: Ranges) -> list[m.UncheckedSteps]:
+    return [m.UncheckedSteps(session=session, manifest=manifest, first=first, last=last) for first, last in steps]
+
+
+def copy_of(owner: Owner, commit: Base) -> tuple[CopiedCheckpoint, list[m.UncheckedSteps]]:
+    """Describes a checkpoint that is about to be copied, and the unchecked steps that its own session has added."""
+    init, manifest = owner.record.init, commit.manifest or ""
+    parent = "" if init is None else release_in(init) or init.manifest
+    copy = CopiedCheckpoint(
+        session=owner.id, step=commit.step, manifest=manifest, index=owner.state.last, parent=parent
+    )
+    return copy, _marks(owner.id, manifest, owner.state.audits.doubtful(commit.step))
 
 
 @dataclass(eq=False, repr=False)
@@ -28,49 +43,37 @@ class UncheckedWeights:
     described: dict[str, Release]
     append: Callable[..., Flow[bool]]
 
-    def of_release(self, id: str) -> tuple[m.UncheckedSteps, ...]:
-        if (release := self.described.get(id)) is None:
-            return ()
-        own = self._of_copy(id, str(release.origin.get("session", "")), release.origin.get("step"))
-        return tuple(dict.fromkeys((*own, *self.of_release(release.base_id))))
+    def of_release(self, key: str) -> tuple[m.UncheckedSteps, ...]:
+        """The unchecked steps in the weights with this release id or manifest, and in all from which they descend, even deleted ones."""
+        if key in self.state.copied:
+            return *self._own(key), *self.of_release(self.state.copied[key].parent)
+        return self.of_release(self.described[key].base_id) if key in self.described else ()
 
-    def _of_copy(self, key: str, session: str, step: object) -> list[m.UncheckedSteps]:
-        """The unchecked steps in weights that were copied from a checkpoint, including those that a later verdict has discarded."""
-        if key not in self.state.log_indexes or not isinstance(step, int):
-            return []
-        steps = list(self.state.unchecked[key])
+    def _own(self, key: str) -> list[m.UncheckedSteps]:
+        """The logged steps of a copied checkpoint, and those that later verdicts of its session have discarded or could not undo."""
+        copy, steps = self.state.copied[key], list(self.state.unchecked[key])
         try:
-            verdicts = self.sessions.find(session).state.audits.verdicts
+            facts = self.sessions.find(copy.session).state.audits
         except UnknownName:
             return steps
-        for verdict in verdicts:
-            if verdict.suspect and verdict.index > self.state.log_indexes[key] and verdict.target < step:
-                steps.append(m.UncheckedSteps(session=session, manifest="", first=verdict.target + 1, last=step))
-        return steps
+        if targets := [verdict.target for verdict in facts.verdicts if verdict.suspect and verdict.index > copy.index]:
+            kept_step = min(copy.step, *targets)
+            steps += _marks(copy.session, copy.manifest, within(facts.unchecked, 1, kept_step))
+            if kept_step < copy.step:
+                steps += _marks(copy.session, "", ((kept_step + 1, copy.step),))
+        return list(dict.fromkeys(steps))
 
-    async def record(self, key: str, steps: Sequence[m.UncheckedSteps], index: int) -> None:
-        """Logs the unchecked steps of the weights with this release id or manifest, as of an ``index`` of their session's log."""
+    async def record(self, key: str, copy: CopiedCheckpoint, steps: Sequence[m.UncheckedSteps]) -> None:
+        """Logs the result of :func:`copy_of` for the weights with this release id or manifest."""
         while self.effects.community is not None:
-            if await self.append("audited", weights=key, unchecked=list(map(asdict, steps)), index=index):
+            if await self.append("audited", weights=key, checkpoint=asdict(copy), unchecked=list(map(asdict, steps))):
                 return
 
     async def outlast(self, owner: Owner) -> None:
-        """Logs what later verdicts say about the releases of a session that is about to be deleted."""
-        for id, release in list(self.described.items()):
-            if release.origin.get("session") == owner.id and (steps := self.of_release(id)):
-                await self.record(id, steps, owner.state.last)
-
-    def of_checkpoint(self, owner: Owner, commit: Base) -> list[m.UncheckedSteps]:
-        """The unchecked steps in a session's checkpoint, including those in its initial weights."""
-        steps = [
-            m.UncheckedSteps(session=owner.id, manifest=commit.manifest or "", first=first, last=last)
-            for first, last in owner.state.audits.doubtful(commit.step)
-        ]
-        if id := release_in(owner.record.init):
-            steps += self.of_release(id)
-        elif (source := owner.record.init) is not None:
-            steps += self._of_copy(source.manifest, source.session, source.step)
-        return steps
+        """Logs what later verdicts say about the copied checkpoints of a session that is about to be deleted."""
+        for key, copy in list(self.state.copied.items()):
+            if copy.session == owner.id and (steps := self._own(key)):
+                await self.record(key, copy, steps)
 
     def check(self, name: str, steps: Sequence[m.UncheckedSteps]) -> None:
         """Raises :class:`Refused` if the charter keeps weights with these steps from votes and promotions. It tolerates those that have
@@ -78,10 +81,13 @@ class UncheckedWeights:
         if not demands_auditor(self.effects):
             return
         for id in sorted(self.state.once_current):
-            tolerated = *self.state.unchecked.get(id, ()), *self.of_release(id)
+            tolerated = self.of_release(id)
             steps = [part for part in steps if part not in tolerated]
         if steps:
-            raise Refused(f"the charter demands audited training, but in {name!r}, {describe_unchecked(steps)}")
+            raise Refused(
+                f"the charter demands audited training, but in {name!r}, {describe_unchecked(steps)}. "
+                "Governors can lift the rule with `dcnr charter propose --no-audited-training`"
+            )
 
     async def check_release(self, release: Release) -> None:
         """Like :meth:`check`, after reading the verdicts that other orchestrators have logged."""

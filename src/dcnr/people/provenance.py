@@ -17,7 +17,10 @@ def describe_unchecked(unchecked: Sequence[UncheckedSteps]) -> str:
     if not all(steps.manifest for steps in unchecked):
         return f"{text}. One of them was caught with a wrong result later: use a newer checkpoint of that session"
     commands = dict.fromkeys(f"`dcnr session verify {steps.session[:12]}`" for steps in unchecked)
-    return f"{text}. Recompute them with {' and '.join(commands)}"
+    otherwise = (
+        "If that is impossible (several numeric classes, or a deleted session), train again with a trusted PNode"
+    )
+    return f"{text}. Recompute them with {' and '.join(commands)}. {otherwise}"
 
 
 def contributions(provenance: Mapping[str, Any], quote: Callable[[str], str] = str) -> dict[str, str]:

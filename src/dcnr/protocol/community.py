@@ -152,7 +152,7 @@ class PublishVoteCharter(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishAuditCharter(Message):
-    """:class:`PublishCharter` for a charter that demands audited training. An older orchestrator refuses this call."""
+    """:class:`PublishCharter` for a charter that demands audited training, or lifts that rule. An older orchestrator refuses this call."""
 
     charters: tuple[bytes, ...]
 

@@ -285,6 +285,19 @@ def check_release_name(name: str) -> None:
     check_name(name)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedCheckpoint:
+    """A checkpoint whose weights have become a release, or the start of another session."""
+
+    session: str
+    step: int
+    manifest: str
+    index: int
+    """The length of the session's log when the weights were copied."""
+    parent: str
+    """The release id or the manifest of the weights with which the session began; '' = none."""
+
+
 class Releases:
     """The releases of a store, as they result from replaying its release log.
 
@@ -293,7 +306,7 @@ class Releases:
     release of another model becomes the network's current one at the same time). The ``add`` of an adapter also has ``base``.
     One with ``pin`` adds no release (:meth:`dcnr.orchestrator.releases.StoredReleases.pin`).
 
-    ``audited`` has the ``unchecked`` steps in the ``weights`` of a release or checkpoint, as of an ``index`` of their session's log.
+    ``audited`` has the ``checkpoint`` from which some ``weights`` were copied, and the ``unchecked`` steps of its session.
     ``verified`` clears the steps ``first`` to ``last`` of the checkpoints with these ``manifests``.
     """
 
@@ -309,8 +322,8 @@ class Releases:
         """Ids of the releases that older versions refuse to delete."""
         self.unchecked: dict[str, list[UncheckedSteps]] = {}
         """The unchecked steps by release id, and by the manifest of each checkpoint with which another session has begun."""
-        self.log_indexes: dict[str, int] = {}
-        """For the same keys, the length of the session's log when the weights were copied."""
+        self.copied: dict[str, CopiedCheckpoint] = {}
+        """The source of the weights, by the same keys."""
         self._bases: dict[str, str] = {}
         """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
 
@@ -354,7 +367,7 @@ class Releases:
                         releases[:] = [one for one in releases if one != release]
                 case "audited":
                     self.unchecked[value["weights"]] = [UncheckedSteps(**steps) for steps in value["unchecked"]]
-                    self.log_indexes[value["weights"]] = int(value["index"])
+                    self.copied[value["weights"]] = CopiedCheckpoint(**value["checkpoint"])
                 case "verified":
                     self._verified(value["manifests"], value["first"], value["last"])
                 case "promote" if release in self.known:

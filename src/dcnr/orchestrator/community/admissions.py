@@ -186,6 +186,10 @@ class Admissions:
         and ``without_audits`` find the orchestrators that would ignore a demand for a vote, and for audited training."""
         charters = self._community.charters
         old, new = charters.current, charters.after(message.charters)
+        if old.audited_training and not new.audited_training and not isinstance(message, m.PublishAuditCharter):
+            raise Refused(
+                "your version of DCNR drops the charter's demand for audited training: upgrade, and propose again"
+            )
         for rule, added, find_older in (
             ("a vote", new.vote and not old.vote, without_votes),
             ("audited training", new.audited_training and not old.audited_training, without_audits),

@@ -31,6 +31,7 @@ from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import own_optimizers
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.steps.targets import load_targets, valid_targets_per_row
+from dcnr.orchestrator.unchecked_weights import copy_of
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest, checkpoint_named
 from dcnr.session.demands import least_training_demand
@@ -175,8 +176,7 @@ class Creation:
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}, but of {known}")
         same_weights(network, owner.network)
         assert commit.manifest is not None
-        unchecked = self._releases.unchecked
-        await unchecked.record(commit.manifest, unchecked.of_checkpoint(owner, commit), owner.state.last)
+        await self._releases.unchecked.record(commit.manifest, *copy_of(owner, commit))
         learned = Learned(
             name=session,
             tokenizer=owner.record.tokenizer,

@@ -15,17 +15,27 @@ from dcnr.orchestrator.session.session import Session
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.orchestrator.steps.step import StepMachine
 from dcnr.session import events
-from dcnr.session.audit_facts import AuditFacts, LoggedVerdict
+from dcnr.session.audit_facts import AuditFacts, LoggedVerdict, without
 from dcnr.session.log import RESUMING
 from dcnr.session.record import Record
 
 
+def _rollback_steps(session: Session, step: int) -> list[int]:
+    """Steps of the checkpoints to which an audit of ``step`` can roll the session back. The initial state (0) is one of them only while the
+    first checkpoint exists. Otherwise a liar that is found late could undo all training."""
+    commits = [commit.step for commit in session.state.commits]
+    oldest = commits[0] if commits else step
+    return [0, *commits] if oldest <= session.recipe.checkpoint_every else commits
+
+
 def _due_rollback(session: Session) -> LoggedVerdict | None:
-    """The furthest rollback that follows from the log if the session's running audits are lost."""
+    """The furthest rollback that follows from the log if the session's running audits are lost. Unsettled steps that no
+    rollback may reach stay in the log, and count as unchecked."""
     facts = session.state.audits
     due = facts.pending
-    if facts.unsettled and demands_auditor(session.effects):
-        first = facts.unsettled[0][0]
+    reachable = without(facts.unsettled, 1, _rollback_steps(session, 0)[0])
+    if reachable and demands_auditor(session.effects):
+        first = reachable[0][0]
         due.append(LoggedVerdict(step=first, target=first - 1, doubted_from=first, reason="its audit was interrupted"))
     return min(due, key=lambda verdict: verdict.target, default=None)
 
@@ -196,11 +206,7 @@ class Corrections:
         return fault.instance != state.instance and state.base.step < (fault.counted or fault.step)
 
     def kept(self, step: int) -> list[int]:
-        """Steps of the checkpoints to which a failed audit can roll the session back. The initial state (0) is one of them only while the
-        first checkpoint exists. Otherwise a liar that is found late could undo all training."""
-        commits = [commit.step for commit in self._session.state.commits]
-        oldest = commits[0] if commits else step
-        return [0, *commits] if oldest <= self._session.recipe.checkpoint_every else commits
+        return _rollback_steps(self._session, step)
 
     def replaced(self, peer: PeerId) -> None:
         self._session.peer_snapshots.node_lost(peer)

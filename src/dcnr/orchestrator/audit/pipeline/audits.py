@@ -23,6 +23,7 @@ from dcnr.orchestrator.audit.wrong_result import WrongResult
 from dcnr.orchestrator.community.rules import demands_auditor, may_audit
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
+from dcnr.session.audit_facts import ENDLESS, within
 from dcnr.trust.draws import Draw
 from dcnr.trust.intervals import IntervalReceipts, contradictions, first_difference
 from dcnr.trust.ledger import SettledWork
@@ -47,6 +48,8 @@ class Audits:
         self.idle = IdleAudits(context, intervals, self._verdicts, self._idle_passed, self._idle_ended)
         self.trusted = TrustedAuditors(context)
         self._settlements = Settlements(context.log)
+        self._watching = False
+        """Whether a placement has begun since this owner has acquired or resumed the session."""
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
         self.wait_for_distrust = self._auditors.wait_for_distrust
@@ -77,6 +80,25 @@ class Audits:
         """Whether a drawn audit of this step or an earlier one is still queued or running."""
         return any(interval.first <= step for interval in self._intervals.unsettled())
 
+    def is_settling(self, step: int) -> bool:
+        """Whether untrusted hosts' steps up to this one are being audited, or the result is being logged."""
+        unsettled = bool(within(self._log.state.audits.unsettled, 1, step))
+        return unsettled and self._session.running and (self.is_open(step) or self._log.appending)
+
+    def log_untrusted_hosts(self) -> None:
+        """Logs the open steps as unsettled if the placement has not: a twin has stepped in, or a host's certificate has ended."""
+        state, nodes = self._log.state, self._effects.nodes
+        if not self.wanted or self._log.appending or within(state.audits.unsettled, ENDLESS, ENDLESS):
+            return
+        if any(
+            peer in nodes and nodes[peer].operator_known and not nodes[peer].operator for peer in state.spots().values()
+        ):
+            step = (self._unsettled_base() or state.newest()).step
+            self._effects.flows.start(self._log.update_audits(lambda facts: facts.untrusted_after(step)))
+
+    def _unsettled_base(self) -> RestorePoint | None:
+        return next((interval.base for interval in self._intervals.unsettled()), self._intervals.base)
+
     def _kept(self, kept: RestorePoint) -> None:
         self._settlements.write_if_due()
         self._intervals.kept(kept)
@@ -88,8 +110,7 @@ class Audits:
         for node in self._effects.nodes.values():
             if not node.gone and (not node.operator_known or (node.operator and not node.linked)):
                 return  # An auditor may just be connecting.
-        state = self._log.state
-        base = next((interval.base for interval in self._intervals.unsettled()), self._intervals.base)
+        state, base = self._log.state, self._unsettled_base()
         if (
             base is not None
             and base.step < self._context.record().recipe.steps
@@ -107,9 +128,12 @@ class Audits:
         self._findings.unproven = {peer: min(step, start.step + 1) for peer, step in self._findings.unproven.items()}
         for warning in self.warnings():
             self._effects.emit(NO_AUDITOR, self._context.id, warning)
-        if taken_over:
-            for spot in self._log.state.placement.values():
-                self._findings.unproven.setdefault(spot.peer, 1)  # The previous owner knew more.
+        if self._effects.community is not None and not self._watching and (taken_over or start.step):
+            for peer in sorted({*self._log.state.spots().values(), *self._auditors.took_part(self._context.id)}):
+                self._findings.unproven.setdefault(
+                    peer, 1
+                )  # Only a previous owner knew which steps the draws have spared.
+        self._watching = True
 
     def undo_contradicted(self, host: PeerId) -> None:
         """Rolls back the work of a host that an owner of an older version has distrusted, but not replaced. That owner logged no verdict,
@@ -129,6 +153,7 @@ class Audits:
         """Cancels all audits, because the session has ended or another orchestrator owns it."""
         self._disagreements.end()
         self._intervals.end()
+        self._watching = False
         self._auditors.stop(self._context.id)
 
     # --- host reports ---------------------------------------------------------------------------------------

@@ -80,7 +80,7 @@ class Intervals:
         self._start, self.base, self._receipts, self._checked = start, None if taken_over else start, {}, {}
         self._commits, self._placed, self._began_at = taken_over, self._log.state, self._effects.awake
         self._filled_from = None if taken_over else self._unsettled_from(start)
-        self._step_bytes = self._received_bytes() if self._context.wanted else 0
+        self._step_bytes = received_bytes(self._context, self._placed.spots()) if self._context.wanted else 0
         self.first_hosts = frozenset(self._placed.spots().values())
         self._states, self._stored = (PeerId(""), 0, {}), {}
         self.suspected.clear()
@@ -289,14 +289,6 @@ class Intervals:
         after = max(self.base.step, self._peer_snapshots.committing_step)
         return self._step_bytes * (step + 1 - after) > self._kept_bytes
 
-    def _received_bytes(self) -> int:
-        """Largest number of bytes that a host receives from others in a step."""
-        state, network = self._log.state, self._context.network
-        segments = self._context.segments(state)
-        received = (directed_edges(peer, segments)[0] for peer in {*state.spots().values()})
-        rows = self._context.record().recipe.batch_size
-        return rows * max((sum(edge_bytes(network, edge) for edge, _ in each) for each in received), default=0)
-
     # --- receipts -------------------------------------------------------------------------------------------
 
     def receipt(self, peer: PeerId, message: m.Receipt) -> StepReceipt | None:
@@ -365,6 +357,14 @@ class Intervals:
             except ProtocolError:
                 return None  # The check of the interval reports it.
         return None if self._states[2].get(message.vnode, message.sha256) == message.sha256 else receipt
+
+
+def received_bytes(context: AuditContext, spots: Mapping[VNodeId, PeerId]) -> int:
+    """Largest number of bytes that a host receives from others in a step."""
+    network, rows = context.network, context.record().recipe.batch_size
+    segments = network.segments({vnode: str(peer) for vnode, peer in spots.items()})
+    received = (directed_edges(peer, segments)[0] for peer in {*spots.values()})
+    return rows * max((sum(edge_bytes(network, edge) for edge, _ in edges) for edges in received), default=0)
 
 
 def _of_step(receipts: Mapping[PeerId, Mapping[int, m.Signed]], step: int) -> dict[PeerId, m.Signed]:

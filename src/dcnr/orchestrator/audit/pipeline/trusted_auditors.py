@@ -10,6 +10,7 @@ from dcnr.model.memory import mb
 from dcnr.model.types import fewer
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import WINDOW_MOST
+from dcnr.orchestrator.audit.pipeline.intervals import KEPT_INTERVALS, received_bytes
 from dcnr.orchestrator.community.rules import demands_auditor, may_audit
 from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed, offer_for
@@ -18,6 +19,7 @@ from dcnr.session.log import SessionState
 from dcnr.session.memory import hosted_bytes
 
 _NOBODY = "no trusted PNode is available: switch one on, or add one with `dcnr invite --trusted`"
+_TRAFFIC = "a PNode would receive more in a step than it can keep for auditors: train with a smaller --batch-size"
 
 
 class TrustedAuditors:
@@ -51,8 +53,12 @@ class TrustedAuditors:
         if problem is not None:
             rooms |= {pnode.peer: pnode.memory_bytes for pnode in problem.candidates}
         needs, obstacles, window = dict[PeerId, int](), {}, min(WINDOW_MOST, placement.window)
+        overflows = received_bytes(self._context, spots) > self._effects.limits.retained_bytes // KEPT_INTERVALS
         for host in dict.fromkeys(spots.values()):
             if self._is_trusted(host) or twins.get(host) in trusted:
+                continue
+            if overflows:
+                obstacles[host] = _TRAFFIC
                 continue
             stage = [vnode for vnode, peer in spots.items() if peer == host]
             stage_bytes = hosted_bytes(network, recipe, stage, recipe.rows, window, training=True)

@@ -19,6 +19,7 @@ from dcnr.orchestrator.people.training_record import training_record
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.creation import ReleaseCreation
 from dcnr.orchestrator.steps.evaluation_schedule import OnEvaluated
+from dcnr.orchestrator.unchecked_weights import copy_of
 from dcnr.session.events import Evaluated
 from dcnr.session.log import Base, object_key
 from dcnr.session.release import (
@@ -62,10 +63,14 @@ class CheckpointReleases:
         if commit is None or commit.manifest is None:
             known = ", ".join(str(commit.step) for commit in owner.state.commits) or "none"
             raise UsageError(f"session {owner.id} has no checkpoint of step {step}; it has {known}")
-        unchecked, index = self._releases.unchecked.of_checkpoint(owner, commit), owner.state.last
-        self._releases.unchecked.check(name, unchecked)
         owner.commits.held.append(step)
         try:
+            while owner.audits.is_settling(step):
+                await self._effects.pause(self._effects.limits.store_retry_s)
+            if commit not in owner.state.commits:
+                raise Refused(f"the session has discarded its checkpoint of step {step}: use a newer one")
+            copy, unchecked = copy_of(owner, commit)
+            self._releases.unchecked.check(name, [*unchecked, *self._releases.unchecked.of_release(copy.parent)])
             validated = {VALIDATION: await self._check_loss(owner, commit)} if limits_loss(self._effects) else {}
             # The session may be deleted, and its machines forgotten, as soon as its weights are copied.
             record = json_bytes(await training_record(self._effects, self._ledger, owner, step))
@@ -73,7 +78,7 @@ class CheckpointReleases:
             release = await self._of_session(owner, step, name, weights, validated)
             release = self._creation.servable(release, owner.written)
             await self._effects.write(training_key(release.id), record)
-            await self._releases.unchecked.record(release.id, unchecked, index)
+            await self._releases.unchecked.record(release.id, copy, unchecked)
             again = release.id in self._releases.state.deleted
             if await self._creation.add(release) or again:
                 await self._effects.write(training_key(release.id), record)
