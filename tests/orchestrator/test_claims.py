@@ -31,13 +31,13 @@ TIGHT = NEEDS.fixed + NEEDS.least + 4000
 class Club(Stage):
     """A subscriber of the last orchestrator keeps a release loaded on the first PNode. A session begins after 20 s."""
 
-    def __init__(self, *sizes, orchestrators=1, preemptible=True, certified=None, **recipe):
+    def __init__(self, *sizes, orchestrators=1, preemptible=True, certified=None, session_at_s=20.0, **recipe):
         recipe = Recipe(**{"steps": 12, "batch_size": 2, "microbatches": 2} | recipe)
         super().__init__(
             pnodes=len(sizes),
             recipe=recipe,
             limits=LIMITS,
-            client_at_s=20.0,
+            client_at_s=session_at_s,
             compute_s=0.5,
             orchestrators=orchestrators,
             certified=certified,

@@ -33,6 +33,25 @@ def test_two_requested_models_alternate():
         assert not is_ready(serving)
 
 
+@pytest.mark.trial
+def test_a_replica_that_another_orchestrator_keeps_is_not_given_up_again_and_again():
+    club = Club(TIGHT, orchestrators=2, preemptible=False, session_at_s=1000.0)
+    own = club.ask(m.FollowReplicas(target="words"))
+    other = club.ask(m.FollowReplicas(target="other"), for_s=40.0)
+    told = len(own), len(other)
+    club.run_for(LIMITS.client_patience_s)
+    assert (is_ready(own), other[-1].queued, (len(own), len(other))) == (True, False, told)
+
+
+@pytest.mark.trial
+def test_a_model_does_not_yield_again_and_again_to_a_session_that_its_pnode_refuses():
+    club = Club(TIGHT, preemptible=False)
+    club.world.checker.causes += 20
+    club.pnodes[0].machine._hosts.reserve_disk = lambda session, size_bytes: "the disk is full"
+    club.run_for(200.0)
+    assert (club.changes(), is_ready(club.told)) == (["added", "ended", "added"], True)
+
+
 def restart(club, memory_bytes):
     (pnode,) = club.pnodes
     club.kill(pnode)

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.protocol.messages import NodeInfo
 
+_VNODES_SHOWN = 40
+"""Most VNodes of a PNode that are listed by name, unless the output is verbose."""
+
 
 def explain(
     subject: Annotated[
@@ -123,6 +126,8 @@ def _text(name: str, value: Any) -> str:
             from dcnr.client.description import plain_reasons
 
             return plain_reasons(str(value))
+        case "hosts" if not Verbose.on and len(vnodes := value.split(", ")) > _VNODES_SHOWN:
+            return f"{len(vnodes):,} VNodes, from {vnodes[0]} to {vnodes[-1]}"
         case "least_memory":
             return size(value)
         case "split_for_speed":

@@ -207,7 +207,12 @@ class AuditQueue:
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
             model.served, model.awaited = self._served.get(id), None
-            model.refresh(has_audits=model in audited)
+            computing = [
+                audit.auditor
+                for audit in self._audits
+                if audit.model is model and audit.priority is not Priority.OPTIONAL
+            ]
+            model.refresh(has_audits=model in audited, computing=computing)
             if model.served is not None:
                 model.served_at = effects.now
             elif not (model.takes_reports or model in audited or model.leases):
@@ -287,8 +292,9 @@ class AuditQueue:
     def _has_room(self, node: Node, audit: QueuedAudit) -> bool:
         running = (each for each in self._audits if each.auditor == node.descriptor.peer)
         tokens = [each.needs.tokens for each in running if each.priority <= audit.priority]
-        most = BATCH_AUDITS if node.descriptor.peer in audit.model.leases else 1
-        return len(tokens) < most and sum(tokens) < BATCH_TOKENS
+        if (lease := audit.model.leases.get(node.descriptor.peer)) is None:
+            return not tokens
+        return not lease.turn_over and len(tokens) < BATCH_AUDITS and sum(tokens) < BATCH_TOKENS
 
     def _send(self, audit: QueuedAudit, node: Node) -> None:
         effects = self._effects

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -59,6 +59,8 @@ class _Lease(Replica):
     """The lease of a streaming auditor, which is ordered like a replica."""
 
     needed_at: Instant
+    turn_over: bool = False
+    """Whether the auditor gets no further audits, and ends after the running ones."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -247,6 +249,9 @@ class AuditorSet:
         if peer in self.leases:
             self.leases[peer].needed_at = self.effects.now
 
+    def give_way(self, peer: PeerId) -> None:
+        self.leases[peer].turn_over = True
+
     def end(self, peer: PeerId) -> None:
         if self.leases.pop(peer, None) is not None:
             self.effects.send(peer, m.EndServing(serving=auditor_id(self.weights.id)))
@@ -255,15 +260,16 @@ class AuditorSet:
         """The memory of each streaming auditor."""
         return {peer: lease.state.reserved_bytes for peer, lease in self.leases.items() if lease.state}
 
-    def refresh(self, *, has_audits: bool) -> None:
-        """Renews the leases, and ends those that are lost, have failed, have not been needed for a while, or are in the way."""
+    def refresh(self, *, has_audits: bool, computing: Collection[PeerId]) -> None:
+        """Renews the leases, and ends those that are lost, have failed, have not been needed for a while, or are in the way.
+        ``computing``: the PNodes with running audits that are not optional."""
         now, limits, served = self.effects.now, self.effects.limits, self.served
         self._failed = {peer: failure for peer, failure in self._failed.items() if failure[0] > now}
         for peer, lease in list(self.leases.items()):
             node = self.effects.nodes.usable(peer)
             unneeded = now - lease.needed_at > limits.serving_ttl_s
             yields = served is not None and (served.making_room or (peer in served.yielded and not has_audits))
-            if node is None or not node.available or unneeded or yields:
+            if node is None or not node.available or unneeded or yields or (lease.turn_over and peer not in computing):
                 self.end(peer)
                 continue
             state = lease.state_on(node)

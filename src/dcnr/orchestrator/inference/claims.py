@@ -67,6 +67,7 @@ class TrainingClaims:
     async def _claim_training(self, owner: Owner, problem: Problem, kept: Mapping[PeerId, int]) -> dict[PeerId, int]:
         """Claims the PNodes of ``kept`` that a session needs. Returns the bytes of all its hosts and auditors; none = it would not fit."""
         auditors = owner.audits.trusted
+        kept = {peer: size_bytes for peer, size_bytes in kept.items() if not owner.placing.is_refused_by(peer)}
         for larger, freed in self._enlarged(problem, kept):
             answer = await auditors.permitted(larger, await plan(self._effects, larger))
             if isinstance(answer, Placement):

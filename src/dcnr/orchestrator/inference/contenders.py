@@ -36,7 +36,7 @@ def loaded_auditors(auditors: AuditorSet, *, due: bool) -> Iterator[Loaded]:
             model=auditors.weights.id,
             replica=lease,
             priority=Priority.of_model(current=auditors.current, auditor=True),
-            end=partial(auditors.end, peer),
+            end=partial(auditors.give_way, peer),
             requested=due,
             busy=due,
         )

@@ -177,7 +177,6 @@ class ServedModels:
     def replica_warnings(self) -> tuple[str, ...]:
         """The operator's warnings about replicas. Newer weights may have none while they wait for the memory of those that answer."""
         answering = {subscription.served for subscription in self._subscriptions.values()}
-        answering = {served for served in answering if not self.turns.is_queued(served.weights.id)}
         warnings = (_replica_warning(one) if one in answering else one.split_warning for one in self._served.values())
         return tuple(filter(None, warnings))
 
@@ -286,7 +285,9 @@ class ServedModels:
         effects, self._watching = self._effects, True
         while self._subscriptions:
             kept = self.kept()
-            self._yield(await self._claims.claimed(kept, kept | self.turns.reclaimable(contenders.is_model)))
+            reclaimable = self.turns.reclaimable(contenders.is_model)
+            served = {peer: max(kept[peer], reclaimable[peer]) for peer in (*kept, *reclaimable)}
+            self._yield(await self._claims.claimed(kept, served))
             await effects.pause(effects.limits.serving_poll_s)
         self._watching = False
 
@@ -340,10 +341,10 @@ class ServedModels:
         for subscription in self._subscriptions.values():
             newer = subscription.next
             # Without memory for both, the old weights have to go first, when they have no requests. They stay if the new ones cannot be
-            # loaded for another reason.
-            if newer is not None and (
-                newer.sufficient or (not newer.replicas and not newer.failing and not subscription.served.load)
-            ):
+            # loaded for another reason, or if other work would get the memory.
+            promised = self._effects.nodes.promised.keys()
+            stays = any(replica.load or promised & replica.hosts.keys() for replica in subscription.served.offered)
+            if newer is not None and (newer.sufficient or (not newer.replicas and not newer.failing and not stays)):
                 newer.inherited_load = 0
                 subscription.served, subscription.next = newer, None
                 self._forget_unused(ReplicaSet.end)

@@ -14,6 +14,7 @@ from typing import Final
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.memory_budget import Demand, Priority, budget
+from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.claims import OngoingSessions
 from dcnr.orchestrator.inference.replica import Replica
@@ -21,6 +22,8 @@ from dcnr.orchestrator.owner import Owner
 
 UNLOAD_S: Final = 15.0
 """Longest wait for a PNode to begin unloading a replica. It does not if another orchestrator leases that too."""
+_MODEL_BARRED_S, _SESSION_BARRED_S = 120.0, 600.0
+"""Time without a further turn for a waiter to which replicas have yielded in vain. The first outlasts the patience of requests."""
 _REST_PER_100_PNODES_S: Final = 0.1
 """Least time between two decisions. Each looks at every PNode, and any PNode's heartbeat can ask for one."""
 
@@ -66,6 +69,9 @@ class _Turn:
     """The same, or the last time at which such a replica had requests."""
     blocked_at: Instant
     """The last time at which other work was in the waiter's way."""
+    trusted_at: Instant
+    """The last time at which the waiter did not wait for an untrusted PNode, which could claim to load or unload for ever."""
+    has_evicted: bool = False
     steps: dict[SessionId, int] = field(default_factory=dict)
     """For each session in the waiter's way, the steps that it had finished when it was asked to yield."""
 
@@ -77,6 +83,8 @@ class Turns:
         self._effects, self._ongoing, self._loaded = effects, ongoing, loaded
         self._queue: dict[str, _Turn] = {}
         self._advance_at = 0.0
+        self._barred: dict[str, Instant] = {}
+        """The waiters whose last turn was in vain, each with the time until which it gets no other."""
         self._ended: dict[tuple[PeerId, str], Instant] = {}
         """The replicas that were told to end, each with the time until which its PNode may not have reported that."""
 
@@ -140,26 +148,33 @@ class Turns:
         if waiters:
             self._advance_at = now + len(nodes) // 100 * _REST_PER_100_PNODES_S
         self._ended = {replica: until for replica, until in self._ended.items() if until > now}
-        # A waiter that does not use its turn loses its place.
-        before = {id: turn for id, turn in self._queue.items() if now - turn.blocked_at <= UNLOAD_S}
-        self._queue = {}
-        places = {id: place for place, id in enumerate(before)}
+        self._barred = {id: until for id, until in self._barred.items() if until > now}
+        before, self._queue = self._queue, {}
         promised: dict[PeerId, str] = {}
         first_in_line: list[tuple[Waiter, Mapping[PeerId, int]]] = []
-        for waiter in sorted(waiters, key=lambda waiter: (places.get(waiter.id, len(places)), waiter.priority)):
-            turn = before.get(waiter.id) or _Turn(name=waiter.name, loading_at=now, busy_at=now, blocked_at=now)
+        for waiter in _in_order(waiters, list(before)):
+            if waiter.id in self._barred:
+                continue
+            turn = before.get(waiter.id) or _Turn(
+                name=waiter.name, loading_at=now, busy_at=now, blocked_at=now, trusted_at=now
+            )
             # The PNodes that were chosen before come first, so that work does not yield in vain.
             freed = self.reclaimable(waiter.may_evict)
             missing = waiter.shortfall({peer: freed[peer] for peer in turn.peers}) if turn.peers else {}
             missing = missing or waiter.shortfall(freed)
             is_blocked = any(size_bytes > 0 or peer in promised for peer, size_bytes in missing.items())
-            if not missing or not (is_blocked or waiter.id in before):
+            if self._is_in_vain(turn, missing):
+                if turn.has_evicted and all(map(nodes.usable, turn.peers)):
+                    rest_s = _SESSION_BARRED_S if waiter.priority is Priority.TRAINING else _MODEL_BARRED_S
+                    self._barred[waiter.id] = Instant(now + rest_s)
+                continue
+            if not (is_blocked or waiter.id in before):
                 continue
             self._queue[waiter.id], turn.peers = turn, tuple(missing)
             if promised.keys().isdisjoint(missing):
                 first_in_line.append((waiter, missing))
             else:
-                turn.loading_at = turn.busy_at = turn.blocked_at = now
+                turn.loading_at = turn.busy_at = turn.blocked_at = turn.trusted_at = now
             promised = dict.fromkeys(missing, waiter.id) | promised
         changed, nodes.promised = promised != nodes.promised, promised
         for waiter, missing in first_in_line:
@@ -168,10 +183,17 @@ class Turns:
             for owner in self._ongoing().values():
                 owner.placing.place_if_waiting()
 
+    def _is_in_vain(self, turn: _Turn, missing: Mapping[PeerId, int]) -> bool:
+        """Whether a waiter would not fit, does not use the memory that is free for it, or has waited too long for untrusted PNodes."""
+        now, limits = self._effects.now, self._effects.limits
+        is_stalled = now - turn.trusted_at > limits.turn_most_s + limits.response_finish_s
+        return not missing or now - turn.blocked_at > UNLOAD_S or is_stalled
+
     def _make_room(self, waiter: Waiter, missing: Mapping[PeerId, int]) -> None:
         """Lets the least important work yield whose memory a waiter lacks."""
         turn, now = self._queue[waiter.id], self._effects.now
         holders, victims = self._holders(waiter.may_evict), dict[Holder, int]()
+        untrusted: set[PeerId] = set()
         for peer, missing_bytes in missing.items():
             demands, ending_bytes = holders.get(peer, {}), self._ending_bytes(peer)
             ending_bytes += self._effects.nodes.transient_bytes(self._effects.nodes[peer])
@@ -179,15 +201,22 @@ class Turns:
             victims |= budget(held_bytes + ending_bytes - missing_bytes, demands).missing
             if victims or ending_bytes:
                 turn.blocked_at = now
+            if missing_bytes > 0 and not trusts(self._effects, self._effects.nodes[peer]):
+                untrusted.add(peer)
         replicas = [victim for victim in victims if isinstance(victim, Loaded)]
         sessions = [victim for victim in victims if isinstance(victim, Owner)]
         for owner in sessions:
             self._interrupt(owner, turn)
         is_over = self._is_over(replicas, turn)
+        if sessions or not untrusted:
+            turn.trusted_at = now
         if sessions:
             return  # Replicas go on answering for as long as a session takes to yield.
         for loaded in replicas:
+            if untrusted and untrusted.isdisjoint(loaded.replica.hosts):
+                continue  # Trusted PNodes yield last.
             if is_over or not loaded.requested:
+                turn.has_evicted = True
                 for peer in loaded.replica.hosts:
                     self._ended[peer, loaded.replica.serving] = Instant(now + UNLOAD_S)
                 loaded.end()
@@ -211,6 +240,14 @@ class Turns:
         # An evaluation would not be repeated, and an audit might find no memory later.
         if owner.evaluations.busy or owner.audits.is_open(step):
             return
-        if step <= owner.state.newest().step < owner.recipe.steps:  # After its last step, a session ends by itself.
+        # After its last step, a session ends by itself. A full store would keep questions waiting for as long as it is full.
+        if step <= owner.state.newest().step < owner.recipe.steps or owner.checkpoints.full:
             self._effects.emit("turn_over", owner.id, {"step": owner.state.newest().step})
             owner.placing.roll_back()
+
+
+def _in_order(waiters: Sequence[Waiter], queue: Sequence[str]) -> list[Waiter]:
+    """Sorts the waiters by their places in the ``queue``, and new ones by priority. ``current`` only waits for the first one."""
+    places = {id: place for place, id in enumerate(queue)}
+    ordered = sorted(waiters, key=lambda waiter: (places.get(waiter.id, len(places)), waiter.priority))
+    return ordered[:1] + sorted(ordered[1:], key=lambda waiter: waiter.priority is not Priority.CURRENT)

@@ -183,6 +183,10 @@ class Placing:
             return 0
         return self.room_bytes(peer)
 
+    def is_refused_by(self, peer: PeerId) -> bool:
+        """Whether a PNode has refused the session for another reason than memory."""
+        return bool(self._refused.get(peer, (0, ""))[1])
+
     def room_bytes(self, peer: PeerId) -> int:
         """The memory that other work leaves to the session on a PNode."""
         session, node = self._session, self._session.effects.nodes[peer]
