@@ -74,7 +74,7 @@ def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) 
     those to an untrusted one."""
     whole = [one for one in pnodes if one.memory_bytes >= need_bytes]
     if not any(one.trusted for one in whole):
-        largest = sorted((one for one in pnodes if one.trusted), key=lambda one: -one.memory_bytes)
+        largest = sorted((pnode for pnode in pnodes if pnode.trusted), key=lambda pnode: -pnode.memory_bytes)
         if ends := fewest_stages(layout, [pnode.memory_bytes for pnode in largest], LIMITS):
             return largest[: len(ends)], ends
     if not whole:

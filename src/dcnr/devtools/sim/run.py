@@ -388,7 +388,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
         wrong=world.checker.wrong,
         wrong_at_end=world.checker.wrong_at_end,
         quarantined=world.checker.quarantined,
-        unchecked=[each.state.audits.doubtful(each.state.newest().step) for each in world.checker.sessions],
+        unchecked=[session.state.audits.doubtful(session.state.newest().step) for session in world.checker.sessions],
         corrections=world.checker.corrections,
         recomputed=world.checker.recomputed,
     )
