@@ -437,6 +437,9 @@ class ReplicaSet:
                 missing_bytes = need.missing_on(nodes[peer], effects)
                 if emptied_bytes >= need.size_on(nodes[peer]) or missing_bytes <= 0:
                     return {peer: missing_bytes}
+                if not trusted and trusts(effects, nodes[peer]):  # A split with untrusted stages needs its auditor.
+                    own = (state for state in nodes[peer].servings if state.serving == auditor_id(need.serving))
+                    emptied_bytes -= sum(state.reserved_bytes for state in own)
                 gains[peer] = max(emptied_bytes - room_on(nodes[peer], effects, need.serving), 0)
             for added in (dict.fromkeys(gains, 0), gains):
                 if trusted:
