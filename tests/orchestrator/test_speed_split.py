@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import combinations
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -265,8 +264,8 @@ def test_a_rare_question_to_a_kept_model_gets_the_split() -> None:
 
 
 def test_of_a_model_with_requests_only_the_split_yields_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def claim_all(_claims: Any, _session: Any, _problem: Any, kept: dict[PeerId, int]) -> Any:
-        return SimpleNamespace(spots=dict(enumerate(kept)))
+    async def claim_all(_claims: Any, _session: Any, _problem: Any, kept: dict[PeerId, int]) -> set[PeerId]:
+        return set(kept)
 
     monkeypatch.setattr("dcnr.orchestrator.inference.claims.TrainingClaims.claim", claim_all)
     lan = Lan(10, 10)

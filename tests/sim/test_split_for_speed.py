@@ -189,9 +189,16 @@ def test_only_trusted_pnodes_get_stages_and_the_spare_audits_the_others() -> Non
 
 
 def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    def memory_fit(model: str) -> m.Fit:
+        (reply,) = club.ask(m.CheckFit(model=model), for_s=0.01)
+        return reply if isinstance(reply, m.Fit) else m.Fit()
+
     club = Club()
     net = SimpleNamespace(
-        nodes=lambda: club.ask(m.ListNodes())[0].nodes, sessions=list, status=lambda: club.ask(m.GetStatus())[0]
+        nodes=lambda: club.ask(m.ListNodes())[0].nodes,
+        sessions=list,
+        status=lambda: club.ask(m.GetStatus())[0],
+        memory_fit=memory_fit,
     )
     monkeypatch.setattr(explain, "open_client", lambda _: nullcontext(net))
     club.run_for(6.0)
@@ -204,5 +211,5 @@ def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: p
     found = json.loads(capsys.readouterr().out)
     assert found["split_for_speed"]
     assert 10 < found["split"]["first_token_s"] < 12
-    with pytest.raises(UnknownName, match="no gateway or chat uses a model 'other'"):
+    with pytest.raises(UnknownName, match="there is no model 'other' to serve"):
         explain.explain("other")
