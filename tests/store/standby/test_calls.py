@@ -2,10 +2,12 @@
 
 import asyncio
 from contextlib import aclosing
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
+from dcnr.config import Limits
 from dcnr.membership.community import BALLOT_CALLS, MEMBER_CALLS
 from dcnr.protocol import messages as m
 from dcnr.store.standby.calls import FORWARDED, StandbyCalls
@@ -26,3 +28,37 @@ async def test_a_standby_does_not_load_a_model_that_the_store_has_yielded(preemp
         await anext(updates)
         await news()
     assert bool(own.asked) != preemptible
+
+
+@pytest.mark.parametrize(
+    ("at_store", "at_standby", "expected"),
+    [("queued", "", "queued"), ("queued", "too_large", "queued"), ("too_large", "", ""), ("too_large",) * 3],
+)
+async def test_a_client_waits_for_a_turn_at_the_store_and_gives_up_only_if_neither_has_room(
+    at_store, at_standby, expected
+):
+    store, own, told = Network(reason="no memory"), Network(reason="no memory"), []
+    for network, flag in ((store, at_store), (own, at_standby)):
+        network.replicas = replace(network.replicas, queued=flag == "queued", too_large=flag == "too_large")
+    lost = asyncio.Event()
+
+    async def during(work):
+        pump = asyncio.create_task(work)
+        await lost.wait()
+        pump.cancel()
+
+    async def follow():
+        async for update in calls.stream(m.FollowReplicas(target="current")):
+            told.append("too_large" if update.too_large else "queued" if update.queued else "")
+
+    link = SimpleNamespace(connection=store, during=during)
+    follower = SimpleNamespace(link=link, next_link=lambda: asyncio.sleep(0, link), limits=Limits())
+    calls = StandbyCalls(machine=own, follower=follower, takeover=None)
+    client = asyncio.create_task(follow())
+    await news()
+    assert told[-1] == expected
+    assert "too_large" not in told[:-1]
+    lost.set()
+    await news()
+    assert told[-1] == at_standby
+    client.cancel()

@@ -22,7 +22,7 @@ from dcnr.store.standby.takeover import Takeover
 FORWARDED = (
     *(m.ListNodes, m.ListCredit, m.Certify, m.ListCertificates, m.FollowEvents),
     *(m.ListNetworks, m.GetNetwork, m.ListReleases, m.SessionQuery, m.ReadSession, m.FollowSession, m.Locate),
-    *(m.FollowReplicas, m.ReportAnswer, m.Generate, m.Forward),
+    *(m.FollowReplicas, m.ReportAnswer, m.CheckFit, m.Generate, m.Forward),
     *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.JoinByLink, m.GetProvenance),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
     *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece, m.SubmitQuestion, m.ListCorrections),
@@ -114,7 +114,8 @@ class StandbyCalls:
         updates: _Updates = asyncio.Queue()
         from_store, own = asyncio.create_task(self._from_store(request, updates)), None
         newest: dict[str, m.Replicas] = {}
-        shown, store_serves = "", False
+        shown, store_answers, store_serves = "", False, False
+        shown_wait = False, False
         try:
             if self.follower.link is None:
                 updates.put_nowait((_STORE, None))
@@ -124,6 +125,7 @@ class StandbyCalls:
                     yield update
                     return
                 if origin == _STORE:
+                    store_answers = update is not None
                     # The standby must not take the memory that the store's orchestrator has yielded to training.
                     store_serves = isinstance(update, m.Replicas) and (bool(update.replicas) or request.preemptible)
                     if own is not None and (store_serves or own.done()):
@@ -132,15 +134,20 @@ class StandbyCalls:
                         newest.pop(_OWN, None)
                     if own is None and not store_serves:
                         own = asyncio.create_task(_pump(_OWN, self.machine.stream(request), updates))
-                if not isinstance(update, m.Replicas) or (origin == _OWN and own is None):
+                changed = None
+                if isinstance(update, m.Replicas) and (origin == _STORE or own is not None):
+                    before, changed = update if update.definition else newest.get(origin, update), update
+                    newest[origin] = replace(update, definition=before.definition, description=before.description)
+                if not newest:
                     continue
-                before = update if update.definition else newest.get(origin, update)
-                newest[origin] = replace(update, definition=before.definition, description=before.description)
                 best = max(newest, key=lambda each: (bool(newest[each].replicas), (each == _STORE) == store_serves))
-                if best == origin or best != shown:
+                placing = [newest.get(each) for each, places in ((_STORE, store_answers), (_OWN, own)) if places]
+                queued, too_large = wait = _wait_of(placing) if not newest[best].replicas else (False, False)
+                if (changed and best == origin) or (best, wait) != (shown, shown_wait):
                     # The model's definition is only sent when it may have changed.
-                    yield update if best == shown else newest[best]
-                    shown = best
+                    sent = changed if changed and best == origin == shown else newest[best]
+                    yield replace(sent, queued=queued, too_large=too_large)
+                    shown, shown_wait = best, wait
         finally:
             for task in filter(None, (from_store, own)):
                 task.cancel()
@@ -156,6 +163,12 @@ class StandbyCalls:
                 updates.put_nowait((_STORE, m.Refusal(kind=type(error).__name__, reason=str(error))))
             updates.put_nowait((_STORE, None))
             await asyncio.sleep(self.follower.limits.redial_most_s)
+
+
+def _wait_of(placing: list[m.Replicas | None]) -> tuple[bool, bool]:
+    """Whether a model waits for its turn at one of the orchestrators that try to place it, and whether it is too large for the PNodes of
+    all. ``placing``: the newest update of each; ``None`` = it has sent none yet."""
+    return any(update and update.queued for update in placing), all(update and update.too_large for update in placing)
 
 
 async def _pump(origin: str, stream: AsyncIterator[m.Message], updates: _Updates) -> None:
