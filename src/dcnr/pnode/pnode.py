@@ -203,7 +203,7 @@ class PNodeMachine:
         self._servings = LocalReplicas(
             peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted, self._weights.need
         )
-        self._memory.users = self._hosts, self._contributors, self._servings
+        self._memory.users = self._hosts, self._contributors, self._servings.memory
         self._home = HomeCollector(
             self._hosts, self._contributors, self._weights, self._authority.store_orchestrators, limits, self._out
         )
@@ -390,7 +390,7 @@ class PNodeMachine:
             usual_s *= self.limits.serving_slowdown
         missed = self._links.missed(self._now)
         # A file that a replica shares with a training session counts as the session's.
-        reserving = {file: user for user, file in (self._servings.packed() | self._hosts.packed()).items()}
+        reserving = {file: user for user, file in (self._servings.memory.packed() | self._hosts.packed()).items()}
         message = m.Heartbeat(
             sequence=self._heartbeats,
             memory_free_bytes=max(self._memory.free_bytes(down_to=Priority.TRAINING_AUDIT), 0),

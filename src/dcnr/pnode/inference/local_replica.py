@@ -1,0 +1,84 @@
+"""The state that a PNode keeps for each of its replicas and streaming auditors, and for the memory of their processes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from dcnr.ids import PeerId
+from dcnr.machine import Instant, Permit, Served
+from dcnr.model.inference_memory import InferenceMemory
+from dcnr.model.memory_budget import NO_CACHES, Caches
+from dcnr.pnode.packed_files import PackedFile
+from dcnr.protocol import messages as m
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Reservation:
+    """The memory of a serving process without adapters. The replicas of one base share it."""
+
+    needs: InferenceMemory
+    message: m.ServeModel
+    """The command that started the replica for which the process was sized."""
+    base: str
+    """Id of the base by which further replicas find the process; '' = it is not shared."""
+    packed: PackedFile | None
+    """The file of packed weights that ``reserved_bytes`` includes, if training or another process could map it too."""
+    block: PackedFile | None = None
+    """The file that an auditor streams, with the size of the one block that ``reserved_bytes`` includes."""
+    caches: Caches | None = None
+    """The memory that the process has beyond its minimum; ``None`` = it is not admitted yet."""
+
+    @property
+    def reserved_bytes(self) -> int:
+        return self.needs.fixed + self.needs.least + sum(self.caches or NO_CACHES)
+
+    @property
+    def cache_bytes(self) -> int:
+        return self.needs.least + (self.caches or NO_CACHES).kv_bytes
+
+    @property
+    def context(self) -> int:
+        """Longest sequence for which the process has memory, in tokens."""
+        return self.needs.longest if self.message.positions else self.needs.context_with(self.cache_bytes)
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class LocalReplica:
+    message: m.ServeModel
+    memory: Reservation | None = None
+    """The memory of the replica's process; ``None`` = the replica has failed."""
+    adapter_bytes: int = 0
+    """The memory that the replica has reserved for its LoRA adapter."""
+    resizing: bool = False
+    """Whether the replica finishes its requests, to start again with a KV cache of another size."""
+    status: Served
+    """The newest state that the replica's serving process has reported."""
+    leases: dict[PeerId, Instant] = field(default_factory=dict)
+    """Per orchestrator that needs the replica, the time at which its lease expires."""
+    tokens: dict[PeerId, tuple[str, ...]] = field(default_factory=dict)
+    permitted: Permit | None = None
+    source: PeerId = PeerId("")
+    """The orchestrator from which the weights are downloaded."""
+    read: str = ""
+    """Newest access token for downloading the weights."""
+    started: bool = False
+    """Whether the serving process was started. Before that, the replica waits for its weights."""
+    ending: str = ""
+    """The reason why the replica accepts no new requests; '' = it does."""
+    preempted: bool = False
+    """Whether the replica ends because the store's orchestrator needs its memory."""
+    restarts: int = 0
+    tokens_per_s: float = 0.0
+    """Decode speed, as measured when the serving process became ready."""
+
+    @property
+    def failed(self) -> bool:
+        return self.status.state == "failed"
+
+    @property
+    def state(self) -> str:
+        if self.failed:
+            return self.status.state
+        if self.ending:
+            return "ending"
+        return "loading" if self.resizing else self.status.state
