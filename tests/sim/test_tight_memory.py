@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from dataclasses import replace
 
 import pytest
 
 from dcnr.devtools.sim.violation import Violation
 from dcnr.model import memory_budget
+from dcnr.model.lora import INT8, LoRA
 from dcnr.orchestrator.inference.auditor_set import AuditorSet
 from dcnr.orchestrator.inference.claims import TrainingClaims
 from dcnr.orchestrator.inference.turns import Turns
+from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
 from tests.sim.test_split_liars import Edit, plant
+from tests.sim.tight_memory.plan import LORA, Plan
 from tests.sim.tight_memory.scenario import Run
+from tests.week.sizes import LONGEST_EXAMPLE_TOKENS, PROPOSED, PROPOSED_MEMORY_MIB
 
 pytestmark = pytest.mark.trial
 
@@ -69,3 +74,30 @@ def test_a_planted_bug_in_the_division_of_memory_is_found(bug: str, monkeypatch:
     plant([edit], monkeypatch)
     with pytest.raises(Violation, match=f"{invariant}: "):
         run([seed])
+
+
+def test_the_proposed_laptop_serves_audits_votes_and_trains_without_turns() -> None:
+    """The volunteer's responses exceed the context that the laptop has beside training, so they need a streaming auditor."""
+    adapter = LoRA(base_precision=INT8)
+    plan = Plan(
+        base=unquantized(FOR_COMMUNITIES[PROPOSED]),
+        adapter=adapter,
+        context=LONGEST_EXAMPLE_TOKENS,
+        question_tokens=LONGEST_EXAMPLE_TOKENS + 500,
+        replicas=2,
+        memory_bytes=(PROPOSED_MEMORY_MIB << 20, 12 << 30),
+        trusted=1,
+        all_fits=True,
+        same_base=True,
+        asks_large=False,
+        pause_s=20.0,
+        ballots=1,
+        promotes=False,
+        recipes=(replace(LORA, lora=adapter, steps=2),),
+        step_s=100.0,
+        audited_training=True,
+        faults=0,
+    )
+    simulation = Run(0, plan)
+    assert simulation.run().keys() >= {"audits", "ballots", "sessions"}
+    assert any("auditor of" in line and "training of" in line for line in simulation.lines)

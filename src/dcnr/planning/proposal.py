@@ -8,6 +8,7 @@ from typing import Final
 from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
+from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for
 from dcnr.model.lora import INT8, LoRA
@@ -72,17 +73,23 @@ def forecast(model: Network, pnode: Candidate) -> Forecast:
 def week_bytes(model: Network) -> int:
     """The memory in which one PNode serves ``current`` and a vote's candidate, audits both, and trains the next adapter, all at once.
 
-    Whole replicas audit other PNodes' responses, and an updater their gradients, so audits add nothing. Raises
-    :class:`~dcnr.errors.DCNRError` if the model cannot be trained on the weights that serve it.
+    The replicas audit other PNodes' responses, and the updater their gradients. A response that exceeds the replicas' context needs a
+    streaming auditor, which gets the training's headroom. Raises :class:`~dcnr.errors.DCNRError` if the model cannot be trained on the
+    weights that serve it.
     """
     options = TrainOptions("", "", lora=LoRA(base_precision=INT8))
     recipe = planned_recipe(options, PlannedData(size=_examples(model, _LONGEST_EXAMPLE_TOKENS)))
     trained = rewritten(model, (*TRAINING, *recipe.rewrites))
     own_bytes = adapter_bytes(replace(trained, unmerged=True))
-    needs = memory(rewritten(model, SERVING), precision_for(model), LIMITS)
+    served, precision = rewritten(model, SERVING), precision_for(model)
+    needs = memory(served, precision, LIMITS)
     current = replica_demand("current", needs, own_bytes, model.id, LIMITS)
     candidate = Demand(name="candidate", priority=Priority.REQUESTED, least_bytes=own_bytes)
-    return needed_bytes([current, candidate, training_demand(trained, recipe, model.id, LIMITS, data_parallel=True)])
+    streaming = auditor_memory(served, precision, LIMITS, mapped=True)
+    auditor_bytes = streaming.fixed + streaming.least + own_bytes
+    auditor = Demand(name="auditor", priority=Priority.CURRENT_AUDITOR, least_bytes=auditor_bytes, in_headroom=True)
+    training = training_demand(trained, recipe, model.id, LIMITS, data_parallel=True)
+    return needed_bytes([current, candidate, auditor, training])
 
 
 def training_s(model: Network, pnode: Candidate) -> float | None:

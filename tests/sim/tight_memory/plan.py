@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
 
 from dcnr.config import Limits
@@ -41,7 +41,8 @@ SMALL, BASE, LARGE = (
 )
 """The model that sessions train in full, that of ``current`` and the candidate, and one that only fits split."""
 RECIPE = Recipe(steps=1, batch_size=2, microbatches=2, eval_batches=1)
-LORA = replace(RECIPE, lora=LoRA(rank=2, base_precision=INT8), gradient_bits=8)
+_ADAPTER = LoRA(rank=2, base_precision=INT8)
+LORA = replace(RECIPE, lora=_ADAPTER, gradient_bits=8)
 ADAPTED = trained(BASE, LORA)
 RARELY_S, EVERY_MINUTE_S, NO_PAUSE_S = 200.0, 60.0, 0.0
 _STAGE_SHARE = 0.6
@@ -67,10 +68,18 @@ class Plan:
     step_s: float
     audited_training: bool
     faults: int
+    base: Network = field(default=BASE, repr=False)
+    """The model of ``current`` and the candidate."""
+    adapter: LoRA = _ADAPTER
+    context: int = CONTEXT
+    question_tokens: int = 1
+    """The length of the prompts, except those of ballots."""
+    replicas: int = 0
+    """The number of replicas of ``current`` that a client demands."""
 
 
-def model_of(recipe: Recipe) -> Network:
-    return BASE if recipe.lora else SMALL
+def model_of(recipe: Recipe, base: Network = BASE) -> Network:
+    return base if recipe.lora else SMALL
 
 
 @cache

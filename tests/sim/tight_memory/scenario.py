@@ -37,7 +37,7 @@ from dcnr.machine import Effect, Emit, Send
 from dcnr.orchestrator.inference.replicas import _YIELDED
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING
-from tests.sim.tight_memory.plan import LIMITS, draw_plan
+from tests.sim.tight_memory.plan import LIMITS, Plan, draw_plan
 from tests.sim.tight_memory.world import ORCHESTRATOR, TightWorld
 
 STARTS_S, FAULTS_S, FAULT_S = 40.0, 100.0, 30.0
@@ -50,11 +50,11 @@ _UNCOUNTED_ROLLBACKS = 1000
 
 
 class Run:
-    """The seed chooses everything. ``counts`` says what has happened, and ``lines`` is the trace."""
+    """The seed chooses everything, unless a ``plan`` is given. ``counts`` says what has happened, and ``lines`` is the trace."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, plan: Plan | None = None) -> None:
         self._draw = random.Random(seed)
-        self.plan = draw_plan(self._draw)
+        self.plan = plan or draw_plan(self._draw)
         self.world = TightWorld(self.plan, seed)
         self.world.on_effect = self._effect
         if self.plan.faults or not self.plan.all_fits:
@@ -114,7 +114,7 @@ class Run:
             client.answers("candidate") as candidate,
             client.answers("large") as large,
         ):
-            with ReplicaTracker(client, "current", "", preemptible=True).used():
+            with ReplicaTracker(client, "current", "", plan.replicas, preemptible=not plan.replicas).used():
                 work = asyncio.gather(
                     self._tracked("votes", self._vote(client, current, candidate)),
                     self._ask_large(large),
@@ -175,7 +175,8 @@ class Run:
 
     async def _request(self, answers: Answers, *, validate: bool) -> str:
         draw, asked_at, release, check = self._draw, self._now, "", None
-        text, seed = [draw.randrange(VOCABULARY)], draw.getrandbits(8)
+        prompt_tokens = 1 if validate else self.plan.question_tokens
+        text, seed = [draw.randrange(VOCABULARY)] * prompt_tokens, draw.getrandbits(8)
         stream = answers.stream(tuple(text), max_tokens=draw.randint(2, 12), seed=seed, validate=validate)
         async with aclosing(stream) as chunks:
             async for chunk in chunks:

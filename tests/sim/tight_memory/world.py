@@ -7,7 +7,7 @@ from typing import Any
 
 from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.client import TrainingClient
-from dcnr.devtools.sim.compute import DatasetInfo, Oracle
+from dcnr.devtools.sim.compute import DatasetInfo, Oracle, trained
 from dcnr.devtools.sim.driver import Conditions
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.run import _memoized, capabilities_of, columns, dataset
@@ -21,13 +21,10 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.session.release import Release, entry_key
 from dcnr.training.dataset import manifest_key
-from tests.sim.tight_memory.plan import ADAPTED, BASE, CONTEXT, LARGE, LIMITS, LORA, RECIPE, Plan, model_of
+from tests.sim.tight_memory.plan import LARGE, LIMITS, LORA, RECIPE, Plan, model_of
 
 ORCHESTRATOR = "orchestrator:50050"
 _CLASS = "c" * 64
-_TEXT = dataset(CONTEXT)
-_DATASET = replace(_TEXT, tokenizer=replace(_TEXT.tokenizer, vocab=VOCABULARY))
-_ROWS = DatasetInfo(dataset=_DATASET.id, rows_train=_DATASET.rows("train", CONTEXT))
 _SLOWDOWN = 20.0
 """Factor on the durations of all computations, with which a token takes a second."""
 _TASKS_PER_STEP = 8
@@ -37,6 +34,9 @@ class TightWorld(World):
     """A community with the releases ``candidate`` and ``large``, and the base of each LoRA session. The first base is ``current``."""
 
     def __init__(self, plan: Plan, seed: int) -> None:
+        text = dataset(plan.context)
+        self._dataset = replace(text, tokenizer=replace(text.tokenizer, vocab=VOCABULARY))
+        self._rows = DatasetInfo(dataset=self._dataset.id, rows_train=self._dataset.rows("train", plan.context))
         task_us = round(1e6 * plan.step_s / _SLOWDOWN / _TASKS_PER_STEP)
         super().__init__(
             Conditions(
@@ -46,9 +46,9 @@ class TightWorld(World):
                 compute_us=(task_us // 2, task_us),
             ),
             seed=seed,
-            oracles=[Oracle(model_of(recipe), recipe, _ROWS) for recipe in plan.recipes],
+            oracles=[Oracle(model_of(recipe, plan.base), recipe, self._rows) for recipe in plan.recipes],
             planner=_memoized(solve),
-            columns=columns(CONTEXT),
+            columns=columns(plan.context),
             disks_fail=False,
             community=True,
         )
@@ -60,12 +60,12 @@ class TightWorld(World):
         self.pnodes = [self._add_pnode(number, size) for number, size in enumerate(plan.memory_bytes, 1)]
         peers = [pnode.peer for pnode in self.pnodes]
         self.store.objects |= community.members(peers) | community.certificates(peers[: plan.trusted])
-        self.store.objects[manifest_key(_DATASET.id)] = _DATASET.to_bytes()
+        self.store.objects[manifest_key(self._dataset.id)] = self._dataset.to_bytes()
         if plan.audited_training:
             self.store.objects[charter_key(2)] = community.AUDITED_TRAINING
         self._entries = 0
         self._add_releases(plan)
-        self.trainers = [self._trainer(number) for number in range(len(plan.recipes))]
+        self.trainers = [self._trainer(plan, number) for number in range(len(plan.recipes))]
 
     def _model_microbatch(self, process: Process) -> None:
         """Lets a contributor's microbatch, which is one task, take as long as the several of a pipeline stage."""
@@ -90,33 +90,36 @@ class TightWorld(World):
         capabilities = replace(capabilities_of(f"pnode-{number}", _CLASS, memory_bytes, 1.0), contributing_class=_CLASS)
         return self.spawn("pnode", f"127.0.0.{number}:50051", capabilities, build, speed=_SLOWDOWN)
 
-    def _trainer(self, number: int) -> TrainingClient:
+    def _trainer(self, plan: Plan, number: int) -> TrainingClient:
         recipe = self.oracles[number].recipe
         return TrainingClient(
             self,
             [self.orchestrator],
-            canonical_json(model_of(recipe).definition),
-            _DATASET.id,
+            canonical_json(model_of(recipe, plan.base).definition),
+            self._dataset.id,
             self.checker.sessions[number],
             nonce=f"session-{number}",
             init_from=f"base {number}" if recipe.lora else "",
         )
 
     def _add_releases(self, plan: Plan) -> None:
-        bases = []
+        lora = replace(LORA, lora=plan.adapter)
+        adapted, bases = trained(plan.base, lora), []
         for number in range(2):
-            weights = releases.weights(Oracle(BASE, replace(LORA, seed=number), _ROWS))
-            frozen = {vnode: data for vnode, data in weights.items() if vnode not in ADAPTED.adapter_vnodes}
-            bases.append(self._add_release(f"base {number}", BASE, frozen))
+            weights = releases.weights(Oracle(plan.base, replace(lora, seed=number), self._rows))
+            frozen = {vnode: data for vnode, data in weights.items() if vnode not in adapted.adapter_vnodes}
+            bases.append(self._add_release(f"base {number}", plan.base, frozen))
             if number == (0 if plan.same_base else 1):
-                self._add_release("candidate", BASE, weights, rewrites=ADAPTED.rewrites, origin={"adapter": "unmerged"})
+                self._add_release(
+                    "candidate", plan.base, weights, rewrites=adapted.rewrites, origin={"adapter": "unmerged"}
+                )
         if plan.asks_large:
-            self._add_release("large", LARGE, releases.weights(Oracle(LARGE, RECIPE, _ROWS)))
+            self._add_release("large", LARGE, releases.weights(Oracle(LARGE, RECIPE, self._rows)))
         promotion = {"do": "promote", "release": bases[0].id, "model": bases[0].network_name}
         self.store.objects[entry_key(self._entries + 1)] = json_bytes(promotion)
 
     def _add_release(self, name: str, network: Network, weights: dict[str, bytes], **changes: Any) -> Release:
-        release = replace(releases.a_release(name, network, weights, _DATASET.tokenizer), **changes)
+        release = replace(releases.a_release(name, network, weights, self._dataset.tokenizer), **changes)
         self._entries += 1
         self.store.objects |= releases._added(release, network, weights, self._entries)
         return release
