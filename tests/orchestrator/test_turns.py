@@ -5,6 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.client.people import PeopleRequests
+from dcnr.errors import NoCapacity
+from dcnr.machine import StoreSpace
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_claims import LIMITS, TIGHT, Club, is_ready
 
@@ -52,8 +55,17 @@ def test_a_model_does_not_yield_again_and_again_to_a_session_that_its_pnode_refu
     assert (club.changes(), is_ready(club.told)) == (["added", "ended", "added"], True)
 
 
+def test_a_session_yields_without_a_checkpoint_while_the_store_is_full():
+    club = Club(TIGHT, preemptible=False, steps=1000)
+    club.world.checker.causes += 10
+    club.run_until("orchestrator tells: step_done step=1")
+    club.world.deliver(club.orchestrator, StoreSpace(session=club.session, reason="it is full"))
+    club.run_till(lambda: is_ready(club.told))
+    assert not [line for line in club.lines if "tells: checkpoint_committed" in line]
+
+
 def restart(club, memory_bytes):
-    (pnode,) = club.pnodes
+    pnode = club.pnodes[0]
     club.kill(pnode)
     pnode.capabilities = replace(pnode.capabilities, memory_bytes=memory_bytes)
     club.start(pnode)
@@ -95,3 +107,28 @@ def test_a_session_that_will_take_turns_with_current_names_the_memory_for_both()
     restart(club, advised_bytes(fit.turns))
     club.run_for(1.0)
     assert club.ask(m.CheckFit(session=club.session)) == [replace(fit, turns="")]
+
+
+class SimulatedClient(PeopleRequests):
+    def __init__(self, club):
+        self._club = club
+
+    async def expect(self, message, kind):
+        return self._club.ask(message)[0]
+
+
+@pytest.mark.parametrize(
+    ("sizes", "certified", "problem"),
+    [((TIGHT,), None, "'other' needs .* for inference"), ((TIGHT, TIGHT), 1, "only untrusted PNodes have room")],
+    ids=["replica", "auditor"],
+)
+async def test_a_vote_whose_ballots_would_fail_is_refused_with_the_memory_that_helps(sizes, certified, problem):
+    club = Club(*sizes, certified=certified)
+    restart(club, TIGHT // 2)
+    club.run_for(5.0)
+    with pytest.raises(NoCapacity, match=f"no ballot could be answered: {problem}") as refusal:
+        await SimulatedClient(club).open_vote("other")
+    restart(club, advised_bytes(str(refusal.value)))
+    club.run_for(5.0)
+    (fit,) = club.ask(m.CheckFit(model="other"))
+    assert (fit.refusal, fit.unaudited) == ("", "")

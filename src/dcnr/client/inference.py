@@ -33,8 +33,9 @@ _ATTEMPTS = 8
 """A request fails after this many replicas in a row have made no progress with it: it may be the cause."""
 _LOADING_PATIENCE_S = 3600.0
 """Time for which a patient request waits for news of a loading replica. News comes with each tenth of a download: 500 MB at 1.1 Mbit/s."""
-_TURN_PATIENCE_S = 3600.0
-"""Time for which a request waits for its model's turn. A session first finishes a step, which can take half of that on a laptop."""
+_TURN_PATIENCE_S = 3 * 3600.0
+"""Time for which a request waits for its model's turn. A session first finishes up to three steps and their audits, and each can take
+half an hour on a laptop."""
 _KEEPALIVE = TokenChunk(fingerprint="")
 
 
