@@ -21,7 +21,7 @@ from tests.week import ballot_sides
 from tests.week.installation import HomeMachine, install
 from tests.week.phone import PHONE
 from tests.week.sizes import PROPOSED, PROPOSED_MEMORY_MIB
-from tests.week.texts import DOCUMENTS
+from tests.week.texts import DOCUMENTS, first_sentences
 
 DOMAIN = "chat.example.org"
 REMOTE = f"ana@{DOMAIN}"
@@ -29,9 +29,9 @@ FROM_CACHE = {"HF_HUB_CACHE": constants.HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
 
 
 class Club:
-    """``behind_nat``: the server has a private address, as in some clouds. ``forks``: see :class:`HomeMachine`."""
+    """``behind_nat``: the server has a private address, as in some clouds. ``tiny``: commands are forked, and documents are short."""
 
-    def __init__(self, world, folder, *, behind_nat=False, forks=True):
+    def __init__(self, world, folder, *, behind_nat=False, tiny=True):
         self._world, self._folder, self._behind_nat = world, folder, behind_nat
         if behind_nat:
             self.public, [host] = world.internet.home("cloud", "server")
@@ -41,7 +41,7 @@ class Club:
             self.public = host = world.internet.host("server")
         programs = install(folder / "installation")
         self.server = server = world.machine(host, partial(SmallServer, programs=programs))
-        kind = partial(HomeMachine, programs=programs, forks=forks)
+        kind = partial(HomeMachine, programs=programs, forks=tiny)
         self.ana, self.ben, self.phone = (self._home(name, kind) for name in ("ana", "ben", "phone"))
         authority = world.internet.host("authority")
         world.internet.resolve({DOMAIN: [self.public.ipv4]})
@@ -57,7 +57,7 @@ class Club:
         for name in ("club", "stick"):
             (self.ana.folder / name).mkdir(exist_ok=True)
         for name, text in DOCUMENTS.items():
-            (self.ana.folder / "club" / name).write_text(text)
+            (self.ana.folder / "club" / name).write_text(first_sentences(text) if tiny else text)
         self.page = Page(TUTORIALS["a-community-on-the-internet"], {"/media/stick": "stick"})
 
     def _home(self, name, kind):

@@ -11,6 +11,7 @@ from functools import partial
 from itertools import pairwise, product
 from pathlib import Path
 
+from dcnr.training.chat import HELD_OUT_LEAST
 from tests.dashboard.browser import overflowing_fonts
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import TUTORIALS, all_reach_all
@@ -171,9 +172,13 @@ class Story:
         for question, better in texts.CORRECTIONS[week].items():
             await phone.correct(tab, question, better)
         if week == 1:
-            question, answer = await asyncio.to_thread(texts.long_example, self._size.model, LONGEST_EXAMPLE_TOKENS)
-            example = {"prompt": [{"role": "user", "content": question}], "chosen": answer}
-            self._person("Ana").call("submissions", examples=[example])
+            written = [await asyncio.to_thread(texts.long_example, self._size.model, LONGEST_EXAMPLE_TOKENS)]
+        else:
+            written = texts.short_examples()
+        examples = [
+            {"prompt": [{"role": "user", "content": question}], "chosen": answer} for question, answer in written
+        ]
+        self._person("Ana").call("submissions", examples=examples)
 
     def _review(self):
         ben = self._person("Ben")
@@ -189,7 +194,8 @@ class Story:
         self._member.silent = True
         self._await_steps(train, events, STEPS)
         self._member.silent = False
-        self._finish_training(train, events, week=1)
+        count = self._finish_training(train, events, week=1, held_out=0)
+        assert {event["data"]["rows"] for event in events("step_done")} == {count}
         steps = [event["unix_s"] for event in (events("states_loaded")[0], *events("step_done"))]
         speed = partial(figures.speed_between_answers, questions=self._journal.questions, training=self._meter.training)
         session = self._notes["session"] = events("session_created")[0]["unix_s"], steps[-1]
@@ -208,7 +214,8 @@ class Story:
             self._ana.run("dcnr session suspend week2")
         else:
             train = self._start_training(events)
-        self._finish_training(train, events, week=2)
+        self._finish_training(train, events, week=2, held_out=HELD_OUT_LEAST)
+        assert self._size.trains_until_audited or events("evaluated"), "the held-out examples were not evaluated"
         nodes = map(json.loads, self._run("dcnr nodes", "--json").output.splitlines())
         [ben] = [node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]]
         verdicts = [event["data"]["result"] for event in events("audited") if event["data"]["peer"] == ben]
@@ -225,17 +232,19 @@ class Story:
         self._wait(lambda: len(events("step_done")) >= count or command.process.poll())
         assert not command.process.poll(), command.screen
 
-    def _finish_training(self, train, events, week):
-        """Checks that the corrections had their excerpts, and that each step had all examples, and so the longest."""
+    def _finish_training(self, train, events, week, held_out):
+        """Checks that the corrections had their excerpts, and that no work had to take turns. Returns the number of examples."""
         self._await_steps(train, events, 1)
         self._wait(lambda: train.process.poll() is not None)
         screen = train.finish().screen
         self._journal.say(screen)
         count = int(re.search(rf"community-v{week}: (\d+) approved examples", screen)[1])
-        assert count > sum(len(texts.CORRECTIONS[earlier]) for earlier in range(1, week + 1))
-        assert re.search(rf"passages: they add \S+ tokens to {count - 1} examples", screen)
-        assert f"{count} for training, 0 for validation; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
-        assert {event["data"]["rows"] for event in events("step_done")} == {count}
+        corrections = sum(len(texts.CORRECTIONS[earlier]) for earlier in range(1, week + 1))
+        assert re.search(rf"passages: they add \S+ tokens to {corrections} examples", screen)
+        splits = f"{count - held_out} for training, {held_out} for validation"
+        assert f"{splits}; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
+        assert self._size.trains_until_audited or not events("turn_over")
+        return count
 
     def _vote(self):
         tally = self._person("Ana").call("vote")

@@ -1,38 +1,80 @@
-"""The club's documents, and what its members ask and write. All is short, because each token takes time at the real size."""
+"""The club's documents, and what its members ask and write."""
+
+from itertools import cycle, islice
 
 from tokenizers import Tokenizer
 
 from dcnr.llm.chat_data import read_chat_data
+from dcnr.training.chat import HELD_OUT_FROM
 
 DOCUMENTS = {
-    "rules.md": "# Club rules\n\n## Meetings\n\nThe club meets on Tuesdays at 7 in the old mill.\n\n"
-    "## Fees\n\nThe fee is 60 euros a year.\n",
-    "season.md": "# The season\n\n## Tournament\n\nThe Heron Cup is on the first Saturday in May.\n\n"
-    "## Lessons\n\nTomas teaches the beginners.\n",
+    "rules.md": """# Club rules
+
+## Meetings
+
+The club meets on Tuesdays at 7 in the old mill. The door opens half an hour earlier, so that the boards can be set up.
+The club does not meet on public holidays, or in the first three weeks of August. Guests may come to three meetings before they join.
+Whoever leaves a meeting last turns off the heating, and puts the key into the caretaker's letter box.
+
+## Fees
+
+The fee is 60 euros a year. Children and students pay half of that fee, and a third member of one family pays nothing.
+The treasurer collects the fee in February. Members who join after June pay half the fee for that year.
+The fee includes the entry to all tournaments of the club.
+""",
+    "season.md": """# The season
+
+## Tournament
+
+The Heron Cup is on the first Saturday in May. The cup has seven rounds, with fifteen minutes for each player.
+Entries for the Heron Cup close a week before it, and there is room for forty players. Last year's winner presents the cup.
+
+## Lessons
+
+Tomas teaches the beginners. His lessons begin an hour before the club meets, in the small room upstairs.
+Beginners need no board of their own. After ten lessons, beginners play their first tournament.
+""",
 }
 QUESTION = "When does the club meet?"
 CORRECTIONS = {
     1: {
-        "How much is the fee?": "It is 60 euros a year. Good game!",
-        "When is the Heron Cup?": "On the first Saturday in May. Good game!",
+        "How much is the fee?": "It is 60 euros a year, and half of that for children and students.",
+        "When is the Heron Cup?": "On the first Saturday in May. Entries close a week earlier.",
     },
-    2: {"Who teaches the beginners?": "Tomas teaches them. Good game!"},
+    2: {"Who teaches the beginners?": "Tomas does, in the small room upstairs."},
 }
 """For each week, the better answers by question."""
 BALLOT_QUESTIONS = (QUESTION, *CORRECTIONS[1], *CORRECTIONS[2])
+_PLAYERS = ("Ana", "Ben", "Cem", "Dora", "Emil", "Farah", "Tomas")
 _ATTEMPTS = 5
 
 
+def first_sentences(document):
+    """Shortens a document for a tiny model, whose tokens are bytes."""
+    return "\n\n".join(paragraph.partition(". ")[0] for paragraph in document.split("\n\n"))
+
+
 def long_example(model, tokens):
-    """Returns a question and an answer that have exactly so many tokens in a dataset for this model."""
-    question = "Tell me about all rounds of last winter."
-    report = " ".join(f"In round {number}, white won after {20 + number % 17} moves." for number in range(1, tokens))
+    """Returns a question with a pasted report, and its answer, which have exactly so many tokens in a dataset for this model.
+
+    The answer is short, because a long one would outweigh the corrections, and teach the model not to stop.
+    """
+    answer = "Ana won the first round, after 21 moves."
+    winners = enumerate(islice(cycle(_PLAYERS), tokens), 1)
+    report = " ".join(f"In round {number}, {name} won after {20 + number % 17} moves." for number, name in winners)
     offsets = Tokenizer.from_str(model.tokenizer.decode()).encode(report).offsets
     kept = tokens // 2
     for _ in range(_ATTEMPTS):
-        answer = report[: offsets[kept][0]] + "!"
+        question = f"Who won the first round? {report[: offsets[kept][0]]}!"
         data = read_chat_data([{"question": question, "answer": answer}], model, {}, 2 * tokens, 0, lambda *_: None)
         if data.manifest.chat_length == tokens:
             return question, answer
         kept += tokens - data.manifest.chat_length
     raise AssertionError(f"no beginning of the report gives an example of {tokens} tokens")
+
+
+def short_examples():
+    """Returns the questions and answers with which the second week has enough examples for a validation split."""
+    count = HELD_OUT_FROM - 1 - sum(map(len, CORRECTIONS.values()))
+    winners = enumerate(islice(cycle(_PLAYERS), count), 2010)
+    return [(f"Who won the Heron Cup in {year}?", f"{name} won it in {year}.") for year, name in winners]
