@@ -57,6 +57,8 @@ def explain(
                 explanation = _explain_pnode(net, named[0])
             elif model := explain_model(net, subject):
                 explanation = model
+            elif net.named_release(subject):  # An older orchestrator only explains the models that are in use.
+                raise UnknownName(f"no gateway or chat uses a model {subject!r}, and {error}") from None
             else:
                 raise UnknownName(f"there is no model {subject!r} to serve, and {error}") from None
     data_parallel = explanation.pop("data_parallel", False)
