@@ -26,7 +26,7 @@ from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
 from dcnr.runtime.keys import Certificate, fingerprint
-from dcnr.transport.grpc import proxy, transport
+from dcnr.transport.grpc import happy_eyeballs, proxy, transport
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
 from dcnr.transport.grpc.generated import messages_pb2, services_pb2
 from dcnr.transport.grpc.status import with_privacy_advice
@@ -40,8 +40,6 @@ _PROOF_BYTES = 4096
 """Largest authentication proof that a server accepts in a call's metadata. One with an admission has less than 1 KB."""
 _NETWORK_BITS = 64
 """Prefix length by which IPv6 callers are rate-limited: whoever has one address has the whole prefix."""
-_NEXT_ADDRESS_S = 0.25
-"""Happy Eyeballs delay (RFC 8305): after this time without an answer, the next address of a host name is tried in parallel."""
 _LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL)
 
 
@@ -304,10 +302,12 @@ async def _certificate_at(target: str, http_proxy: str) -> bytes:
         _, writer = await proxy.connect(http_proxy, target)
     else:
         host, _, port = target.rpartition(":")
-        # Of a host name with several addresses, the first one that answers.
-        _, writer = await asyncio.open_connection(host.strip("[]"), int(port), happy_eyeballs_delay=_NEXT_ADDRESS_S)
+        connection = await happy_eyeballs.connect(host.strip("[]"), int(port))
+        # With TLS from the start: a plain stream could swallow the greeting that shows that the server has no TLS.
+        _, writer = await asyncio.open_connection(sock=connection, ssl=context, server_hostname=TLS_NAME)
     try:
-        await writer.start_tls(context, server_hostname=TLS_NAME)
+        if writer.get_extra_info("ssl_object") is None:
+            await writer.start_tls(context, server_hostname=TLS_NAME)
         der: bytes | None = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
     finally:
         writer.close()
