@@ -393,8 +393,8 @@ PLANTED = (
     _bug(
         "memory of what a placement replaces counts twice",
         TICKETS,
-        "return host.reserved_bytes - self.free_bytes(host.packed, gone)",
-        "return host.reserved_bytes - self.free_bytes(host.packed)",
+        "replace(self._demand(host), pinned=False), gone)",
+        "replace(self._demand(host), pinned=False))",
         "LiveAndCalm",
         occasion=o.host_dies_with_little_memory,
     ),
