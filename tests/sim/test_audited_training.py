@@ -26,6 +26,7 @@ STRATEGIES = pytest.mark.parametrize(
     "strategy", [occasions.calm, occasions.contributing], ids=["pipeline", "data-parallel"]
 )
 NIGHT_US = 20 * occasions.SECOND_US
+LIAR = ((0, "scaled"),)
 
 
 def club(strategy, *faults, steps=6, pnodes=2, **changes):
@@ -47,7 +48,7 @@ def reasons(events, kind):
 def test_no_wrong_step_stays_if_the_owner_dies_after_the_verdict_and_the_liar_leaves(strategy):
     faults = occasions.fault("orchestrator", "verdict", 1), occasions.fault("crash", "verdict", 1, duration_us=NIGHT_US)
     passed = 20 if strategy is occasions.contributing else 0
-    stats = finished(club(strategy, *faults, liars=((0, "scaled"),), liars_passed=passed))
+    stats = finished(club(strategy, *faults, liars=LIAR, liars_passed=passed))
     assert stats["wrong"]
     assert (stats["acquires"], stats["unchecked"]) == (2, [()])
 
@@ -58,7 +59,7 @@ def test_a_session_that_is_stopped_after_a_verdict_rolls_back_when_it_resumes(mo
         Audits, "_settle", lambda audits, interval, works: settle(audits, replace(interval, wrong=None), works)
     )
     stop = occasions.fault("stop_resume", "verdict", 1)
-    assert finished(club(occasions.calm, stop, steps=12, liars=((0, "scaled"),)))["wrong"]
+    assert finished(club(occasions.calm, stop, steps=12, liars=LIAR))["wrong"]
 
 
 @STRATEGIES
@@ -173,6 +174,10 @@ def test_a_distrusted_pnode_audits_nothing(events, monkeypatch, strategy):
     monkeypatch.setattr(Roster, "distrusted_s", lambda nodes, peer: 0.0 if nodes[peer].operator else 60.0)
     finished(club(strategy, steps=2, pnodes=4))
     assert len({tuple(data["auditors"]) for kind, data in events if kind == "audited" and data["auditors"]}) == 1
+
+
+def test_a_verdict_on_discarded_steps_does_not_mark_those_that_replace_them():
+    assert finished(club(occasions.calm, steps=10, liars=LIAR, audited_training=True), seed=3)["unchecked"] == [()]
 
 
 @pytest.mark.trial(long=True)

@@ -273,6 +273,10 @@ class SessionState:
         """Returns the newest checkpoint, or the peer snapshot from which the placement starts if that is newer."""
         return max(self.newest(), self.base, key=lambda base: base.step)
 
+    def surviving(self, instance: Instance, step: int) -> int:
+        """The last step up to ``step`` that still counts from the placement ``instance``: a later one recomputes those after its base."""
+        return step if instance == self.instance else min(step, self.base.step)
+
     def to_json(self) -> dict[str, Any]:
         """Serializes the state for ``Acquire`` and placement entries, which embed it so that readers need not replay the whole log."""
         value = {

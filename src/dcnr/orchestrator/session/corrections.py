@@ -132,7 +132,7 @@ class Corrections:
                 pending=pending and not self._is_placed_before(fault),
             )
             if fault.suspect and fault.unproven:
-                facts = facts.with_unchecked(fault.unproven, fault.base.step)
+                facts = facts.with_unchecked(fault.unproven, session.state.surviving(fault.instance, fault.base.step))
             return replace(facts, verdicts=(*facts.verdicts, verdict))
 
         if session.active and session.phase is not Phase.DELETING and (pending or fault.suspect):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dcnr.ids import Instance
 from dcnr.orchestrator.audit.pipeline.audit import Interval
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.session.audit_facts import AuditFacts, within
@@ -11,7 +12,7 @@ from dcnr.session.audit_facts import AuditFacts, within
 
 @dataclass(slots=True, kw_only=True)
 class _Settlement:
-    instance: int
+    instance: Instance
     first: int
     last: int
     checked: bool
@@ -38,10 +39,8 @@ class Settlements:
             self._log.effects.flows.start(self._log.update_audits(lambda facts: self._applied(batch, facts)))
 
     def _applied(self, batch: list[_Settlement], facts: AuditFacts) -> AuditFacts:
-        state = self._log.state
         for settled in batch:
-            # A later placement computes the steps after its base again.
-            last = settled.last if settled.instance == state.instance else min(settled.last, state.base.step)
+            last = self._log.state.surviving(settled.instance, settled.last)
             if settled.first <= last:
                 facts = facts.settled(settled.first, last)
                 if not settled.checked:
