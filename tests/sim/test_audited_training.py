@@ -180,6 +180,18 @@ def test_a_verdict_on_discarded_steps_does_not_mark_those_that_replace_them():
     assert finished(club(occasions.calm, steps=10, liars=LIAR, audited_training=True), seed=3)["unchecked"] == [()]
 
 
+@STRATEGIES
+@pytest.mark.parametrize("step", [3, 13])
+def test_a_newcomer_is_not_blamed_for_the_steps_before_a_resumption(events, strategy, step):
+    join = occasions.fault("join", "step", step, delay_us=NIGHT_US // 2)
+    resume = occasions.fault("stop_resume", "step", step, duration_us=NIGHT_US)
+    passed = 20 if strategy is occasions.contributing else 0
+    stats = finished(club(strategy, join, resume, steps=18, liars=LIAR, liars_passed=passed, audited_training=True))
+    assert any(kind == "audited" and data["result"] != "passed" for kind, data in events)
+    assert stats["unchecked"] == [()]
+    assert all(data["first"] > step for kind, data in events if kind == "corrected")
+
+
 @pytest.mark.trial(long=True)
 @pytest.mark.parametrize("only", ["liar=1", "liar=1,contributors=1"])
 @pytest.mark.parametrize("seed", range(20))

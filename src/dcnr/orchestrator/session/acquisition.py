@@ -28,6 +28,7 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
         placing.next_kind = Kind.PLACE
         placing.place()
         return
+    session.taken_over = True
     placing.next_kind = Kind.ROLLBACK
     newest = session.state.newest()
     await session.effects.flows.run(session.commits.load_base())

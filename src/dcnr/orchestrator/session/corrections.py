@@ -42,6 +42,7 @@ def _due_rollback(session: Session) -> LoggedVerdict | None:
 
 async def replay_verdicts(session: Session, placing: Placing) -> None:
     """Invalidates the steps that the log condemns, before a session continues under a new owner or is resumed."""
+    session.audits.inherit()
     if (due := _due_rollback(session)) is None:
         return
     if session.state.since in RESUMING and due.target >= session.state.newest().step:

@@ -73,6 +73,8 @@ class Session(ABC):
         self.ticketed = False
         """Whether tickets were sent for the newest placement. Answers to older tickets are ignored."""
         self.takeover: Takeover | None = None
+        self.taken_over = False
+        """Whether this orchestrator has ever acquired the session while it ran, so that the ledger may lack some of its work."""
         self.yielding: dict[SessionId, Callable[[str], None]] = {}
         """Evaluations and forward passes that use memory beside the session's hosts, each with the function that ends it for a reason."""
         self.flows = Flows(beside=effects.flows)

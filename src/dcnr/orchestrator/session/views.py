@@ -29,6 +29,7 @@ class SessionView(Protocol):
     batches: Batches
     commits: Commits
     excluded: set[PeerId]
+    taken_over: bool
 
     @property
     def avoided(self) -> set[PeerId]: ...

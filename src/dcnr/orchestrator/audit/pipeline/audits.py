@@ -48,8 +48,8 @@ class Audits:
         self.idle = IdleAudits(context, intervals, self._verdicts, self._idle_passed, self._idle_ended)
         self.trusted = TrustedAuditors(context)
         self._settlements = Settlements(context.log)
-        self._watching = False
-        """Whether a placement has begun since this owner has acquired or resumed the session."""
+        self._former_hosts: set[PeerId] = set()
+        """The hosts with which the session was acquired or resumed, until a placement begins. The ledger may lack their newest work."""
         self.decide = self._disagreements.decide
         self.leave_out = self._findings.leave_out
         self.wait_for_distrust = self._auditors.wait_for_distrust
@@ -118,6 +118,10 @@ class Audits:
         ):
             self._session.roll_back(_unaudited(state.instance, base, min(hosts)))
 
+    def inherit(self) -> None:
+        """Notes the hosts of a session that this owner has acquired or resumed, before it places the session again."""
+        self._former_hosts = set(self._log.state.spots().values())
+
     def began(self, start: RestorePoint, *, taken_over: Sequence[RestorePoint] = ()) -> None:
         """Restarts auditing for a placement that starts from ``start``. After a takeover, it is unknown what the previous owner has
         audited: ``taken_over`` are then the saved states from which steps can be recomputed."""
@@ -125,15 +129,19 @@ class Audits:
         self._disagreements.end()
         self._intervals.begin(start, taken_over)
         self.idle.advance()
-        self._findings.unproven = {peer: min(step, start.step + 1) for peer, step in self._findings.unproven.items()}
+        hosts = {*self._log.state.spots().values(), *(twin.peer for twin in self._log.state.twins.values())}
+        self._findings.unproven = {
+            peer: min(step, start.step + 1)
+            for peer, step in self._findings.unproven.items()
+            if step <= start.step or peer in hosts
+        }
         for warning in self.warnings():
             self._effects.emit(NO_AUDITOR, self._context.id, warning)
-        if self._effects.community is not None and not self._watching and (taken_over or start.step):
-            for peer in sorted({*self._log.state.spots().values(), *self._auditors.took_part(self._context.id)}):
-                self._findings.unproven.setdefault(
-                    peer, 1
-                )  # Only a previous owner knew which steps the draws have spared.
-        self._watching = True
+        if self._effects.community is not None and self._former_hosts and (taken_over or start.step):
+            # Only a previous owner knew which of their steps the draws have spared.
+            for peer in sorted(self._former_hosts | self._auditors.took_part(self._context.id)):
+                self._findings.unproven.setdefault(peer, 1)
+        self._former_hosts = set()
 
     def undo_contradicted(self, host: PeerId) -> None:
         """Rolls back the work of a host that an owner of an older version has distrusted, but not replaced. That owner logged no verdict,
@@ -153,7 +161,6 @@ class Audits:
         """Cancels all audits, because the session has ended or another orchestrator owns it."""
         self._disagreements.end()
         self._intervals.end()
-        self._watching = False
         self._auditors.stop(self._context.id)
 
     # --- host reports ---------------------------------------------------------------------------------------

@@ -107,11 +107,11 @@ class ContributorTrust:
     # --- what has counted -----------------------------------------------------------------------------------
 
     def begin_step(self, step: int) -> None:
-        """At this owner's first step, note who may have unaudited sums from a previous owner. Its newest steps are not in the ledger, but
-        PNodes that are not proven were audited in them."""
+        """At this owner's first step, note who may have unaudited sums from a previous owner. If that one was cut off, its newest steps
+        are not in the ledger, but PNodes that are not proven were audited in them."""
         session = self._session
         if self._inherited is None and session.effects.community is not None:
-            proven = filter(self.auditors.is_proven, session.effects.nodes)
+            proven = filter(self.auditors.is_proven, session.effects.nodes if session.taken_over else ())
             self._inherited = self.auditors.took_part(session.id).union(proven) if step > 1 else set()
 
     def leave(self) -> None:
