@@ -15,6 +15,7 @@ from dcnr.orchestrator.data_parallel.audit import step_audit
 from dcnr.orchestrator.session import placing
 from dcnr.orchestrator.unchecked_weights import UncheckedWeights
 from dcnr.protocol import messages as m
+from dcnr.session.audit_facts import AuditFacts, within
 from tests.sim import occasions
 from tests.sim.test_untrusted import events, finished
 
@@ -190,6 +191,21 @@ def test_a_newcomer_is_not_blamed_for_the_steps_before_a_resumption(events, stra
     assert any(kind == "audited" and data["result"] != "passed" for kind, data in events)
     assert stats["unchecked"] == [()]
     assert all(data["first"] > step for kind, data in events if kind == "corrected")
+
+
+def test_cut_off_audits_of_a_pipeline_do_not_stay_unsettled_in_data_parallel_training(monkeypatch):
+    placed, facts = placing.placed, []
+
+    def after_a_pipeline(state, **placement):
+        state = placed(state, **placement)
+        return replace(state, audits=AuditFacts(unsettled=within(((1, 2),), 1, state.base.step)))
+
+    monkeypatch.setattr(placing, "placed", after_a_pipeline)
+    monkeypatch.setattr(
+        Audits, "end", lambda audits, end=Audits.end: (facts.append(audits._log.state.audits), end(audits))
+    )
+    finished(club(occasions.contributing, occasions.fault("stop_resume", "step", 3), steps=8))
+    assert facts[-1] == AuditFacts(unchecked=((1, 2),))
 
 
 @pytest.mark.trial(long=True)

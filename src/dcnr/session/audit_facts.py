@@ -92,6 +92,10 @@ class AuditFacts:
     def with_unchecked(self, first: int, last: int) -> AuditFacts:
         return replace(self, unchecked=merged(*self.unchecked, (first, last)))
 
+    def abandoned(self, last: int) -> AuditFacts:
+        """Returns the facts if the unsettled steps up to ``last`` get no audit any more."""
+        return self.settled(last + 1, last)
+
     def settled(self, first: int, last: int) -> AuditFacts:
         """Returns the facts after the audits of these steps. Audits end in order, so earlier steps that are unsettled get none."""
         unchecked = merged(*self.unchecked, *within(self.unsettled, 1, first - 1))

@@ -102,6 +102,10 @@ class Audits:
     def _kept(self, kept: RestorePoint) -> None:
         self._settlements.write_if_due()
         self._intervals.kept(kept)
+        state = self._log.state
+        if state.data_parallel and state.audits.unsettled and not self._intervals.unsettled():
+            # No later interval will settle the steps of an earlier pipeline, whose audits were cut off.
+            self._effects.flows.start(self._log.update_audits(lambda facts: facts.abandoned(state.base.step)))
 
     def require_auditors(self) -> None:
         """Rolls back the unsettled steps if the charter demands a trusted auditor, and a host has none any more."""
