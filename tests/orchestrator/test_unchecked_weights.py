@@ -8,7 +8,7 @@ from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.session.corrections import _due_rollback
 from dcnr.orchestrator.unchecked_weights import UncheckedWeights, copy_of
-from dcnr.session.audit_facts import ENDLESS, AuditFacts, LoggedVerdict
+from dcnr.session.audit_facts import ENDLESS, VERDICTS_MOST, AuditFacts, LoggedVerdict
 from dcnr.session.log import Base, SessionState
 from dcnr.session.record import InitialCheckpoint
 from dcnr.session.release import Release, Releases
@@ -87,3 +87,18 @@ def test_old_unsettled_steps_never_cost_the_oldest_checkpoint(last, target):
     state = SessionState(commits=commits, audits=AuditFacts(unsettled=((50, last),)))
     due = _due_rollback(SimpleNamespace(state=state, effects=WITH_RULE, recipe=SimpleNamespace(checkpoint_every=100)))
     assert (due and due.target) == target
+
+
+def test_finished_verdicts_are_bounded_and_still_reach_the_oldest_release():
+    facts = AuditFacts()
+    for step in range(8, 100):
+        suspect = "other" if step == 9 else "liar"
+        verdict = LoggedVerdict(
+            step=step, target=step - 1, doubted_from=step, reason="why", suspect=suspect, index=step
+        )
+        facts = facts.with_verdict(verdict)
+        assert facts.pending == [verdict]
+        facts = facts.rolled_back(step - 1)
+    assert [verdict.reason for verdict in facts.verdicts] == [""] * (VERDICTS_MOST + 1)
+    assert facts.suspects("other")
+    assert unchecked(verdicts=facts.verdicts) == [(8, 10)]

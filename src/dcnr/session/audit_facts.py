@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
+from itertools import chain
 from typing import Any
 
 from dcnr.ids import PeerId
@@ -11,6 +12,8 @@ from dcnr.protocol.ranges import Ranges
 
 ENDLESS = 2**53
 """The last step of a range that lasts as long as its placement."""
+VERDICTS_MOST = 8
+"""Number of finished verdicts that are kept apart per suspect. Every log entry about audits repeats them."""
 
 
 def within(steps: Ranges, first: int, last: int) -> Ranges:
@@ -51,6 +54,18 @@ class LoggedVerdict:
     """Whether the session has yet to roll back."""
 
 
+def _compacted(verdicts: Sequence[LoggedVerdict]) -> tuple[LoggedVerdict, ...]:
+    """Keeps of finished verdicts only what suspects and releases need. A suspect's oldest ones merge, which can only mark more steps."""
+    finished: dict[PeerId, list[LoggedVerdict]] = {}
+    for verdict in sorted(verdicts, key=lambda verdict: verdict.index):
+        if verdict.suspect and not verdict.pending:
+            own = finished.setdefault(verdict.suspect, [])
+            own.append(replace(verdict, reason=""))
+            if len(own) > VERDICTS_MOST:
+                own[:2] = [replace(own[1], target=min(own[0].target, own[1].target))]
+    return *chain(*finished.values()), *(verdict for verdict in verdicts if verdict.pending)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditFacts:
     """The part of a session's state that recovery, the choice of auditors and promotion read."""
@@ -76,14 +91,15 @@ class AuditFacts:
 
     def rolled_back(self, step: int) -> AuditFacts:
         """Returns the facts after the session has discarded all steps after ``step``."""
-        verdicts = []
-        for verdict in self.verdicts:
-            if step > verdict.target and step >= verdict.doubted_from:
-                verdicts.append(verdict)
-            elif verdict.suspect:
-                verdicts.append(replace(verdict, pending=False))
+        verdicts = [
+            verdict if step > verdict.target and step >= verdict.doubted_from else replace(verdict, pending=False)
+            for verdict in self.verdicts
+        ]
         unsettled, unchecked = within(self.unsettled, 1, step), within(self.unchecked, 1, step)
-        return AuditFacts(verdicts=tuple(verdicts), unsettled=unsettled, unchecked=unchecked)
+        return AuditFacts(verdicts=_compacted(verdicts), unsettled=unsettled, unchecked=unchecked)
+
+    def with_verdict(self, verdict: LoggedVerdict) -> AuditFacts:
+        return replace(self, verdicts=_compacted((*self.verdicts, verdict)))
 
     def untrusted_after(self, step: int) -> AuditFacts:
         """Returns the facts for a placement with untrusted hosts that starts after ``step``."""

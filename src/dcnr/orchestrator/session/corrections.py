@@ -134,7 +134,7 @@ class Corrections:
             )
             if fault.suspect and fault.unproven:
                 facts = facts.with_unchecked(fault.unproven, session.state.surviving(fault.instance, fault.base.step))
-            return replace(facts, verdicts=(*facts.verdicts, verdict))
+            return facts.with_verdict(verdict)
 
         if session.active and session.phase is not Phase.DELETING and (pending or fault.suspect):
             self._unlogged += 1
