@@ -1,5 +1,6 @@
 """A release's unchecked steps belong to its own checkpoint, whatever its session does later."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -8,12 +9,15 @@ from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.session.corrections import _due_rollback
 from dcnr.orchestrator.unchecked_weights import UncheckedWeights, copy_of
+from dcnr.protocol import messages as m
 from dcnr.session.audit_facts import ENDLESS, VERDICTS_MOST, AuditFacts, LoggedVerdict
 from dcnr.session.log import Base, SessionState
 from dcnr.session.record import InitialCheckpoint
 from dcnr.session.release import Release, Releases
+from dcnr.verification import session as verification
 
 WITH_RULE = SimpleNamespace(community=SimpleNamespace(charter=SimpleNamespace(audited_training=True)))
+CONVICTION = LoggedVerdict(step=150, target=0, doubted_from=1, reason="", suspect="liar", index=1, pending=False)
 
 
 def session(id, init=None, **facts):
@@ -33,6 +37,15 @@ def weights_of(owners):
         return True
 
     return UncheckedWeights(WITH_RULE, SimpleNamespace(find=find), state, {}, append)
+
+
+async def released_before_a_verdict():
+    """Release v1 has step 100 of session a, which a verdict then rolls back to its beginning."""
+    owners = {"a": session("a")}
+    weights = weights_of(owners)
+    await weights.record("v1", *copy_of(owners["a"], Base(step=100, manifest="old")))
+    owners["a"] = session("a", verdicts=(CONVICTION,))
+    return weights, owners
 
 
 def unchecked(*entries, marked=(), verdicts=()):
@@ -102,3 +115,31 @@ def test_finished_verdicts_are_bounded_and_still_reach_the_oldest_release():
     assert [verdict.reason for verdict in facts.verdicts] == [""] * (VERDICTS_MOST + 1)
     assert facts.suspects("other")
     assert unchecked(verdicts=facts.verdicts) == [(8, 10)]
+
+
+@pytest.mark.parametrize(("recomputed", "left"), [("same", []), ("other", [(1, 100)])])
+async def test_a_verification_clears_a_discarded_checkpoint_if_its_replacement_has_the_same_weights(recomputed, left):
+    weights, owners = await released_before_a_verdict()
+    owner, hashes = owners["a"], {"old": "same", "new": recomputed}
+
+    async def read(manifest):
+        return SimpleNamespace(step=100, states={"v": SimpleNamespace(sha256=hashes[manifest])})
+
+    async def update_audits(change):
+        pass
+
+    owner.state = replace(owner.state, commits=(Base(step=100, manifest="new"),))
+    owner.commits, owner.log = SimpleNamespace(read=read), SimpleNamespace(update_audits=update_audits)
+    owner.status = "finished"
+    await weights.verified(m.RecordVerification(session="a", first=1, manifests=("new",)), owner)
+    assert [(steps.first, steps.last) for steps in weights.of_release("v1")] == left
+
+
+async def test_a_verification_names_the_checkpoint_that_replaces_a_discarded_one(monkeypatch):
+    weights, _ = await released_before_a_verdict()
+    valid = tuple(Base(step=step, manifest=f"new-{step}") for step in (50, 100))
+    log = SimpleNamespace(state=SessionState(authority=("signed",)), valid=valid)
+    monkeypatch.setattr(verification, "ReplayedLog", lambda session: log)
+    net = SimpleNamespace(releases=lambda: [SimpleNamespace(unchecked=weights.of_release("v1"))])
+    (commit,) = verification._unchecked_commits(net, SimpleNamespace(session="a", entries=(), commits=()))
+    assert commit.manifest == "new-100"

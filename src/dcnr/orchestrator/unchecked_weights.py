@@ -2,25 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
 
-from dcnr.errors import Refused, UnknownName
+from dcnr.errors import ProtocolError, Refused, UnknownName
 from dcnr.flow import Flow
+from dcnr.ids import Sha256
 from dcnr.orchestrator.community.rules import demands_auditor
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.people.provenance import describe_unchecked
 from dcnr.protocol import messages as m
-from dcnr.protocol.ranges import Ranges
-from dcnr.session.audit_facts import AuditFacts, within
+from dcnr.session.audit_facts import AuditFacts, within, without
 from dcnr.session.log import Base
 from dcnr.session.release import CopiedCheckpoint, Release, Releases, release_in
 
 
-def _marks(session: str, manifest: str, steps: Ranges) -> list[m.UncheckedSteps]:
+def _marks(session: str, manifest: str, steps: Iterable[tuple[int, int]]) -> list[m.UncheckedSteps]:
     return [m.UncheckedSteps(session=session, manifest=manifest, first=first, last=last) for first, last in steps]
+
+
+def _except(marks: Iterable[m.UncheckedSteps], others: Iterable[m.UncheckedSteps]) -> list[m.UncheckedSteps]:
+    """Removes from ``marks`` the steps of the same sessions in ``others``, whichever checkpoints they name."""
+    for other in others:
+        marks = [
+            replace(mark, first=first, last=last)
+            for mark in marks
+            for first, last in (
+                without(((mark.first, mark.last),), other.first, other.last)
+                if mark.session == other.session
+                else ((mark.first, mark.last),)
+            )
+        ]
+    return list(marks)
 
 
 def copy_of(owner: Owner, commit: Base) -> tuple[CopiedCheckpoint, list[m.UncheckedSteps]]:
@@ -50,18 +66,20 @@ class UncheckedWeights:
         return self.of_release(self.described[key].base_id) if key in self.described else ()
 
     def _own(self, key: str) -> list[m.UncheckedSteps]:
-        """The logged steps of a copied checkpoint, and those that later verdicts of its session have discarded or could not undo."""
+        """The logged steps of a copied checkpoint, and those that later verdicts of its session have discarded or could not undo,
+        unless they are verified."""
         copy, steps = self.state.copied[key], list(self.state.unchecked[key])
         try:
             facts = self.sessions.find(copy.session).state.audits
         except UnknownName:
-            return steps
+            facts = AuditFacts()
         if targets := [verdict.target for verdict in facts.verdicts if verdict.suspect and verdict.index > copy.index]:
             kept_step = min(copy.step, *targets)
             steps += _marks(copy.session, copy.manifest, within(facts.unchecked, 1, kept_step))
             if kept_step < copy.step:
                 steps += _marks(copy.session, "", ((kept_step + 1, copy.step),))
-        return list(dict.fromkeys(steps))
+        verified = _marks(copy.session, copy.manifest, self.state.verified.get(copy.manifest, ()))
+        return list(dict.fromkeys(_except(steps, verified)))
 
     async def record(self, key: str, copy: CopiedCheckpoint, steps: Sequence[m.UncheckedSteps]) -> None:
         """Logs the result of :func:`copy_of` for the weights with this release id or manifest."""
@@ -107,6 +125,19 @@ class UncheckedWeights:
 
         await owner.log.update_audits(change)
         manifests = [*message.manifests, *(commit.manifest for commit in commits if commit.step > end.step)]
+        manifests += await self._recomputed(owner, message.manifests)
         while not await self.append("verified", manifests=manifests, first=message.first, last=end.step):
             pass
         return m.Controlled(session=owner.id, state=owner.status)
+
+    async def _recomputed(self, owner: Owner, verified: Sequence[str]) -> list[str]:
+        """The manifests of a session's copied checkpoints that have the states of a verified one. A checkpoint that is computed again
+        after a rollback has another manifest, even if all its bits are equal."""
+        copied = [copy.manifest for copy in self.state.copied.values() if copy.session == owner.id]
+        states = {}
+        for sha256 in dict.fromkeys((*verified, *copied)):
+            with suppress(ProtocolError):
+                manifest = await owner.commits.read(Sha256(sha256))
+                states[sha256] = manifest.step, {vnode: stored.sha256 for vnode, stored in manifest.states.items()}
+        sound = [states[sha256] for sha256 in verified if sha256 in states]
+        return [sha256 for sha256 in copied if sha256 not in verified and states.get(sha256) in sound]

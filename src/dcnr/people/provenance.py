@@ -14,9 +14,12 @@ def describe_unchecked(unchecked: Sequence[UncheckedSteps]) -> str:
     """Says which steps of some weights are unchecked, and what helps."""
     parts = fewer([f"steps {steps.first:,} to {steps.last:,} of session {steps.session[:12]}" for steps in unchecked])
     text = f"no trusted PNode has checked what untrusted ones computed in {', '.join(parts)}"
-    if not all(steps.manifest for steps in unchecked):
-        return f"{text}. One of them was caught with a wrong result later: use a newer checkpoint of that session"
     commands = dict.fromkeys(f"`dcnr session verify {steps.session[:12]}`" for steps in unchecked)
+    if not all(steps.manifest for steps in unchecked):
+        return (
+            f"{text}. One of them was caught with a wrong result later: use a newer checkpoint of that session. "
+            f"If the session has computed the same weights again, {' and '.join(commands)} clears them"
+        )
     otherwise = (
         "If that is impossible (several numeric classes, or a deleted session), train again with a trusted PNode"
     )

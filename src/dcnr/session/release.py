@@ -26,7 +26,6 @@ from dcnr.model.graph import Definition, json_bytes
 from dcnr.model.lora import SUFFIX, LoRA, is_lora, lora_in
 from dcnr.model.node_type import integer
 from dcnr.protocol.releases import UncheckedSteps
-from dcnr.session.audit_facts import without
 from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.record import InitialCheckpoint, Record, check_name
 from dcnr.training.columns import Pairs
@@ -324,6 +323,8 @@ class Releases:
         """The unchecked steps by release id, and by the manifest of each checkpoint with which another session has begun."""
         self.copied: dict[str, CopiedCheckpoint] = {}
         """The source of the weights, by the same keys."""
+        self.verified: dict[str, list[tuple[int, int]]] = {}
+        """The steps that ``dcnr session verify`` has reproduced, by the manifest of a checkpoint that has them."""
         self._bases: dict[str, str] = {}
         """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
 
@@ -339,13 +340,6 @@ class Releases:
     def model_with(self, release: str) -> str:
         """The name of the model whose current release has this id; '' = there is none."""
         return next((model for model, releases in self.promoted.items() if releases[-1] == release), "")
-
-    def _verified(self, manifests: list[str], first: int, last: int) -> None:
-        for marks in self.unchecked.values():
-            for steps in [steps for steps in marks if steps.manifest in manifests]:
-                marks.remove(steps)
-                rest = without(((steps.first, steps.last),), first, last)
-                marks.extend(replace(steps, first=begin, last=end) for begin, end in rest)
 
     def take(self, data: bytes) -> None:
         """Applies the next log entry. One that no longer applies is ignored, because two orchestrators may have written concurrently."""
@@ -369,7 +363,8 @@ class Releases:
                     self.unchecked[value["weights"]] = [UncheckedSteps(**steps) for steps in value["unchecked"]]
                     self.copied[value["weights"]] = CopiedCheckpoint(**value["checkpoint"])
                 case "verified":
-                    self._verified(value["manifests"], value["first"], value["last"])
+                    for manifest in value["manifests"]:
+                        self.verified.setdefault(manifest, []).append((value["first"], value["last"]))
                 case "promote" if release in self.known:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]

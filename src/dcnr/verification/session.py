@@ -98,14 +98,17 @@ def collect(net: Client, run: Run, first: int = 0, last: int | None = None) -> R
 
 
 def _unchecked_commits(net: Client, files: m.SessionFiles) -> list[m.CommitInfo]:
-    """The session's valid checkpoints that have unchecked steps, and that it or a release still uses."""
+    """The session's valid checkpoints that have unchecked steps, and that it or a release still uses; and those that replace a
+    release's checkpoint after a verdict."""
     log = ReplayedLog(files.session)
     for entry in files.entries:
         log.take(entry)
     used: set[str] = {commit.manifest for commit in files.commits if log.state.audits.doubtful(commit.step)}
     if log.state.authority:  # Only communities have audits.
-        for release in net.releases():
-            used.update(steps.manifest for steps in release.unchecked)
+        marks = [steps for release in net.releases() for steps in release.unchecked]
+        discarded = {steps.last for steps in marks if not steps.manifest}
+        used.update(steps.manifest for steps in marks)
+        used.update(base.manifest for base in log.valid if base.manifest and base.step in discarded)
     return [
         m.CommitInfo(step=base.step, manifest=base.manifest)
         for base in log.valid

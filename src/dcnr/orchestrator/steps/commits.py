@@ -88,7 +88,7 @@ class Commits:
                 await self._invalidate(step, f"its manifest cannot be used: {error}")
         if self._init is not None and self.initial is None:
             try:
-                self.initial = await self._read(self._init.manifest)
+                self.initial = await self.read(self._init.manifest)
             except ProtocolError as error:
                 self._emit(events.CheckpointDamaged(step=0, reason=f"the manifest of its initial weights: {error}"))
 
@@ -97,7 +97,7 @@ class Commits:
         base = self._log.state.base
         if base.manifest is not None and base.manifest not in self.manifests and self._log.state.on_pnodes():
             try:
-                manifest = await self._read(base.manifest)
+                manifest = await self.read(base.manifest)
                 # Untrained VNodes have the states of an older placement's checkpoint, or none if they follow from the seed.
                 trained = {v: state for v, state in manifest.states.items() if self._network.uses(v)}
                 versions = {v: base.step for v in self.stateful if self._network.uses(v)}
@@ -107,7 +107,7 @@ class Commits:
                 pass  # Then only the newest commit can be used.
         await self.load()
 
-    async def _read(self, sha256: Sha256) -> CheckpointManifest:
+    async def read(self, sha256: Sha256) -> CheckpointManifest:
         """Reads a manifest from the store. Raises :class:`ProtocolError` if it is missing or damaged."""
         return CheckpointManifest.from_bytes(await self._effects.read(manifest_key(self._id, sha256)) or b"", sha256)
 
@@ -132,7 +132,7 @@ class Commits:
         sha256 = self._log.state.furthest().manifest
         while sha256 is not None:
             try:
-                chain.append(self.manifests.get(sha256) or await self._read(sha256))
+                chain.append(self.manifests.get(sha256) or await self.read(sha256))
                 sha256 = chain[-1].previous
             except ProtocolError:
                 # Losses are not needed to continue, so a gap must not stop a session.
