@@ -44,6 +44,7 @@ def test_unchecked_weights_warn_until_they_are_verified_and_the_charter_prevents
         net.open_vote("night", name="v2")
         assert caplog.text.count(f"`dcnr session verify {night.id[:12]}`") == 2
         assert "no trusted PNode has checked" in command("model", "show", "v1")
+        assert "in the current release, no trusted PNode has checked" in command("status")
         night.resume(steps=5, lr=0.01)  # The session drops the checkpoints of both releases.
         night.wait()
 

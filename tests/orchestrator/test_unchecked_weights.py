@@ -143,3 +143,39 @@ async def test_a_verification_names_the_checkpoint_that_replaces_a_discarded_one
     net = SimpleNamespace(releases=lambda: [SimpleNamespace(unchecked=weights.of_release("v1"))])
     (commit,) = verification._unchecked_commits(net, SimpleNamespace(session="a", entries=(), commits=()))
     assert commit.manifest == "new-100"
+
+
+async def promote(weights, id):
+    await weights.append("add", release=id, unix_s=0)
+    await weights.append("promote", release=id, model="m", **weights.accepted(SimpleNamespace(id=id)))
+
+
+@pytest.mark.parametrize(
+    "later", [{"verdicts": (CONVICTION,)}, {"verdicts": (replace(CONVICTION, target=140),), "unchecked": ((1, 140),)}]
+)
+async def test_steps_that_are_condemned_after_a_promotion_warn_and_are_not_tolerated(later):
+    init = Release.source.fget(SimpleNamespace(id="v1", manifest=SimpleNamespace(sha256="other")))
+    owners = {"a": session("a"), "b": session("b", init)}
+    weights = weights_of(owners)
+    await weights.record("v1", *copy_of(owners["a"], Base(step=100, manifest="of-a")))
+    await weights.record("v2", *copy_of(owners["b"], Base(step=5, manifest="of-b")))
+    await promote(weights, "v1")
+    assert not weights.warnings()
+    owners["a"] = session("a", **later)
+    assert "steps 1 to 100 of session a" in weights.warnings()[0]
+    for id in ("v1", "v2"):
+        with pytest.raises(Refused, match="steps 1 to 100 of session a"):
+            weights.check(id, weights.of_release(id))
+
+
+async def test_promoted_steps_are_tolerated_in_later_checkpoints_until_a_verdict_discards_them():
+    owners = {"a": session("a", unchecked=((10, 20), (150, 160)))}
+    weights = weights_of(owners)
+    await weights.record("v1", *copy_of(owners["a"], Base(step=100, manifest="100")))
+    await promote(weights, "v1")
+    weights.check("v2", copy_of(owners["a"], Base(step=140, manifest="140"))[1])
+    with pytest.raises(Refused, match=r"computed in steps 150 to 160 of session a\."):
+        weights.check("v2", copy_of(owners["a"], Base(step=200, manifest="200"))[1])
+    owners["a"] = session("a", unchecked=((10, 20),), verdicts=(replace(CONVICTION, target=15),))
+    with pytest.raises(Refused, match=r"computed in steps 16 to 20 of session a\."):
+        weights.check("v2", copy_of(owners["a"], Base(step=140, manifest="again"))[1])

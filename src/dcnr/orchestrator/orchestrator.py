@@ -530,5 +530,7 @@ class OrchestratorMachine:
             unconfirmed_people=self._clients.people.unconfirmed,
             # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
             expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),
-            training_warnings=() if peer else training_warnings(effects),
+            training_warnings=()
+            if peer
+            else (*training_warnings(effects), *self._clients.releases.unchecked.warnings()),
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
+from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, UnknownName
 from dcnr.flow import Flow
@@ -93,14 +94,26 @@ class UncheckedWeights:
             if copy.session == owner.id and (steps := self._own(key)):
                 await self.record(key, copy, steps)
 
+    def accepted(self, release: Release) -> dict[str, Any]:
+        """The field of a ``promote`` entry that records the release's unchecked steps at this moment."""
+        steps = self.of_release(release.id)
+        return {"unchecked": list(map(asdict, steps))} if steps else {}
+
+    def warnings(self) -> tuple[str, ...]:
+        """The warning that the current release has unchecked steps, which a verdict may add long after its promotion."""
+        steps = self.of_release(self.state.current)
+        return (f"in the current release, {describe_unchecked(steps)}",) if steps else ()
+
     def check(self, name: str, steps: Sequence[m.UncheckedSteps]) -> None:
-        """Raises :class:`Refused` if the charter keeps weights with these steps from votes and promotions. It tolerates those that have
-        been in the community's model already, whose sessions may be gone."""
+        """Raises :class:`Refused` if the charter keeps weights with these steps from votes and promotions. It tolerates those with which
+        a release was promoted, whose sessions may be gone, unless a verdict has discarded them."""
         if not demands_auditor(self.effects):
             return
-        for id in sorted(self.state.once_current):
-            tolerated = self.of_release(id)
-            steps = [part for part in steps if part not in tolerated]
+        kept = [part for part in steps if part.manifest]
+        for id, accepted in self.state.accepted.items():
+            discarded = (part for part in self.of_release(id) if not part.manifest)
+            kept = _except(kept, _except(accepted, discarded))
+        steps = [*kept, *(part for part in steps if not part.manifest)]
         if steps:
             raise Refused(
                 f"the charter demands audited training, but in {name!r}, {describe_unchecked(steps)}. "

@@ -215,7 +215,8 @@ class Status(Message):
     expiry_warnings: tuple[str, ...] = ()
     """For the charter and each certificate of an operator that is about to expire or has: when, and the command that renews it."""
     training_warnings: tuple[str, ...] = ()
-    """The advice to demand audited training, in a community with untrusted PNodes whose charter does not."""
+    """The advice to demand audited training, in a community with untrusted PNodes whose charter does not; and the unchecked steps of
+    the current release."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

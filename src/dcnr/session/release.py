@@ -306,7 +306,8 @@ class Releases:
     One with ``pin`` adds no release (:meth:`dcnr.orchestrator.releases.StoredReleases.pin`).
 
     ``audited`` has the ``checkpoint`` from which some ``weights`` were copied, and the ``unchecked`` steps of its session.
-    ``verified`` clears the steps ``first`` to ``last`` of the checkpoints with these ``manifests``.
+    ``verified`` clears the steps ``first`` to ``last`` of the checkpoints with these ``manifests``. A ``promote`` may have the
+    ``unchecked`` steps that it accepts.
     """
 
     def __init__(self) -> None:
@@ -325,6 +326,8 @@ class Releases:
         """The source of the weights, by the same keys."""
         self.verified: dict[str, list[tuple[int, int]]] = {}
         """The steps that ``dcnr session verify`` has reproduced, by the manifest of a checkpoint that has them."""
+        self.accepted: dict[str, list[UncheckedSteps]] = {}
+        """The unchecked steps with which each release was promoted."""
         self._bases: dict[str, str] = {}
         """The id of each adapter's base. It is in the log, so that a deletion is decided from the same state to which it is appended."""
 
@@ -369,6 +372,8 @@ class Releases:
                     earlier = [one for one in self.promoted.pop(model, []) if one != release]
                     self.promoted[model] = [*earlier, release]
                     self.once_current.add(release)
+                    if "unchecked" in value:
+                        self.accepted[release] = [UncheckedSteps(**steps) for steps in value["unchecked"]]
                 case "rollback" if self.promoted.get(model, [""])[-1] == release:
                     if rest := self.promoted.pop(model)[:-1]:
                         self.promoted[model] = rest

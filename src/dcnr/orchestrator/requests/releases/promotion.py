@@ -41,12 +41,12 @@ class Promotion:
         await self._rule.fresh()
         self._check_promotable(release)
         await self._releases.unchecked.check_release(release)
-        model = release.network_name
+        model, accepted = release.network_name, self._releases.unchecked.accepted(release)
         while self._state.current != release.id:
             self._check_promotable(release)  # After a lost race, another release may be the current one.
             if release.id not in self._state.known:
                 raise Unavailable(f"release {release.name!r} was deleted at the same time")
-            await self._releases.append("promote", release=release.id, model=model)
+            await self._releases.append("promote", release=release.id, model=model, **accepted)
         promoted = {"release": release.name, "model": model}
         self._effects.emit("release_promoted", None, with_model_name(promoted, self._releases.model_of(release.id)))
         return self._releases.final_progress(release)
@@ -107,7 +107,8 @@ class Promotion:
                 f"model {model!r} has no release to return to: none was promoted before this one, and {error}. Promote another one "
                 f"(`dcnr model promote RELEASE`), or leave the model without a current release (`dcnr model rollback {model} --force`)"
             ) from error
-        appended = await self._releases.append("promote", release=base.id, model=base.network_name)
+        accepted = self._releases.unchecked.accepted(base)
+        appended = await self._releases.append("promote", release=base.id, model=base.network_name, **accepted)
         if base.network_name != model:
             return appended
         # Put the base below the release that is withdrawn. Otherwise a second rollback would return to that release.
