@@ -11,6 +11,7 @@ from dcnr.devtools.sim.scenario import Only
 from dcnr.flow import NoAnswer
 from dcnr.membership.roster import Roster
 from dcnr.orchestrator.audit.pipeline.audits import Audits
+from dcnr.orchestrator.audit.pipeline.intervals import KEPT_INTERVALS
 from dcnr.orchestrator.data_parallel.audit import step_audit
 from dcnr.orchestrator.session import placing
 from dcnr.orchestrator.unchecked_weights import UncheckedWeights
@@ -206,6 +207,37 @@ def test_cut_off_audits_of_a_pipeline_do_not_stay_unsettled_in_data_parallel_tra
     )
     finished(club(occasions.contributing, occasions.fault("stop_resume", "step", 3), steps=8))
     assert facts[-1] == AuditFacts(unchecked=((1, 2),))
+
+
+def test_the_simulator_rejects_marks_on_the_steps_of_trusted_pnodes(monkeypatch):
+    monkeypatch.setattr(AuditFacts, "doubtful", lambda facts, step: ((1, 2),))
+    assert run_seed(1, change=club(occasions.calm, steps=2, trusted=2)).invariant == "NoInventedMark"
+
+
+def test_the_simulator_rejects_a_wrong_step_outside_the_marks(monkeypatch):
+    monkeypatch.setattr(AuditFacts, "doubtful", lambda facts, step: within(((6, 6),), 1, step))
+    monkeypatch.setattr(AuditFacts, "suspects", lambda facts, peer: True)
+    monkeypatch.setattr(Audits, "_drawn", lambda *given: [])
+    assert run_seed(1, change=club(occasions.calm, liars=LIAR)).invariant == "NoWrongStep"
+
+
+@pytest.mark.parametrize("rule", [True, False])
+def test_only_under_the_rule_training_waits_for_lagging_audits(monkeypatch, rule):
+    """``Audits.lagging`` keeps the steps within the intervals whose tensors the hosts retain."""
+    audit, done, queued = Audits._audit, Audits.done, []
+
+    async def slowly(audits, *given):
+        await audits._effects.pause(NIGHT_US / occasions.SECOND_US)
+        await audit(audits, *given)
+
+    def watched(audits, step, losses):
+        queued.append(step - min((interval.base.step for interval in audits._intervals.unsettled()), default=step))
+        done(audits, step, losses)
+
+    monkeypatch.setattr(Audits, "_audit", slowly)
+    monkeypatch.setattr(Audits, "done", watched)
+    finished(club(occasions.calm, steps=14, audited_training=rule))
+    assert (max(queued) <= 2 * KEPT_INTERVALS) == rule
 
 
 @pytest.mark.trial(long=True)

@@ -29,9 +29,11 @@ from dcnr.pnode.fence import FENCE
 from dcnr.pnode.tasks import Backward, Forward, Task, Update
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Direction
+from dcnr.protocol.ranges import Ranges
+from dcnr.session.audit_facts import ENDLESS, within
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.events import KINDS
-from dcnr.session.log import PLACING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
+from dcnr.session.log import PLACING, RESUMING, Base, Entry, Kind, SessionState, apply_entry, manifest_key, object_key
 from dcnr.session.notices import NOTICES
 from dcnr.session.record import Record
 from dcnr.session.release import weights_key
@@ -59,6 +61,8 @@ class WorldChecker:
         """Number of wrong values in the sessions' last committed checkpoints."""
         self.quarantined: dict[str, int] = {}
         """Names of the quarantined PNodes, each with the newest training step that had begun by then, to measure how soon liars are caught."""
+        self.certified: set[PeerId] = set()
+        """The trusted PNodes."""
         self.corrections = 0
         """Number of rollbacks caused by results that were wrong or could not be audited."""
         self.recomputed = 0
@@ -301,21 +305,21 @@ class WorldChecker:
         ]
 
     def _check_wrong_result(self, checker: SessionChecker) -> None:
-        """Check NoWrongStep for a session with a wrong last checkpoint: a liar was never caught, or the log admits unchecked steps."""
+        """Check NoWrongStep for a session with a wrong last checkpoint: a liar was never caught, or the log doubts the wrong step."""
         facts = checker.state.audits
         liars = [process for process in self._world.processes if process.misbehave]
         caught = all(facts.suspects(liar.peer) or liar.name in self.quarantined for liar in liars)
+        first, last = checker.went_wrong or (1, checker.state.newest().step)
         if checker.state.status == "finished" and (
-            facts.pending or (caught and not facts.doubtful(checker.state.newest().step))
+            facts.pending or (caught and not within(facts.doubtful(last), first, last))
         ):
-            raise Violation(
-                "NoWrongStep", f"the last checkpoint is wrong, although the log has the verdicts {facts.verdicts}"
-            )
+            raise Violation("NoWrongStep", f"one of the steps {first} to {last} is wrong, although the log has {facts}")
 
     def at_end(self) -> None:
         """Run the final checks: the last checkpoints are restorable, and no snapshot, flow or handle has leaked."""
         wrong = self.wrong
         for checker in self.sessions:
+            checker.check_marks()
             if checker.state.commits:
                 before = self.wrong
                 checker.restorable(checker.state.commits[-1])
@@ -391,6 +395,13 @@ class SessionChecker:
         """Instance of the session's newest placement whose updaters were asked to publish weights."""
         self._working = 0
         """Instance of the newest placement in which contributors got microbatches. From then on, only losing all updaters costs a rollback."""
+        self.went_wrong: tuple[int, int] | None = None
+        """The first and last step between the newest right checkpoint and the wrong one after it, if the session descends from that."""
+        self._exposed: Ranges = ()
+        """The surviving steps that an untrusted or lying PNode may have computed. The log does not name contributors."""
+        self._participants: set[PeerId] = set()
+        self._former: set[PeerId] = set()
+        """The participants before a takeover or resumption, after which the owner does not know their steps."""
 
     def needs(self, peer: PeerId, affected: Collection[PeerId]) -> bool:
         """Whether losing ``peer`` may cost a rollback while the PNodes in ``affected`` have faults."""
@@ -422,6 +433,8 @@ class SessionChecker:
                 raise Violation("LogLinear", f"entry {number} ({entry.kind}) is not by the owner of the newest Acquire")
         self.log.append(entry)
         before, self.state = self.state, after
+        if entry.kind in (Kind.ACQUIRE, *RESUMING):
+            self._former |= self._participants
         match entry.kind:
             case Kind.ACQUIRE:
                 self._acquires[entry.index] = entry
@@ -451,6 +464,29 @@ class SessionChecker:
         if self.state.base.manifest is not None and self.state.base.manifest not in self.manifests:
             self._check_peer_snapshot(self.state.base)
         self._placements[entry.index], self._begun_step = self.state, self.state.base.step
+        self._track_exposure()
+
+    def _track_exposure(self) -> None:
+        """Forget the steps that a new placement discards, and record who may compute its own."""
+        state, processes = self.state, self._world.processes
+        base = state.base.step
+        if self.went_wrong and self.went_wrong[1] > base:
+            self.went_wrong = None
+        peers = {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
+        if state.data_parallel:
+            peers = {process.peer for process in processes if process.role == "pnode"}
+        self._participants |= peers
+        self._exposed = within(self._exposed, 1, base)
+        if not peers <= self._parent.certified - {process.peer for process in processes if process.misbehave}:
+            self._exposed += ((base + 1, ENDLESS),)
+
+    def check_marks(self) -> None:
+        """Check NoInventedMark: every doubtful range has a step that an untrusted or lying PNode has computed."""
+        facts = self.state.audits
+        for first, last in facts.doubtful(self.state.newest().step) if not facts.pending else ():
+            unknown = first == 1 and any(map(facts.suspects, self._former))
+            if not unknown and not within(self._exposed, first, last):
+                raise Violation("NoInventedMark", f"trusted PNodes computed the marked steps {first} to {last}")
 
     def _check_peer_snapshot(self, base: Base) -> None:
         """Check that the peer snapshot that a placement loads is newer than all checkpoints, is held by PNodes, and equals the oracle's."""
@@ -506,7 +542,10 @@ class SessionChecker:
             raise Violation("CheckpointAtomic", f"Commit({base.step}) names a manifest that is not stored")
         manifest = _parse_manifest(data, base.manifest)
         self.manifests[base.manifest] = manifest
+        wrong = self._parent.wrong
         self.restorable(base)
+        steps_since = self.went_wrong or (before.newest().step + 1, base.step)
+        self.went_wrong = steps_since if self._parent.wrong > wrong else None
         for vnode, stored in manifest.states.items():
             moved = vnode in self._oracle.kernels.updated
             if moved and stored.instance != before.instance:

@@ -305,7 +305,9 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     if plan.community:
         world.store.objects.update(community.members(pnode.peer for pnode in (*pnodes, *older)))
     if plan.trusted:
-        world.store.objects.update(community.certificates(pnode.peer for pnode in pnodes[-plan.trusted :]))
+        trusted = [pnode.peer for pnode in pnodes[-plan.trusted :]]
+        world.store.objects.update(community.certificates(trusted))
+        world.checker.certified.update(trusted)
     if plan.liars_passed:
         liars = (pnodes[number].peer for number, _ in plan.liars)
         world.store.objects.update(community.passed_audits(liars, plan.liars_passed))
