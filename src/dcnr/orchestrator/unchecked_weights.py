@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from dcnr.errors import ProtocolError, Refused, UnknownName
@@ -16,6 +16,7 @@ from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.people.provenance import describe_unchecked
 from dcnr.protocol import messages as m
+from dcnr.protocol.ranges import Ranges
 from dcnr.session.audit_facts import AuditFacts, within, without
 from dcnr.session.log import Base
 from dcnr.session.release import CopiedCheckpoint, Release, Releases, release_in
@@ -25,19 +26,16 @@ def _marks(session: str, manifest: str, steps: Iterable[tuple[int, int]]) -> lis
     return [m.UncheckedSteps(session=session, manifest=manifest, first=first, last=last) for first, last in steps]
 
 
-def _except(marks: Iterable[m.UncheckedSteps], others: Iterable[m.UncheckedSteps]) -> list[m.UncheckedSteps]:
+def _except(marks: Iterable[m.UncheckedSteps], others: Collection[m.UncheckedSteps]) -> list[m.UncheckedSteps]:
     """Removes from ``marks`` the steps of the same sessions in ``others``, whichever checkpoints they name."""
-    for other in others:
-        marks = [
-            replace(mark, first=first, last=last)
-            for mark in marks
-            for first, last in (
-                without(((mark.first, mark.last),), other.first, other.last)
-                if mark.session == other.session
-                else ((mark.first, mark.last),)
-            )
-        ]
-    return list(marks)
+    left = []
+    for mark in marks:
+        steps: Ranges = ((mark.first, mark.last),)
+        for other in others:
+            if other.session == mark.session:
+                steps = without(steps, other.first, other.last)
+        left += _marks(mark.session, mark.manifest, steps)
+    return left
 
 
 def copy_of(owner: Owner, commit: Base) -> tuple[CopiedCheckpoint, list[m.UncheckedSteps]]:
