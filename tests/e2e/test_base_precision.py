@@ -93,7 +93,7 @@ def test_a_session_is_verified_with_other_kernels_and_threads_but_not_by_version
 
 
 @pytest.mark.trial
-def test_a_release_is_merged_into_the_original_weights(network):
+def test_a_release_is_served_as_trained_and_exported_into_the_original_weights(network):
     """The updates are smaller than a step of int8, so merging them into quantized weights would round most of them away."""
     net, folder = network
     options = {"steps": 4, "batch_size": 16, "optimizer": dcnr.AdamW(lr=1e-4), "schedule": dcnr.Constant()}
@@ -129,8 +129,8 @@ def test_a_release_is_merged_into_the_original_weights(network):
         name: asyncio.run(served_loss(net.address, name, examples)) for name in ("tuned", "into-original", "into-int8")
     }
     before, trained = run.losses[1], run.losses[4]
-    assert loss["tuned"] == pytest.approx(loss["into-original"], abs=1e-4)
-    assert abs(loss["tuned"] - trained) < 0.2 * (before - trained) < abs(loss["into-int8"] - trained)
+    assert loss["tuned"] == pytest.approx(trained, abs=1e-4)
+    assert abs(loss["into-original"] - trained) < 0.2 * (before - trained) < abs(loss["into-int8"] - trained)
     written = {tensor.name: tensor.data for tensor in gguf.GGUFReader(folder / "tuned.gguf").tensors}
     np.testing.assert_allclose(written["blk.1.ffn_up.weight"], right["model.layers.1.mlp.up_proj.weight"], 1e-3, 1e-6)
 
