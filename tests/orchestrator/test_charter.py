@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dcnr.devtools.sim import community as simulated
 from dcnr.devtools.sim.process import StartArguments
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
@@ -18,7 +19,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.log import Entry
 from dcnr.system.charter_files import seal
 from dcnr.training.recipe import Recipe
-from dcnr.trust.charter import Charter, id_of
+from dcnr.trust.charter import Charter, id_of, read_charter
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
@@ -87,12 +88,26 @@ def test_a_model_that_the_charter_does_not_name_is_refused_before_anything_runs(
 
 @pytest.mark.trial
 def test_a_session_that_a_new_charter_forbids_is_suspended() -> None:
-    stage = Community(steps=3000)
+    stage = Stage(pnodes=2, certified=1, recipe=Recipe(steps=3000, batch_size=1, microbatches=1, checkpoint_every=0))
+    stage.run_until("orchestrator tells: step_done step=3")
+    first = simulated.CHARTER
+    second = replace(read_charter(first), version=2, previous=(id_of(first),), datasets=("0" * 64,))
+    stage.world.store.objects[charter_key(2)] = second.to_bytes()
+    stage.run_to_end()
+    assert stage.client.ended == "suspended"
+    assert any("session_forbidden" in line for line in stage.lines)
+    assert stage.checkers.state.newest().step > 3
+
+
+@pytest.mark.trial
+def test_a_forbidden_session_is_also_suspended_if_its_last_steps_are_rolled_back() -> None:
+    stage = Community(steps=3000)  # Its PNodes cannot sign their receipts.
     stage.run_until("orchestrator tells: step_done step=3")
     stage.publish(replace(CHARTER, version=2, previous=(id_of(CHARTER.to_bytes()),), datasets=("0" * 64,)))
     stage.run_to_end()
     assert stage.client.ended == "suspended"
-    assert any("session_forbidden" in line for line in stage.lines)
+    assert any("tells: corrected" in line for line in stage.lines)
+    assert not any("ticket_refused" in line for line in stage.lines)
 
 
 def test_an_expired_charter_starts_nothing_new() -> None:

@@ -11,7 +11,7 @@ from dcnr.errors import DISK_LIMIT
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import forbidden, trusts
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.placement.cost import units_of
 from dcnr.orchestrator.placement.numeric_classes import offered_classes
@@ -107,6 +107,10 @@ class Placing:
         await session.effects.flows.run(self._read())
         if session.record.init is not None and session.commits.initial is None and not session.state.commits:
             session.suspend(0, "the initial weights of the session cannot be read")
+            return
+        if session.checkpoints.wanted and forbidden(session.effects, session.network.id, session.record.dataset):
+            # PNodes would refuse its tickets, so the checkpoint for which the suspension waits would never come.
+            session.suspend(session.state.newest().step, events.REQUESTED)
             return
         answer = await self._find()
         if answer is not None:
