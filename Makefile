@@ -23,7 +23,7 @@ trials:
 	TRIALS=all .venv/bin/python -m pytest -m trial -n 3 --dist loadfile --no-loadscope-reorder
 
 week:
-	@tools/bootstrap test
+	@tools/bootstrap test,clients
 	.venv/bin/python -m tests.week "$(WEEK_FOLDER)" $(WEEK_MODEL)
 
 lint:

@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import logging
+import shutil
 import signal
 import sys
 from contextlib import ExitStack
@@ -18,6 +19,8 @@ from tests.week.journal import Journal
 from tests.week.story import Story
 
 LONGEST_S = 4 * 3600
+PACKAGES = {"chromium": "chromium", "pebble": "pebble", "certutil": "libnss3-tools"}
+"""The Debian package of each program that the week needs."""
 
 
 def interrupt(number, _frame):
@@ -34,6 +37,8 @@ def main():
     options = parser.parse_args()
     if reason := missing():
         sys.exit(reason)
+    if packages := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
+        sys.exit(f"the week needs further programs: apt-get install {' '.join(packages)}")
     folder = options.folder.resolve()
     folder.mkdir(parents=True, exist_ok=True)
     journal = Journal(folder)
