@@ -109,7 +109,7 @@ class UncheckedWeights:
             return
         kept = [part for part in steps if part.manifest]
         for id, accepted in self.state.accepted.items():
-            discarded = (part for part in self.of_release(id) if not part.manifest)
+            discarded = [part for part in self.of_release(id) if not part.manifest]
             kept = _except(kept, _except(accepted, discarded))
         steps = [*kept, *(part for part in steps if not part.manifest)]
         if steps:
