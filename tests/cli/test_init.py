@@ -1,5 +1,6 @@
 """``dcnr init``: its proposals, its answers, and what it refuses before it founds anything."""
 
+import re
 import socket
 from unittest.mock import Mock
 
@@ -8,7 +9,7 @@ import pytest
 from dcnr.cli.founding import command, questions
 from dcnr.cli.founding.record import charter_file
 from dcnr.orchestrator.community.charter_log import charter_key
-from dcnr.planning.proposal import offered_bytes, pnode_of, propose
+from dcnr.planning.proposal import offered_bytes, pnode_of, propose, why_not_larger
 from dcnr.roles.state import state_folder
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr
@@ -36,6 +37,15 @@ def unused_account(tmp_path, monkeypatch):
 )
 def test_the_proposal_follows_memory_speed_and_disk(memory, gflops, download, model):
     assert model in propose(pnode_of(offered_bytes(memory * GIB), 4, gflops), download * GIB)
+
+
+@pytest.mark.parametrize(
+    ("memory", "gflops", "reason"),
+    [(8, 240, "^$"), (8, 70, "SmolLM3-3B, an answer would only begin"), (6, 240, "1.7B-Instruct needs 3,671")],
+)
+def test_a_larger_model_is_passed_over_with_a_reason(memory, gflops, reason):
+    pnode = pnode_of(offered_bytes(memory * GIB), 4, gflops)
+    assert re.search(reason, why_not_larger(propose(pnode, 50 * GIB), pnode))
 
 
 @pytest.mark.parametrize("typed", ["our club", "'our club'", '"our club"', r"our\ club", "~/our club/"])
@@ -77,7 +87,7 @@ def test_download_and_wait_are_shown_before_the_consent(tmp_path):
     done = dcnr("init", *options.split(), "--model", str(small_qwen3.write(tmp_path / "tiny")))
     for text in ("apache-2.0", "0 B now", "offers 5.0 GiB", "expected wait", "too small for documents", "needs --yes"):
         assert text in done.output
-    assert "for 100 examples" in done.output
+    assert "for 100 corrections" in done.output
     assert not charter_file().exists()
 
 

@@ -21,6 +21,7 @@ def test_a_requested_model_and_a_session_alternate_until_the_session_has_finishe
     assert (club.told[-1].queued, club.told[-1].too_large) == (True, False)
     (node,) = club.ask(m.ListNodes())[0].nodes
     assert (node.next_turn, [grant.priority for grant in node.budget]) == ("words", ["training"])
+    assert "'words' takes turns" in club.ask(m.GetStatus())[0].serving_warnings[0]
     club.run_till(lambda: is_ready(club.told))
     assert not club.client.ended
     club.run_to_end()

@@ -205,7 +205,7 @@ def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: p
     club.run_for(6.0)
     explain.explain("current")
     text = " ".join(capsys.readouterr().out.split())
-    assert "split for speed no why not it will be split if" in text
+    assert "fits yes split for speed no why not it will be split if" in text
     assert "whole first token after 20.0 s, last after 24.9 s; 100% on" in text
     club.run_till(club.is_split)
     explain.explain("words", json=True)

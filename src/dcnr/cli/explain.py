@@ -132,7 +132,7 @@ def _text(name: str, value: Any) -> str:
             return f"{len(vnodes):,} VNodes, from {vnodes[0]} to {vnodes[-1]}"
         case "least_memory":
             return size(value)
-        case "split_for_speed":
+        case "split_for_speed" | "fits":
             return "yes" if value else "no"
         case "typical_request":
             return f"{value['prompt_tokens']:,} uncached prompt tokens, {value['completion_tokens']:,} generated"

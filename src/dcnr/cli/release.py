@@ -125,7 +125,7 @@ def warn_of_old_import(net: Client, release: Release) -> None:
 
 def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> None:
     from dcnr.inference.sampling_defaults import not_followed
-    from dcnr.training.release_metadata import TOKENIZER_CONFIG, base_precision_of, is_mixed
+    from dcnr.training.release_metadata import ADAPTER, TOKENIZER_CONFIG, base_precision_of, is_mixed
 
     release = info.release
     defaults = dict(release.generation)
@@ -136,6 +136,7 @@ def print_release(info: ReleaseInfo, details: dict[str, str] | None = None) -> N
         "model": f"{info.shown_model}, {release.network[:12]}",
         "size": size(release.own_bytes),
         "LoRA adapter": _adapter(release),
+        "served": str(release.origin.get(ADAPTER, "")),
         "base precision in training": base_precision_of(release.origin),
         "license": release.licence or "not known",
         "from": came_from(info),

@@ -46,7 +46,10 @@ def explain_model(net: Client, name: str) -> dict[str, Any] | None:
     comparison = next((each for each in net.status().splits if name in each.names), None)
     explanation: dict[str, Any] = {"model": name if comparison is None else comparison.names[0]}
     if fit.least_bytes:
-        explanation |= {"least_memory": fit.least_bytes, "does_not_fit": fit.refusal or fit.unaudited or fit.turns}
+        obstacle = fit.refusal or fit.unaudited or fit.turns
+        explanation |= {"least_memory": fit.least_bytes, "does_not_fit": obstacle}
+        if not obstacle and any(node.colour == "green" for node in net.nodes()):
+            explanation["fits"] = True
     if comparison is None:
         return explanation if fit.least_bytes else None
     return explanation | {

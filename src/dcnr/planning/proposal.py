@@ -12,6 +12,7 @@ from dcnr.model.audit_memory import auditor_memory
 from dcnr.model.inference_memory import memory
 from dcnr.model.kv_cache_support import precision_for
 from dcnr.model.lora import INT8, LoRA
+from dcnr.model.memory import mb
 from dcnr.model.memory_budget import Demand, Priority, needed_bytes
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
@@ -118,3 +119,15 @@ def propose(pnode: Candidate, download_most_bytes: int) -> str:
     if not proposed and week_bytes(unquantized(FOR_COMMUNITIES[last_resort])) <= pnode.memory_bytes:
         return last_resort
     return proposed
+
+
+def why_not_larger(name: str, pnode: Candidate) -> str:
+    """Why the next larger model than the proposed one was passed over; '' = there is none."""
+    names = list(FOR_COMMUNITIES)
+    if name == names[0]:
+        return ""
+    larger = names[names.index(name) - 1]
+    model = unquantized(FOR_COMMUNITIES[larger])
+    if (size_bytes := week_bytes(model)) > pnode.memory_bytes:
+        return f"{larger} needs {mb(size_bytes)} to answer, train and vote at once, and this PNode offers {mb(pnode.memory_bytes)}"
+    return f"with {larger}, an answer would only begin after about {forecast(model, pnode).first_token_s:.0f} s"

@@ -24,7 +24,7 @@ from dcnr.model.memory_budget import memory_option
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.planning import proposal
-from dcnr.planning.recommended import FOR_COMMUNITIES
+from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
 from dcnr.platform.available_memory import available_bytes
 from dcnr.platform.cores import physical_cores
 from dcnr.roles.state import state_folder
@@ -65,13 +65,17 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     copies = 3 if compute else 2  # In the Hugging Face cache, in the store, and in the PNode's cache.
     free_bytes = shutil.disk_usage(state_folder()).free
     proposed = proposal.propose(pnode, (free_bytes - _DISK_RESERVE_BYTES) // copies)
-    if "model" not in interview.answers and (best := proposal.propose(pnode, sys.maxsize)) != proposed:
+    best = proposal.propose(pnode, sys.maxsize)
+    if "model" not in interview.answers and best != proposed:
         warn(f"warning: {best} would answer better, but only {size(free_bytes)} of this disk are free")
+    if "model" not in interview.answers and best and (reason := proposal.why_not_larger(best, pnode)):
+        warn(f"note: {reason}")
     if not proposed and "model" not in interview.answers:
+        smallest = [*FOR_COMMUNITIES][-1]
         raise UsageError(
             f"no recommended model can be served and trained in the {size(pnode.memory_bytes)} that this PNode would offer: "
             "choose a machine with more memory (--pnode-memory), or name a model. "
-            f"The smallest is --model {[*FOR_COMMUNITIES][-1]}"
+            f"The smallest is --model {smallest}, which needs {size(proposal.week_bytes(unquantized(FOR_COMMUNITIES[smallest])))}"
         )
     model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
     name = interview.answers["model"]
@@ -119,7 +123,7 @@ def _week(model: Network, pnode: Candidate) -> tuple[dict[str, str], str]:
     facts = {"with training": f"{size(week_bytes)} to answer, train and vote at once"}
     if training_s is not None:
         facts["training time"] = (
-            f"about {duration(max(1, training_s))} for {proposal.WEEK_EXAMPLES} examples (a prediction)"
+            f"about {duration(max(1, training_s))} for {proposal.WEEK_EXAMPLES} corrections with their excerpts (a prediction)"
         )
     if week_bytes <= pnode.memory_bytes:
         return facts, ""

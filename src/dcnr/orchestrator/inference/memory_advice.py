@@ -62,6 +62,7 @@ def why_too_large(weights: ModelVersion, nodes: Iterable[Node]) -> str:
         if _holds(node, demand):
             obstacle = unfit(weights.need, weights.effects, node, trusted=False) if node.usable else "not connected"
             return f"{problem}. PNode {peer[:12]} has that, but is {obstacle}"
+    problem += f", beside {mb(demand.headroom_bytes)} for the PNode's own process"
     return _with_remedy(problem, needed_bytes([demand]), largest[0], "PNode") + ", or choose a smaller model"
 
 
@@ -89,18 +90,23 @@ def why_in_turns(effects: Effects, current: Demand, other: Demand, joining: Dema
     if len(nodes) > 1 and pooled_bytes >= current.least_bytes + other.least_bytes:
         return ""
     trouble = "may have to take turns, during which questions wait"
-    if _holds(nodes[0], *together):
+    if len(nodes) == 1 and not _holds(nodes[0], current):
+        trouble = "do not fit together, and that model does not even fit alone"
+    elif _holds(nodes[0], *together):
         if other.priority is not Priority.TRAINING:
             return ""
         trouble = "leave too little room for validations and the PNode's own process, which may exceed its limit"
-    problem = f"{other.name} and the current model {trouble}. Together they need {mb(size_bytes)} of memory"
+    problem = (
+        f"{other.name} and the current model {trouble}. Together they need {mb(size_bytes)} of memory with headroom"
+    )
     return _with_remedy(problem, size_bytes, nodes[0], "PNode" if effects.community is None else "trusted PNode")
 
 
 def _with_remedy(problem: str, size_bytes: int, largest: Node, kind: str) -> str:
+    option = memory_option(size_bytes)
     return (
         f"{problem}, and the largest {kind}, {largest.descriptor.peer[:12]}, offers {mb(_offer(largest))}. "
-        f"Run `dcnr limits {memory_option(size_bytes)}` there, or add a {kind}"
+        f"Start it with {option} (after `dcnr join`: `dcnr limits {option}`), or add a {kind}"
     )
 
 

@@ -177,7 +177,10 @@ class ServedModels:
     def replica_warnings(self) -> tuple[str, ...]:
         """The operator's warnings about replicas. Newer weights may have none while they wait for the memory of those that answer."""
         answering = {subscription.served for subscription in self._subscriptions.values()}
-        warnings = (_replica_warning(one) if one in answering else one.split_warning for one in self._served.values())
+        warnings = []
+        for served in self._served.values():
+            is_queued = self.turns.is_queued(served.weights.id)
+            warnings.append(_replica_warning(served, is_queued) if served in answering else served.split_warning)
         return tuple(filter(None, warnings))
 
     def without_auditor(self) -> list[str]:
@@ -432,11 +435,13 @@ class ServedModels:
         )
 
 
-def _replica_warning(served: ReplicaSet) -> str:
+def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
     """The operator's warning if the replicas of a model cannot answer all requests; or ''."""
     effects, name, replicas = served.effects, served.weights.name, served.replicas.values()
     if warning := served.split_warning:
         return warning
+    if not replicas and is_queued:
+        return f"{name!r} takes turns with other work for memory, and its requests wait. Add a PNode, or give one more memory."
     if not replicas:
         is_missed = served.reason and not served.yielded and any(node.usable for node in effects.nodes.values())
         return f"Nothing serves {name!r}: {served.reason}. Add a PNode, or give one more memory." if is_missed else ""
