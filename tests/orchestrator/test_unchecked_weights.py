@@ -179,3 +179,11 @@ async def test_promoted_steps_are_tolerated_in_later_checkpoints_until_a_verdict
     owners["a"] = session("a", unchecked=((10, 20),), verdicts=(replace(CONVICTION, target=15),))
     with pytest.raises(Refused, match=r"computed in steps 16 to 20 of session a\."):
         weights.check("v2", copy_of(owners["a"], Base(step=140, manifest="again"))[1])
+
+
+async def test_marks_follow_their_session_into_a_continued_store():
+    weights, owners = await released_before_a_verdict()
+    owners["a"] = owners["continued"] = session("continued", verdicts=(CONVICTION,))
+    await weights.outlast(owners["continued"])
+    owners.clear()
+    assert [(steps.first, steps.last) for steps in weights.of_release("v1")] == [(1, 100)]

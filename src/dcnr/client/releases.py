@@ -242,7 +242,11 @@ class ReleaseRequests(Requests):
                         f"model {info.shown_model!r} has no release to return to, so {info.release.name!r} stays its current one: "
                         "promote another one (`dcnr model promote RELEASE`)"
                     )
-                return info_of(infos[0]) if infos else None
+                if not infos:
+                    return None
+                returned_to = info_of(infos[0])
+                self._warn_if_unchecked(returned_to)
+                return returned_to
         raise UnknownName(f"no release of a model {model!r} is promoted: `dcnr model list` shows the current ones")
 
     async def delete_release(self, name: str) -> str:

@@ -26,18 +26,6 @@ def _marks(session: str, manifest: str, steps: Iterable[tuple[int, int]]) -> lis
     return [m.UncheckedSteps(session=session, manifest=manifest, first=first, last=last) for first, last in steps]
 
 
-def _except(marks: Iterable[m.UncheckedSteps], others: Collection[m.UncheckedSteps]) -> list[m.UncheckedSteps]:
-    """Removes from ``marks`` the steps of the same sessions in ``others``, whichever checkpoints they name."""
-    left = []
-    for mark in marks:
-        steps: Ranges = ((mark.first, mark.last),)
-        for other in others:
-            if other.session == mark.session:
-                steps = without(steps, other.first, other.last)
-        left += _marks(mark.session, mark.manifest, steps)
-    return left
-
-
 def copy_of(owner: Owner, commit: Base) -> tuple[CopiedCheckpoint, list[m.UncheckedSteps]]:
     """Describes a checkpoint that is about to be copied, and the unchecked steps that its own session has added."""
     init, manifest = owner.record.init, commit.manifest or ""
@@ -78,7 +66,27 @@ class UncheckedWeights:
             if kept_step < copy.step:
                 steps += _marks(copy.session, "", ((kept_step + 1, copy.step),))
         verified = _marks(copy.session, copy.manifest, self.state.verified.get(copy.manifest, ()))
-        return list(dict.fromkeys(_except(steps, verified)))
+        return list(dict.fromkeys(self._except(steps, verified)))
+
+    def _present_id(self, session: str) -> str:
+        """The id of a session in this store. A store that continues another one gives all sessions new ids."""
+        try:
+            return self.sessions.find(session).id
+        except UnknownName:
+            return session
+
+    def _except(
+        self, marks: Iterable[m.UncheckedSteps], others: Collection[m.UncheckedSteps]
+    ) -> list[m.UncheckedSteps]:
+        """Removes from ``marks`` the steps of the same sessions in ``others``, whichever checkpoints they name."""
+        left = []
+        for mark in marks:
+            steps: Ranges = ((mark.first, mark.last),)
+            for other in others:
+                if self._present_id(other.session) == self._present_id(mark.session):
+                    steps = without(steps, other.first, other.last)
+            left += _marks(mark.session, mark.manifest, steps)
+        return left
 
     async def record(self, key: str, copy: CopiedCheckpoint, steps: Sequence[m.UncheckedSteps]) -> None:
         """Logs the result of :func:`copy_of` for the weights with this release id or manifest."""
@@ -89,7 +97,7 @@ class UncheckedWeights:
     async def outlast(self, owner: Owner) -> None:
         """Logs what later verdicts say about the copied checkpoints of a session that is about to be deleted."""
         for key, copy in list(self.state.copied.items()):
-            if copy.session == owner.id and (steps := self._own(key)):
+            if self._present_id(copy.session) == owner.id and (steps := self._own(key)):
                 await self.record(key, copy, steps)
 
     def accepted(self, release: Release) -> dict[str, Any]:
@@ -110,7 +118,7 @@ class UncheckedWeights:
         kept = [part for part in steps if part.manifest]
         for id, accepted in self.state.accepted.items():
             discarded = [part for part in self.of_release(id) if not part.manifest]
-            kept = _except(kept, _except(accepted, discarded))
+            kept = self._except(kept, self._except(accepted, discarded))
         steps = [*kept, *(part for part in steps if not part.manifest)]
         if steps:
             raise Refused(
@@ -144,7 +152,7 @@ class UncheckedWeights:
     async def _recomputed(self, owner: Owner, verified: Sequence[str]) -> list[str]:
         """The manifests of a session's copied checkpoints that have the states of a verified one. A checkpoint that is computed again
         after a rollback has another manifest, even if all its bits are equal."""
-        copied = [copy.manifest for copy in self.state.copied.values() if copy.session == owner.id]
+        copied = [copy.manifest for copy in self.state.copied.values() if self._present_id(copy.session) == owner.id]
         states = {}
         for sha256 in dict.fromkeys((*verified, *copied)):
             with suppress(ProtocolError):

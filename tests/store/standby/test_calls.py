@@ -11,7 +11,7 @@ from dcnr.config import Limits
 from dcnr.membership.community import BALLOT_CALLS, MEMBER_CALLS
 from dcnr.protocol import messages as m
 from dcnr.store.standby.calls import FORWARDED, StandbyCalls
-from tests.client.test_inference import Network, news
+from tests.client.test_inference import Network, news, replica
 
 
 def test_a_standby_forwards_all_requests_of_members_and_ballots_except_those_about_itself():
@@ -62,3 +62,23 @@ async def test_a_client_waits_for_a_turn_at_the_store_and_gives_up_only_if_neith
     await news()
     assert told[-1] == at_standby
     client.cancel()
+
+
+async def test_a_client_waits_for_a_turn_at_the_standby_beside_the_replicas_of_a_lost_store():
+    store, own, lost = Network(replica("a")), Network(reason="no memory"), asyncio.Event()
+    own.replicas = replace(own.replicas, queued=True)
+
+    async def during(work):
+        pump = asyncio.create_task(work)
+        await lost.wait()
+        pump.cancel()
+
+    link = SimpleNamespace(connection=store, during=during)
+    follower = SimpleNamespace(link=link, next_link=lambda: asyncio.sleep(0, link), limits=Limits())
+    calls = StandbyCalls(machine=own, follower=follower, takeover=None)
+    async with aclosing(calls.stream(m.FollowReplicas(target="current"))) as updates:
+        assert not (await anext(updates)).queued
+        lost.set()
+        update = await asyncio.wait_for(anext(updates), 10)
+    assert update.queued
+    assert update.replicas

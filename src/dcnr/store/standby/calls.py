@@ -142,7 +142,10 @@ class StandbyCalls:
                     continue
                 best = max(newest, key=lambda each: (bool(newest[each].replicas), (each == _STORE) == store_serves))
                 placing = [newest.get(each) for each, places in ((_STORE, store_answers), (_OWN, own)) if places]
-                queued, too_large = wait = _wait_of(placing) if not newest[best].replicas else (False, False)
+                queued, too_large = _wait_of(placing)
+                if newest[best].replicas:  # Those of a lost store may have expired.
+                    queued, too_large = queued and best == _STORE and not store_answers, False
+                wait = queued, too_large
                 if (changed and best == origin) or (best, wait) != (shown, shown_wait):
                     # The model's definition is only sent when it may have changed.
                     sent = changed if changed and best == origin == shown else newest[best]
