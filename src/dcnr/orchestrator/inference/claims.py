@@ -28,10 +28,17 @@ class TrainingClaims:
         self._needs: dict[SessionId, Mapping[PeerId, int]] = {}
 
     def waiting(self) -> dict[SessionId, Mapping[PeerId, int]]:
-        """This orchestrator's sessions that wait for the memory of models, each with the bytes that it needs on its PNodes."""
-        unplaced = [id for id, owner in self._ongoing().items() if owner.active and not owner.running]
+        """This orchestrator's sessions that wait for the memory of models, each with the bytes that it needs on its PNodes.
+        They are in the order of their age, and none overtakes an older one whose needs the next search will find."""
+        unplaced = {id: owner for id, owner in self._ongoing().items() if owner.active and not owner.running}
         self._needs = {id: self._needs[id] for id in unplaced if id in self._needs}
-        return self._needs
+        waiting = {}
+        for id, owner in unplaced.items():
+            if id in self._needs:
+                waiting[id] = self._needs[id]
+            elif owner.phase is Phase.WAITING:
+                break
+        return waiting
 
     async def claimed(self, kept: Mapping[PeerId, int], served: Mapping[PeerId, int]) -> set[PeerId]:
         """Returns all claimed PNodes. ``kept``: the bytes that each PNode could free at once, in the order in which they should. ``served``:

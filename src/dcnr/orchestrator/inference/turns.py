@@ -247,7 +247,10 @@ class Turns:
 
 
 def _in_order(waiters: Sequence[Waiter], queue: Sequence[str]) -> list[Waiter]:
-    """Sorts the waiters by their places in the ``queue``, and new ones by priority. ``current`` only waits for the first one."""
+    """Sorts the waiters by their places in the ``queue``, and new ones by priority. ``current`` only waits for the first one.
+    Sessions, which are given oldest first, keep that order among themselves."""
     places = {id: place for place, id in enumerate(queue)}
     ordered = sorted(waiters, key=lambda waiter: (places.get(waiter.id, len(places)), waiter.priority))
+    sessions = (waiter for waiter in waiters if waiter.priority is Priority.TRAINING)
+    ordered = [next(sessions) if waiter.priority is Priority.TRAINING else waiter for waiter in ordered]
     return ordered[:1] + sorted(ordered[1:], key=lambda waiter: waiter.priority is not Priority.CURRENT)

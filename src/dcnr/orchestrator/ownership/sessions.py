@@ -323,8 +323,8 @@ class Sessions:
         return sum(owner.state.status not in ENDED for owner in self.owners.values())
 
     def ongoing(self) -> dict[SessionId, Owner]:
-        """The sessions that this or another orchestrator runs or tries to place."""
-        return {id: owner for id, owner in self.owners.items() if owner.active or id in self._elsewhere}
+        """The sessions that this or another orchestrator runs or tries to place, the oldest first."""
+        return {owner.id: owner for owner in self.oldest_first() if owner.active or owner.id in self._elsewhere}
 
     def place_if_waiting(self) -> None:
         """Retries the placement of all sessions that wait for one, oldest first."""
