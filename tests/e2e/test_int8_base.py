@@ -115,6 +115,7 @@ def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of
 
 @pytest.mark.plain_processes
 @pytest.mark.trial
+@pytest.mark.timeout(100)
 def test_training_evaluation_and_serving_map_one_file_without_torch_and_a_crash_ends_only_the_worker(
     processes: Processes, tmp_path: Path
 ) -> None:

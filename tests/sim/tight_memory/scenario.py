@@ -3,8 +3,7 @@
 Its invariants, beside those of every simulated world:
 
 - *Finishes*: every request, ballot, audit and session finishes, although a member goes on asking.
-- *Answers*: unless a fault was recent, no request fails, and every untrusted response is checked, except those that
-  were open when their model moved to trusted PNodes.
+- *Answers*: unless a fault was recent, no request fails, and every untrusted response is checked.
 - *KeepsSteps*: without faults, no steps are undone because their audit has found no memory.
 - *WithinLimit*: no PNode reserves more than its memory.
 - *NoNeedlessTurn*: where everything fits together, no work yields and no evaluation is skipped.
@@ -64,8 +63,6 @@ class Run:
         self._open = Counter[str]()
         """The work that has begun and not finished."""
         self._calm_at, self._progress_at = -math.inf, 0.0
-        self._moved_at = -math.inf
-        """The last time at which a model moved to trusted PNodes, and took the memory of its auditor."""
         self._budgets: dict[str, tuple[m.MemoryGrant, ...]] = {}
         self._verdicts: list[asyncio.Task[None]] = []
         self._done = False
@@ -131,7 +128,9 @@ class Run:
                     await asyncio.wait([work], timeout=plan.pause_s)
                 await work
                 await self._tracked("questions", self._ask(current))
-                await asyncio.gather(*self._verdicts)
+                # A violation ends the timeline before it could wake a task that awaits the failed one.
+                while not all(verdict.done() for verdict in self._verdicts):
+                    await self._virtual_delay(LIMITS.serving_poll_s)
         self._done = True
 
     async def _train(self, trainer: TrainingClient) -> None:
@@ -194,15 +193,12 @@ class Run:
         return release
 
     async def _await_verdict(self, check: Any, asked_at: float) -> None:
-        answered_at = self._now
         self._open["audits"] += 1
         while check.result == PENDING:
             await self._virtual_delay(LIMITS.serving_poll_s)
         self._open["audits"] -= 1
         if check.result == CHECKED:
             self.counts["audits"] += 1
-        elif asked_at - LIMITS.heartbeat_interval_s <= self._moved_at <= answered_at:
-            self.counts["unchecked responses at a move"] += 1
         else:
             self._excuse(asked_at, f"a response is {check.result}: {check.reason}")
 
@@ -239,8 +235,6 @@ class Run:
         elif isinstance(effect, Emit):
             self._note(f"{process.name}: {effect.kind} {effect.data}")
             kind = "model_yielded" if effect.data.get("reason") == _YIELDED else effect.kind
-            if effect.data.get("reason") == "trusted PNodes suffice now":
-                self._moved_at = self._now
             if kind == "corrected" and not self.plan.faults:
                 raise Violation("KeepsSteps", effect.data["reason"])
             if kind in ("model_yielded", "turn_over", "evaluation_skipped", "ticket_refused"):
