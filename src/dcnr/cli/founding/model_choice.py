@@ -65,18 +65,8 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     copies = 3 if compute else 2  # In the Hugging Face cache, in the store, and in the PNode's cache.
     free_bytes = shutil.disk_usage(state_folder()).free
     proposed = proposal.propose(pnode, (free_bytes - _DISK_RESERVE_BYTES) // copies)
-    best = proposal.propose(pnode, sys.maxsize)
-    if "model" not in interview.answers and best != proposed:
-        warn(f"warning: {best} would answer better, but only {size(free_bytes)} of this disk are free")
-    if "model" not in interview.answers and best and (reason := proposal.why_not_larger(best, pnode)):
-        warn(f"note: {reason}")
-    if not proposed and "model" not in interview.answers:
-        smallest = [*FOR_COMMUNITIES][-1]
-        raise UsageError(
-            f"no recommended model can be served and trained in the {size(pnode.memory_bytes)} that this PNode would offer: "
-            "choose a machine with more memory (--pnode-memory), or name a model. "
-            f"The smallest is --model {smallest}, which needs {size(proposal.week_bytes(unquantized(FOR_COMMUNITIES[smallest])))}"
-        )
+    if "model" not in interview.answers:
+        _explain_proposal(proposed, pnode, free_bytes)
     model = interview.answer("model", "Which model? Enter shows the proposed one.", _look_up, proposed)
     name = interview.answers["model"]
     if os.path.exists(os.path.expanduser(name)):
@@ -112,6 +102,23 @@ def choose_model(interview: Interview, pnode: Candidate, compute: bool) -> str:
     if model.network.parameter_count < proposal.DOCUMENTS_PARAMETERS_LEAST:
         warn("warning: this model is too small for documents, and will often answer wrongly")
     return name
+
+
+def _explain_proposal(proposed: str, pnode: Candidate, free_disk_bytes: int) -> None:
+    """Says why no larger model is proposed. Raises :class:`UsageError` if none is."""
+    best = proposal.propose(pnode, sys.maxsize)
+    if best != proposed:
+        warn(f"warning: {best} would answer better, but only {size(free_disk_bytes)} of this disk are free")
+    if not proposed:
+        smallest = [*FOR_COMMUNITIES][-1]
+        least_bytes = proposal.week_bytes(unquantized(FOR_COMMUNITIES[smallest]))
+        raise UsageError(
+            f"no recommended model can be served and trained in the {size(pnode.memory_bytes)} that this PNode would offer: "
+            "choose a machine with more memory (--pnode-memory), or name a model. "
+            f"The smallest is --model {smallest}, which needs {size(least_bytes)}"
+        )
+    if reason := proposal.why_not_larger(best, pnode):
+        warn(f"note: {reason}")
 
 
 def _week(model: Network, pnode: Candidate) -> tuple[dict[str, str], str]:
