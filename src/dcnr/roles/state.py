@@ -29,3 +29,8 @@ def joined_home() -> Path:
 def standby_home() -> Path:
     """The default home of ``dcnr standby``."""
     return state_folder() / "standby"
+
+
+def copy_home(pnode_home: Path) -> Path:
+    """The standby's home of the copy that a PNode's machine keeps of the store."""
+    return pnode_home / "copy"
