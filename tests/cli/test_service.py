@@ -317,6 +317,30 @@ def test_a_detached_service_survives_a_failed_replacement_and_a_crash() -> None:
 
 @pytest.mark.trial
 @pytest.mark.usefixtures("_no_service_stays")
+def test_a_stopped_service_keeps_its_options_and_starts_again() -> None:
+    run("service", "install", "orchestrator", "--listen", "127.0.0.1:0")
+    (service,) = installed()
+    first = named_user(Path(service.home))
+    assert "runs already" in dcnr("service", "start").stdout
+    assert named_user(Path(service.home)) == first != 0
+    assert "is stopped" in dcnr("service", "stop").stdout
+    assert (named_user(Path(service.home)), installed()) == (0, [service])
+    assert "has been started" in run("service", "start", "orchestrator")
+    assert named_user(Path(service.home)) not in (0, first)
+    assert installed() == [service]
+
+
+def test_a_stopped_unit_does_not_start_at_boot(tmp_path: Path, tools: Path) -> None:
+    service = replace(defined("gateway"), manager="systemd-user")
+    service.save()
+    lifecycle.MANAGERS[service.manager].start(service)
+    assert dcnr("service", "stop").exit_code == 0
+    assert "disable --now dcnr-gateway.service" in (tools / "calls").read_text()
+    assert installed() == [service]
+
+
+@pytest.mark.trial
+@pytest.mark.usefixtures("_no_service_stays")
 def test_a_service_that_has_left_its_community_is_not_restarted() -> None:
     service = replace(defined("join"), proven=True)
     service.save()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -134,11 +133,33 @@ def logs(
 def restart(name: NameArgument = "") -> None:
     """Start a service again, with this version of DCNR."""
     from dcnr.cli.service import lifecycle
-    from dcnr.cli.service.definition import program
 
     service = _find(name)
-    lifecycle.install(replace(service, program=program(), proven=False))
+    lifecycle.restart(service)
     say(f"service {service.name} has been restarted")
+
+
+@app.command("stop")
+def stop(name: NameArgument = "") -> None:
+    """End a service until `dcnr service start`, also across reboots. It stays installed."""
+    from dcnr.cli.service.lifecycle import MANAGERS
+
+    service = _find(name)
+    MANAGERS[service.manager].stop(service)
+    say(f"service {service.name} is stopped. To start it:  dcnr service start {service.name}")
+
+
+@app.command("start")
+def start(name: NameArgument = "") -> None:
+    """Start a service that is stopped."""
+    from dcnr.cli.service import lifecycle
+
+    service = _find(name)
+    if lifecycle.MANAGERS[service.manager].pid(service):
+        say(f"service {service.name} runs already")
+        return
+    lifecycle.restart(service)
+    say(f"service {service.name} has been started")
 
 
 @app.command("uninstall")

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from dcnr.cli.connection import START_MOST_S, running_networks
-from dcnr.cli.service.definition import STOP_S, Service, installed, load
+from dcnr.cli.service.definition import STOP_S, Service, installed, load, program
 from dcnr.cli.service.detached import POLL_S, Detached
 from dcnr.cli.service.launchd import Launchd
 from dcnr.cli.service.manager import Manager, call
@@ -67,6 +67,11 @@ def install(service: Service) -> None:
         raise
     # `dcnr join` keeps its options in its home. Repeating them would undo later changes, and would join again after `dcnr leave`.
     replace(service, arguments=() if service.command == "join" else service.arguments, proven=True).save()
+
+
+def restart(service: Service) -> None:
+    """Starts an installed service with this version of DCNR, whether or not it runs. Raises :class:`Unavailable`."""
+    install(replace(service, program=program(), proven=False))
 
 
 def remove(service: Service) -> None:
