@@ -31,6 +31,14 @@ def test_only_a_standby_reads_the_store_and_delivers_a_queue(call):
             COMMUNITY.check_call(other, call)
 
 
+def test_a_governor_reads_the_store_for_a_backup_but_delivers_nothing():
+    for call in ("ListStore", "ReadStore"):
+        COMMUNITY.check_call(caller(GOVERNOR), call)
+    for call in ("DeliverQueue", "ReportStandby"):
+        with pytest.raises(Refused, match="is for standbys"):
+            COMMUNITY.check_call(caller(GOVERNOR), call)
+
+
 @pytest.mark.parametrize("call", ["CreateSession", "PromoteSession", "CreateInvite", "BlockPeer", "ChangePerson"])
 def test_a_standby_decides_nothing(call):
     with pytest.raises(Refused):

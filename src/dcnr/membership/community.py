@@ -81,6 +81,8 @@ _GOVERNORS = frozenset(
 )
 """RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
 _STANDBYS = frozenset({"ReportStandby", "ListStore", "ReadStore", "DeliverQueue", "InspectStandby"})
+_BACKUP_CALLS = frozenset({"ListStore", "ReadStore"})
+"""The RPCs of standbys with which governors make backups."""
 BALLOT_CALLS = frozenset({"PrepareBallot", "CastBallot"})
 """RPCs for producers, and for standbys, which can read every ballot anyway."""
 
@@ -239,8 +241,10 @@ class Community:
         elif call in _GOVERNORS:
             allowed, missing = {PRODUCER, GOVERNOR}, "is for producers and governors of the community"
         elif call in _STANDBYS:
-            if STANDBY in caller.roles:
+            if STANDBY in caller.roles or (call in _BACKUP_CALLS and GOVERNOR in caller.roles):
                 return
+            if call in _BACKUP_CALLS:
+                raise Refused(f"{call} is for standbys and governors, and the charter does not name {caller.key.hex()}")
             raise Refused(f"{call} is for standbys, and the charter does not name {caller.key.hex()} as one")
         else:
             allowed = {PRODUCER, STANDBY} if call in BALLOT_CALLS else {PRODUCER}

@@ -105,6 +105,12 @@ def is_ip(text: str) -> bool:
     return True
 
 
+def has_domain(address: str) -> bool:
+    """Whether an address is ``NAME:PORT`` with a domain name."""
+    host = address.rpartition(":")[0]
+    return "." in host and "/" not in host and not is_ip(host.strip("[]"))
+
+
 def join_address(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

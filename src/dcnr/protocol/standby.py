@@ -78,7 +78,7 @@ class ListStore(Message):
     """Compares the keys below a prefix by hash buckets, so that the traffic depends on the changes and not on the store's size."""
 
     store: str
-    """Id of the store that the standby copies."""
+    """Id of the store that the standby copies; '' = whichever answers."""
     prefix: str
     digest: bytes
     """Without ``buckets``, the digest of the keys that the standby knows. With them, that of the listing whose buckets are meant."""

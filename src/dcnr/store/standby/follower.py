@@ -13,6 +13,7 @@ from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.ids import PeerId
 from dcnr.machine import CommitCopied, Event
+from dcnr.membership.reachability import has_domain
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import QUEUE, MirrorCompleted, StoreSeen
@@ -194,7 +195,7 @@ class Follower:
             if reply.stores and address not in self._links:
                 await self._adopt(address, reply, link)
             if reply.stores:
-                self.addresses = tuple(dict.fromkeys((*self._links, *reply.orchestrators)))
+                self._move_to(*self._links, *reply.orchestrators)
             self._publish()
             if not met:
                 await self.host.met(address)
@@ -217,7 +218,7 @@ class Follower:
             self._claimed.set()
         elif history.has_replaced(reply.stores, self.source.stores):
             self.host.tell(f"the store is now at {address}, and is copied anew")
-            self.addresses = (address,)
+            self._move_to(address)
             await history.disown(self.mirror)
             self.host.restart()
             raise Refused("the mirror is of the former store")
@@ -231,6 +232,10 @@ class Follower:
             self.diverged = reason
             raise Refused(reason)
         self._links[address], self.diverged, self.foreign = link, "", ""
+
+    def _move_to(self, *addresses: str) -> None:
+        """Replaces the store's addresses, except those with a domain name, which lead to a restored server too."""
+        self.addresses = tuple(dict.fromkeys((*addresses, *filter(has_domain, self.addresses))))
 
     def _publish(self) -> None:
         """Tells the waiting tasks and the state machine whether the store answers."""

@@ -40,7 +40,7 @@ class Source:
 
     async def answer(self, message: m.ListStore | m.ReadStore) -> m.Message:
         """Raises :class:`~dcnr.errors.StoreError`, also if the standby copies another store."""
-        if message.store != self._id:
+        if message.store not in ("", self._id):
             raise StoreUnavailable("another store answers than the one that this standby copies")
         return await (self._list(message) if isinstance(message, m.ListStore) else self._read(message))
 
