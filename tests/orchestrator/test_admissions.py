@@ -57,6 +57,7 @@ class Office:
         work: Any = {
             m.Join: self.admissions.join,
             m.CreateInvite: self.admissions.create,
+            m.CreateCopyInvite: self.admissions.create_for_copy,
             m.RevokeInvite: self.admissions.revoke,
             m.ListInvites: lambda message: self.admissions.list_invites(message.invite),
             m.BlockPeer: self.admissions.block,
@@ -332,3 +333,46 @@ def test_decisions_are_kept_in_order() -> None:
     kept = [json.loads(objects[key])["invite"] for key in sorted(objects) if key.startswith("community/excluded/")]
     assert kept == [first.invite, second.invite]
     assert other.community.revoked == {first.invite, second.invite}
+
+
+COPY = m.CreateCopyInvite(valid_s=60.0, join_key="a" * 32, secret="b" * 32, standby=peer_of(bytes(32)))
+
+
+@pytest.mark.parametrize("is_member", [False, True])
+def test_only_the_first_machine_gets_the_secret_of_a_copy_however_often_it_asks(is_member: bool) -> None:
+    objects: dict[str, bytes] = {}
+    one, other = Office(objects), Office(objects)
+    earlier, created = one.invite(uses=2), one.answer(COPY)
+    assert other.answer(COPY) == created
+    assert one.join(11, earlier.join_key).copy_secret == ""
+    before = one.join(10, earlier.join_key) if is_member else None
+    joined = one.join(10, COPY.join_key)
+    assert joined.copy_secret == COPY.secret
+    assert before is None or joined.admission == before.admission, "a member's trust depends on its first invite"
+    for number in (11, 12):
+        assert "used up" in other.join(number, COPY.join_key).reason
+    assert one.join(10, "").copy_secret == ""
+    other.clock_s += 2 * COPY.valid_s
+    assert other.join(10, COPY.join_key) == joined
+    (info,) = one.answer(m.ListInvites(invite=created.invite)).invites
+    assert (info.uses, info.joined, info.standby) == (1, 1, COPY.standby)
+    assert not any(COPY.join_key.encode() in data for data in objects.values())
+    one.answer(m.RevokeInvite(invite=created.invite, members=False))
+    assert one.join(10, COPY.join_key) == replace(joined, copy_secret="")
+
+
+def test_a_member_gets_no_copy_by_an_expired_or_revoked_invite() -> None:
+    office = Office({})
+    office.join(10, office.invite().join_key)
+    created = office.answer(COPY)
+    office.clock_s += 2 * COPY.valid_s
+    assert "expired" in office.join(10, COPY.join_key).reason
+    office.answer(m.RevokeInvite(invite=created.invite, members=False))
+    assert "revoked" in office.join(10, COPY.join_key).reason
+
+
+@pytest.mark.parametrize("change", [{"join_key": "a"}, {"secret": ""}, {"standby": "x"}, {"valid_s": 0.0}])
+def test_a_malformed_invite_for_a_copy_is_not_stored(change: dict[str, Any]) -> None:
+    office = Office({})
+    assert isinstance(office.answer(replace(COPY, **change)), m.Refusal)
+    assert not office.answer(m.ListInvites()).invites

@@ -264,6 +264,7 @@ class Client(Blocking[AsyncClient]):
     approved_examples = iterates(AsyncClient.approved_examples)
 
     invite = waits(AsyncClient.invite)
+    invite_copy = waits(AsyncClient.invite_copy)
     invites = waits(AsyncClient.invites)
     revoke_invite = waits(AsyncClient.revoke_invite)
     charters = waits(AsyncClient.charters)

@@ -110,6 +110,11 @@ class Requests:
         """Creates an invite with which ``uses`` machines can join."""
         return await self.expect(m.CreateInvite(uses=uses, valid_s=valid_s), m.InviteCreated)
 
+    async def invite_copy(self, valid_s: float, join_key: str, secret: str, standby: PeerId) -> m.InviteCreated:
+        """Stores an invite whose one machine gets ``secret``, and with it the key of the copy ``standby``."""
+        message = m.CreateCopyInvite(valid_s=valid_s, join_key=join_key, secret=secret, standby=standby)
+        return await self.expect(message, m.InviteCreated)
+
     async def revoke_invite(self, invite: str, members: bool) -> None:
         """Revoke an invite to the community. ``members``: also exclude the machines that joined by it."""
         await self.expect(m.RevokeInvite(invite=invite, members=members), m.InviteRevoked)

@@ -66,6 +66,7 @@ MEMBER_CALLS = frozenset(
 _GOVERNORS = frozenset(
     {
         "CreateInvite",
+        "CreateCopyInvite",
         "RevokeInvite",
         "ListInvites",
         "BlockPeer",

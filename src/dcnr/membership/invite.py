@@ -15,6 +15,8 @@ SCHEME = "dcnr://"
 _ID_CHARACTERS = 64
 _CHECK_CHARACTERS = 6
 INVITE_ID_CHARACTERS = 12
+SECRET_CHARACTERS = 32
+"""Length of a join key, and of the secret that is stored with the invite for a copy."""
 _QUOTES = "'\"‘’“”"
 """Quotes that may stay around an invite: cmd.exe passes single ones on, and no shell removes typographic ones."""
 _HEXADECIMAL = frozenset("0123456789abcdef")
@@ -44,6 +46,11 @@ def _check(place: str, join_key: str) -> str:
 def invite_id(join_key: str) -> str:
     """Returns the public id of an invite, a hash of its join key. It does not let anybody join."""
     return sha256_of(join_key.encode())[:INVITE_ID_CHARACTERS]
+
+
+def copy_seed(join_key: str, secret: str) -> bytes:
+    """Returns the private key of the copy that an invite grants. The store has only ``secret``, and the invite only ``join_key``."""
+    return bytes.fromhex(sha256_of(f"dcnr copy {join_key} {secret}".encode()))
 
 
 def is_invite(text: str) -> bool:

@@ -459,7 +459,7 @@ class OrchestratorMachine:
                 return await self._govern(message)
             case m.Certify() | m.ListCertificates() | m.ListInvites() | m.ReportAnswer() | m.PublishVoteCharter():
                 return await self._govern(message)
-            case m.DeliverQueue() | m.PublishAuditCharter():
+            case m.DeliverQueue() | m.PublishAuditCharter() | m.CreateCopyInvite():
                 return await self._govern(message)
             case _:
                 return await self._clients.answer(request, message)
@@ -485,6 +485,8 @@ class OrchestratorMachine:
                 return await admissions.join(message)
             case m.CreateInvite():
                 return await admissions.create(message)
+            case m.CreateCopyInvite():
+                return await admissions.create_for_copy(message)
             case m.RevokeInvite():
                 return await admissions.revoke(message)
             case m.ListInvites():

@@ -44,6 +44,8 @@ class Join(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Joined(Message):
     admission: Signed
+    copy_secret: str = ""
+    """The secret of a :class:`CreateCopyInvite`, for the one machine that has used that invite."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +54,17 @@ class CreateInvite(Message):
 
     uses: int
     valid_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CreateCopyInvite(Message):
+    """Stores an invite for one machine, which gets ``secret`` when it joins. From that and ``join_key`` it derives the key of the standby
+    ``standby``, whose role only the charter grants. Idempotent."""
+
+    valid_s: float
+    join_key: str
+    secret: str
+    standby: PeerId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,6 +109,8 @@ class InviteInfo(Message):
     revoked: bool
     machines: tuple[PeerId, ...] = ()
     """The machines that have joined, oldest first. Only filled if a single invite was asked for."""
+    standby: PeerId = PeerId("")
+    """The id of the copy that the invite's machine keeps; '' = it is no :class:`CreateCopyInvite`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

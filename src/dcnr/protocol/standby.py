@@ -35,6 +35,8 @@ class StandbyState(Message):
     """Whether the standby has confirmed the part of the store that ``GetStatus.mirrored`` names."""
     domains: tuple[DomainState, ...] = ()
     """The certificate of the standby's ``--domain``; empty if it has none."""
+    copy_only: bool = False
+    """Whether the standby only keeps a copy beside a PNode, and serves nobody (``dcnr invite --copy``)."""
 
     @property
     def direct(self) -> tuple[str, ...]:

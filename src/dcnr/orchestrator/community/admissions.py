@@ -3,7 +3,7 @@
 ::
 
     charter/<n>                              the charters, as they were signed
-    community/invites/<id>.json              an invite: until when it is valid, and for how many machines
+    community/invites/<id>.json              an invite: until when it is valid, for how many machines, and the secret of a copy
     community/invites/<id>/<n>               the machine that joined as number n
     community/members/<peer>                 its key, and the invite by which it has joined
     community/members/<peer>.<n>             the same when it joined for the nth time, because the invite before was revoked with
@@ -20,7 +20,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.errors import DCNRError, NotAdmitted, ProtocolError, Refused, StoreUnavailable, UnknownName, UsageError
@@ -29,7 +29,7 @@ from dcnr.ids import PeerId, sha256_of
 from dcnr.machine import Close, StoreFailed, StoreList
 from dcnr.membership.community import Community, admit
 from dcnr.membership.identity import is_hexadecimal, is_peer_id, may_have
-from dcnr.membership.invite import INVITE_ID_CHARACTERS, invite_id
+from dcnr.membership.invite import INVITE_ID_CHARACTERS, SECRET_CHARACTERS, invite_id
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.charter_log import VERSION_FENCE, OpenCharterLog, StoredCharters
@@ -66,13 +66,31 @@ def _slot_key(invite: str, number: int) -> str:
     return f"{_INVITES}{invite}/{number:020d}"
 
 
-def _parse_invite(data: bytes | None) -> tuple[int, int, str]:
-    """Parses an invite into expiry time, number of machines, and the hash of its join key (empty if there is no such invite)."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _StoredInvite:
+    until_unix_s: int = 0
+    uses: int = 0
+    join_key_sha256: str = ""
+    """Hash of the invite's join key; '' = there is no such invite."""
+    copy_secret: str = ""
+    standby: PeerId = PeerId("")
+
+    def has_key(self, join_key: str) -> bool:
+        return self.join_key_sha256 == sha256_of(join_key.encode())
+
+
+def _parse_invite(data: bytes | None) -> _StoredInvite:
     try:
         value = json.loads(data or b"{}")
-        return int(value["until_unix_s"]), int(value["uses"]), str(value["join_key_sha256"])
+        return _StoredInvite(
+            until_unix_s=int(value["until_unix_s"]),
+            uses=int(value["uses"]),
+            join_key_sha256=str(value["join_key_sha256"]),
+            copy_secret=str(value.get("copy_secret", "")),
+            standby=PeerId(str(value.get("standby", ""))),
+        )
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        return 0, 0, ""
+        return _StoredInvite()
 
 
 def is_invite_id(text: str) -> bool:
@@ -262,13 +280,24 @@ class Admissions:
     async def create(self, message: m.CreateInvite) -> m.InviteCreated:
         if not 1 <= message.uses <= USES_MOST:
             raise UsageError(f"an invite is for 1 to {USES_MOST} machines, found {message.uses}")
-        if not 0 < message.valid_s < 100 * 366 * 86400:
-            raise UsageError(f"an invite is valid for a time above 0, found {message.valid_s:g} s")
-        join_key = self._effects.draw_key()
+        return await self._store_invite(self._effects.draw_key(), message.valid_s, {"uses": message.uses})
+
+    async def create_for_copy(self, message: m.CreateCopyInvite) -> m.InviteCreated:
+        drawn = message.join_key, message.secret
+        if not all(is_hexadecimal(text, SECRET_CHARACTERS) for text in drawn) or not is_peer_id(message.standby):
+            raise ProtocolError(
+                f"the invite for a copy has two secrets of {SECRET_CHARACTERS} hexadecimal characters, and the id of a standby"
+            )
+        terms = {"uses": 1, "copy_secret": message.secret, "standby": message.standby}
+        return await self._store_invite(message.join_key, message.valid_s, terms)
+
+    async def _store_invite(self, join_key: str, valid_s: float, terms: dict[str, Any]) -> m.InviteCreated:
+        if not 0 < valid_s < 100 * 366 * 86400:
+            raise UsageError(f"an invite is valid for a time above 0, found {valid_s:g} s")
         invite = invite_id(join_key)
         # Only orchestrators judge this by clocks, and those of one store are expected to agree within minutes.
-        until = round(self._effects.unix_s() + message.valid_s)
-        value = {"join_key_sha256": sha256_of(join_key.encode()), "until_unix_s": until, "uses": message.uses}
+        until = round(self._effects.unix_s() + valid_s)
+        value = {"join_key_sha256": sha256_of(join_key.encode()), "until_unix_s": until, **terms}
         await self._effects.write(invite_key(invite), json_bytes(value))
         addresses = *self._addresses(), *(address for one in self._effects.standbys for address in one.direct)
         return m.InviteCreated(invite=invite, join_key=join_key, community=self._community.id, addresses=addresses)
@@ -299,10 +328,15 @@ class Admissions:
         terms = map(_parse_invite, await self._read_all([invite_key(id) for id in ids]))
         infos = [
             m.InviteInfo(
-                invite=id, until_unix_s=until, uses=uses, joined=joined[id], revoked=id in self._community.closed
+                invite=id,
+                until_unix_s=stored.until_unix_s,
+                uses=stored.uses,
+                joined=joined[id],
+                revoked=id in self._community.closed,
+                standby=stored.standby,
             )
-            for id, (until, uses, join_key) in zip(ids, terms, strict=True)
-            if join_key
+            for id, stored in zip(ids, terms, strict=True)
+            if stored.join_key_sha256
         ]
         if beginning:
             if not infos:
@@ -334,7 +368,19 @@ class Admissions:
             await self._bind(message, invite)
         signer = self._effects.signer
         assert signer is not None
-        return m.Joined(admission=admit(signer, self._community.id, message.peer, message.key, invite))
+        admission = admit(signer, self._community.id, message.peer, message.key, invite)
+        return m.Joined(admission=admission, copy_secret=await self._copy_secret(message))
+
+    async def _copy_secret(self, message: m.Join) -> str:
+        """Returns the secret of an invite for a copy to its one machine; '' = it is another invite. A member takes the slot too, and
+        keeps the invite of its admission, on which its trust may depend."""
+        invite = invite_id(message.join_key)
+        stored = _parse_invite(await self._effects.read(invite_key(invite)) if message.join_key else None)
+        if not stored.copy_secret or not stored.has_key(message.join_key):
+            return ""
+        if await self._effects.read(_slot_key(invite, 1)) != message.peer.encode():
+            await self._take_slot(message)
+        return "" if invite in self._community.closed else stored.copy_secret
 
     async def member(self, peer: PeerId) -> tuple[str, str]:
         """A member's public key and the invite by which it joined. For a non-member: an empty key, and its last invite, if any."""
@@ -359,15 +405,15 @@ class Admissions:
         invite = invite_id(message.join_key)
         if invite in self._community.closed:
             raise NotAdmitted("this invite was revoked: ask for a new one")
-        until, uses, key = _parse_invite(await self._effects.read(invite_key(invite)))
-        if key != sha256_of(message.join_key.encode()):
+        stored = _parse_invite(await self._effects.read(invite_key(invite)))
+        if not stored.has_key(message.join_key):
             raise NotAdmitted("this community does not know the invite's join key: copy the whole invite")
-        if self._effects.unix_s() > until:
+        if self._effects.unix_s() > stored.until_unix_s:
             raise NotAdmitted("this invite has expired: ask for a new one")
         taken = self._slots.setdefault(invite, [])
         while message.peer not in taken:
-            if len(taken) >= uses:
-                raise NotAdmitted(f"this invite is used up (number of machines: {uses}): ask for a new one")
+            if len(taken) >= stored.uses:
+                raise NotAdmitted(f"this invite is used up (number of machines: {stored.uses}): ask for a new one")
             place = len(taken) + 1
             existing = await self._effects.write(_slot_key(invite, place), message.peer.encode())
             if len(taken) == place - 1:  # Another request may have been faster.

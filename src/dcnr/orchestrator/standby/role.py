@@ -42,7 +42,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "a change of the current model": (m.PromoteSession, m.RollBackModel),
     "training": (m.CreateNetwork, m.CreateSession, m.ControlSession, m.SessionQuery, m.FollowSession, m.ListApproved),
     "recording a verification": (m.RecordVerification,),
-    "admitting a new member": (m.Join, m.CreateInvite, m.JoinByLink, m.CreateJoinLink),
+    "admitting a new member": (m.Join, m.CreateInvite, m.CreateCopyInvite, m.JoinByLink, m.CreateJoinLink),
 }
 """Requests that need the store, by the name of the activity in the message that refuses them."""
 _HOUR_S = 3600

@@ -186,10 +186,12 @@ class Join(_message.Message):
     def __init__(self, join_key: _Optional[str] = ..., peer: _Optional[str] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class Joined(_message.Message):
-    __slots__ = ("admission",)
+    __slots__ = ("admission", "copy_secret")
     ADMISSION_FIELD_NUMBER: _ClassVar[int]
+    COPY_SECRET_FIELD_NUMBER: _ClassVar[int]
     admission: Signed
-    def __init__(self, admission: _Optional[_Union[Signed, _Mapping]] = ...) -> None: ...
+    copy_secret: str
+    def __init__(self, admission: _Optional[_Union[Signed, _Mapping]] = ..., copy_secret: _Optional[str] = ...) -> None: ...
 
 class CreateInvite(_message.Message):
     __slots__ = ("uses", "valid_s")
@@ -198,6 +200,18 @@ class CreateInvite(_message.Message):
     uses: int
     valid_s: float
     def __init__(self, uses: _Optional[int] = ..., valid_s: _Optional[float] = ...) -> None: ...
+
+class CreateCopyInvite(_message.Message):
+    __slots__ = ("valid_s", "join_key", "secret", "standby")
+    VALID_S_FIELD_NUMBER: _ClassVar[int]
+    JOIN_KEY_FIELD_NUMBER: _ClassVar[int]
+    SECRET_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_FIELD_NUMBER: _ClassVar[int]
+    valid_s: float
+    join_key: str
+    secret: str
+    standby: str
+    def __init__(self, valid_s: _Optional[float] = ..., join_key: _Optional[str] = ..., secret: _Optional[str] = ..., standby: _Optional[str] = ...) -> None: ...
 
 class InviteCreated(_message.Message):
     __slots__ = ("invite", "join_key", "community", "addresses")
@@ -232,20 +246,22 @@ class ListInvites(_message.Message):
     def __init__(self, invite: _Optional[str] = ...) -> None: ...
 
 class InviteInfo(_message.Message):
-    __slots__ = ("invite", "until_unix_s", "uses", "joined", "revoked", "machines")
+    __slots__ = ("invite", "until_unix_s", "uses", "joined", "revoked", "machines", "standby")
     INVITE_FIELD_NUMBER: _ClassVar[int]
     UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     USES_FIELD_NUMBER: _ClassVar[int]
     JOINED_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
     MACHINES_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_FIELD_NUMBER: _ClassVar[int]
     invite: str
     until_unix_s: int
     uses: int
     joined: int
     revoked: bool
     machines: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, invite: _Optional[str] = ..., until_unix_s: _Optional[int] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., revoked: bool = ..., machines: _Optional[_Iterable[str]] = ...) -> None: ...
+    standby: str
+    def __init__(self, invite: _Optional[str] = ..., until_unix_s: _Optional[int] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., revoked: bool = ..., machines: _Optional[_Iterable[str]] = ..., standby: _Optional[str] = ...) -> None: ...
 
 class InviteList(_message.Message):
     __slots__ = ("unix_s", "invites")
@@ -3460,7 +3476,7 @@ class ModerateSubmission(_message.Message):
     def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class StandbyState(_message.Message):
-    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains")
+    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only")
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
@@ -3471,6 +3487,7 @@ class StandbyState(_message.Message):
     SILENT_S_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     DOMAINS_FIELD_NUMBER: _ClassVar[int]
+    COPY_ONLY_FIELD_NUMBER: _ClassVar[int]
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
     url: str
@@ -3481,7 +3498,8 @@ class StandbyState(_message.Message):
     silent_s: float
     confirmed: bool
     domains: _containers.RepeatedCompositeFieldContainer[DomainState]
-    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: bool = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ...) -> None: ...
+    copy_only: bool
+    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: bool = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: bool = ...) -> None: ...
 
 class HeldCheckpoint(_message.Message):
     __slots__ = ("session", "step")
