@@ -180,8 +180,8 @@ class Limits:
     store_retry_s: float = 0.5
     """Pause before a store call with an unknown outcome is repeated with the same bytes."""
     store_patience_s: float = 5.0
-    """Time without a completed read, or write, after which a store is reported as stalled: an orchestrator tries each at least every 2 s,
-    and single failures are normal. A step whose checkpoint is due waits at least this long for the previous checkpoint."""
+    """Time without a completed read, or write, after which a store is reported as stalled: an orchestrator that is not idle tries each
+    every 2 s or sooner, and single failures are normal. A step whose checkpoint is due waits at least this long for the previous one."""
     create_patience_s: float = 15.0
     """Time after which a client is told why the store stalls its model, session or query. It is below ``request_timeout_s``."""
     unreadable_retry_s: float = 10.0
@@ -209,6 +209,13 @@ class Limits:
     lease_s: float = 3.0
     """Duration of an owner's lease in the store, after which another orchestrator takes over its sessions. It is renewed three times within
     it. An early takeover costs little, because nothing is rolled back."""
+    idle_lease_s: float = 300.0
+    """Duration of the lease of a community's orchestrator on a bucket while no session runs. It is renewed three times within it."""
+    idle_poll_s: float = 8.0
+    """How often such an idle orchestrator reads the other leases, which tell it whether anything else has changed: one small read each."""
+    idle_after_s: float = 15.0
+    """Time for which leases stay fast after a start, a failed store call, or a change of a link between orchestrators. It is above the 8 s
+    in which the other end notices a dead link, and ``ask_peers_s``."""
     addresses_most: int = 8
     """Largest number of addresses of a PNode. Log entries repeat them for every state that it keeps."""
     address_characters: int = 300

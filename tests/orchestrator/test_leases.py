@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, St
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.leases import PREFIX, ROUNDS, Leases, lease_key
+from dcnr.orchestrator.store_health import WRITES
 from dcnr.session.log import Author
 
 LIMITS = Limits(lease_s=3.0)
@@ -52,6 +54,7 @@ class Observer:
                     self.effects.answer(id, StoreFailed(id=id, reason="away"))
                 case StoreHint(data=data):
                     self.written.append(data)
+                    self.leases.store_health.answered(WRITES, "")
 
     def round(self, count: int = 1, after_s: float = PAUSE_S) -> None:
         for _ in range(count):
@@ -211,3 +214,19 @@ def test_every_round_tells_which_sessions_the_others_own() -> None:
     observer.reads = False
     observer.round()
     assert observer.told[-1] == frozenset()
+
+
+def test_leases_on_a_bucket_stay_fast_while_an_older_orchestrator_lives() -> None:
+    """It grants every lease ``lease_s``, whatever duration that states."""
+    observer = Observer()
+    observer.leases.may_idle = True
+    rounds = round(2 * LIMITS.idle_after_s / PAUSE_S)
+    for counter in range(rounds):
+        observer.hints[OTHER] = hint(counter)
+        observer.round()
+    assert len(observer.written) > rounds / 2
+    observer.round(2 * ROUNDS)
+    before = len(observer.written)
+    observer.round(rounds)
+    assert len(observer.written) == before
+    assert json.loads(observer.written[-1])["duration_s"] == LIMITS.idle_lease_s

@@ -37,6 +37,7 @@ from dcnr.membership.community import ENTRY, Community
 from dcnr.membership.identity import Signer, Verify, sign
 from dcnr.membership.roster import Roster
 from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.pace import Pace
 from dcnr.orchestrator.phase import OnPhase
 from dcnr.protocol import messages as m
 from dcnr.session import tokens
@@ -77,6 +78,7 @@ class Effects:
         """Total time for which this process was paused since its start."""
         self.started_at = Instant(0.0)
         self.out: list[Effect] = []
+        self.pace = Pace()
         self.nodes = Roster(limits, lambda: self.now)
         self.events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)
         self.step_events: deque[m.EventRecord] = deque(maxlen=limits.event_log_entries)

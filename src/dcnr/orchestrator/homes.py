@@ -18,6 +18,9 @@ from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_key, manifest_key
 
+_IDLE_PAUSE_S = 600.0
+"""Time for which an idle orchestrator ignores a PNode's inventories after one without garbage, because each costs reads of the store."""
+
 
 class Homes:
     """Garbage collection for the homes of PNodes: answers each ``Inventory`` with the files that can be deleted."""
@@ -35,9 +38,9 @@ class Homes:
         if peer not in self._busy and not self._sessions.reading and node.inventory_at <= effects.now:
             node.inventory_at = Instant(effects.now + effects.limits.home_scan_s / 2)
             self._busy.add(peer)
-            effects.flows.start(self._answer(peer, inventory), lambda _: self._busy.discard(peer))
+            effects.flows.start(self._answer(peer, node, inventory), lambda _: self._busy.discard(peer))
 
-    async def _answer(self, peer: PeerId, inventory: m.Inventory) -> None:
+    async def _answer(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
         sessions, limits = self._sessions, self._effects.limits
         objects = await self._unneeded(inventory.objects[: limits.inventory_objects])
         names = inventory.sessions[: limits.inventory_sessions]
@@ -55,6 +58,8 @@ class Homes:
                 ended.append(m.EndedSession(session=session, last=LogIndex(owner.state.last)))
         if ended or dormant or objects:
             self._effects.send(peer, m.Unneeded(ended=tuple(ended), dormant=tuple(dormant), objects=objects))
+        if self._effects.pace.idle and not ended and not objects:
+            node.inventory_at = Instant(self._effects.now + _IDLE_PAUSE_S)
 
     async def _refresh(self, session: SessionId) -> None:
         """Rereads a session that another orchestrator may have created, resumed or deleted. A running one is left to its owner."""

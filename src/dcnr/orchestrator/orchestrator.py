@@ -65,7 +65,7 @@ from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.ownership.succession import Succession
 from dcnr.orchestrator.passing.tracker import WeightTracker
-from dcnr.orchestrator.phase import OnPhase
+from dcnr.orchestrator.phase import ENDED, OnPhase
 from dcnr.orchestrator.placement.planner import Planner
 from dcnr.orchestrator.pnodes import PNodes
 from dcnr.orchestrator.primary import PrimaryRole
@@ -161,7 +161,14 @@ class OrchestratorMachine:
             self._effects, None if self._ledger is None else self._distrust, lambda: self._sessions.ongoing()
         )
         self._serving = Serving(self._effects, planner, self._models.make_room)
-        self._leases = Leases(effects=self._effects, seed=seed, addresses=addresses, after_round=self._after_round)
+        self._leases = Leases(
+            effects=self._effects,
+            seed=seed,
+            addresses=addresses,
+            after_round=self._after_round,
+            # Only a community's orchestrators have links to each other, by which they notice a start or a failure at once.
+            may_idle=store.startswith("s3://") and community is not None,
+        )
         self._gossip: Gossip | None = None
         if community is not None and presence is not None:
             self._gossip = Gossip(
@@ -211,6 +218,7 @@ class OrchestratorMachine:
             submissions=self._role.submissions(self._effects),
         )
         self._leases.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
+        self._leases.has_sessions = lambda: any(owner.phase not in ENDED for owner in self._sessions.owners.values())
         self._pnodes = PNodes(
             effects=self._effects,
             own=own,
@@ -280,15 +288,22 @@ class OrchestratorMachine:
                 self._pnodes.link_up(event)
                 if event.role == "orchestrator":
                     self._succession.tell_standbys()
+                    if effects.community is not None and peer not in effects.community.standbys:
+                        self._leases.link_up(peer)
             case LinkDown(peer=peer):
                 self._tracker.forget(peer)
                 self._pnodes.link_down(peer)
+                self._leases.link_down(peer)
             case Knocked():
                 self._pnodes.knocked(event)
             case StoreCreated(id=id):
                 self._leases.store_health.answered(WRITES, "")  # A session may end before the lease is next renewed.
+                self._leases.written()
                 effects.answer(id, event)
-            case Planned(id=id) | StoreTaken(id=id) | StoreFailed(id=id) | StoreGot(id=id):
+            case StoreFailed(id=id):
+                self._leases.hurry()  # A poll has to be repeated, or a write may have taken effect.
+                effects.answer(id, event)
+            case Planned(id=id) | StoreTaken(id=id) | StoreGot(id=id):
                 effects.answer(id, event)
             case StoreChecked(id=id) | StoreListed(id=id) | StoredWeights(id=id) | PiecesHashed(id=id):
                 effects.answer(id, event)

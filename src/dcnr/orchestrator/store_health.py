@@ -28,6 +28,11 @@ class StoreHealth:
         self._since = effects.awake
         """When the stall began."""
 
+    @property
+    def in_doubt(self) -> bool:
+        """Whether the store has stalled, or a probe is so late that it may have."""
+        return bool(self.stalled) or self._is_late(READS, 0.5) or self._is_late(WRITES, 0.5)
+
     def tried(self, kind: str) -> None:
         """Records the start of a probe, and reports a stall if earlier probes are overdue."""
         self._pending.setdefault(kind, (self._effects.awake, ""))

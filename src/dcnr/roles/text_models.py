@@ -238,13 +238,16 @@ class TextModels:
 
     async def keep_current_loaded(self) -> None:
         """Keeps ``current`` loaded whenever the network has people, unless other work needs its memory. Runs until it is canceled."""
-        limits, wanted = self._client.limits, False
+        limits, loop = self._client.limits, asyncio.get_running_loop()
+        wanted, listed_at = False, 0.0
         replicas = ReplicaTracker(self._client, CURRENT, self._precision, preemptible=True)
         try:
             while True:
-                with suppress(DCNRError):  # The last reply holds while no orchestrator answers.
-                    listed = await self._client.expect(m.ListPersonalKeys(), m.PersonList)
-                    wanted = bool(listed.people) and listed.preempts
+                if not wanted or loop.time() >= listed_at + limits.serving_retry_s:  # Each list reads the store.
+                    listed_at = loop.time()
+                    with suppress(DCNRError):  # The last reply holds while no orchestrator answers.
+                        listed = await self._client.expect(m.ListPersonalKeys(), m.PersonList)
+                        wanted = bool(listed.people) and listed.preempts
                 if wanted:
                     with replicas.used():  # It subscribes again after a refusal, as before the first promotion.
                         await asyncio.sleep(limits.serving_retry_s if replicas.ready else limits.serving_poll_s)

@@ -244,6 +244,7 @@ class ScenarioWorld(World):
                 wall_clock=lambda now: plan.unix_s[number] - start.clock_s + now,
                 on_phase=self.checker.phase,
                 lineage=process.lineage,
+                store="s3://simulated" if plan.bucket else "",
                 **start.for_orchestrator(),
                 **(community.orchestrator(start) if plan.community else {}),
             )

@@ -75,6 +75,8 @@ class Scenario(Conditions):
     """Each simulated orchestrator's wall clock at the start of the simulation, in Unix seconds."""
     community: bool = False
     """Whether the processes form a community, in which PNodes only obey signed epochs."""
+    bucket: bool = False
+    """Whether the store is a bucket, on which the leases of a community are slow while no session runs."""
     trusted: int = 0
     """Number of PNodes, counted from the last one, that an operator of the community certifies."""
     audited_training: bool = False
@@ -459,10 +461,18 @@ def scenario(seed: int) -> Scenario:
     plan = replace(plan, released=random.Random(f"released {seed}").random() < 0.1)
     plan = _leavers(seed, _disks(seed, _clocks(seed, _split_brain(seed, _store(seed, plan)))))
     plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
+    if plan.community:
+        plan = on_a_bucket(seed, plan)
     share = random.Random(f"lora {seed}").random() if plan.released else 1.0
     if share < _INT8_SHARE:
         return with_int8_base(plan)
     return with_lora(plan) if share < _LORA_SHARE else plan
+
+
+def on_a_bucket(seed: int, plan: Scenario) -> Scenario:
+    """Return the scenario as a community on a bucket. Its leases become slow so soon that sessions begin and resume under slow ones."""
+    idle_after_s = random.Random(f"bucket {seed}").choice((0.0, 0.0, 1.0))
+    return replace(plan, community=True, bucket=True, limits=replace(plan.limits, idle_after_s=idle_after_s))
 
 
 def _inference_requests(seed: int, plan: Scenario) -> Scenario:

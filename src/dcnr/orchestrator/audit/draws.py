@@ -115,7 +115,7 @@ class AuditDraws:
 
     def _look_for_intervals(self) -> None:
         """Makes audit lottery draws for the receipts that other orchestrators have stored, now and every few seconds."""
-        if self._others():
+        if self._others() and not self._effects.pace.idle:
             self._effects.flows.start(self._draw_for_others())
         self._effects.after(self._effects.limits.draw_look_s, self._look_for_intervals)
 

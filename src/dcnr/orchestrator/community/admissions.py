@@ -35,6 +35,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.charter_log import VERSION_FENCE, OpenCharterLog, StoredCharters
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 
@@ -119,6 +120,7 @@ class Admissions:
         self._addresses = addresses
         self._changed = changed
         self._ledger = ledger
+        self._poll = Poll(effects.pace)
         self._decisions = SharedLog(effects, decision_key, self._decide, community.decisions)
         self._charters = open_charter_log(effects, community, self._adopt)
         self._logged = set(community.charters.envelopes)
@@ -134,9 +136,11 @@ class Admissions:
         self._effects.flows.start(self._read())
 
     async def _read(self) -> None:
-        await self.refresh()
-        if self._ledger is not None:
-            self._ledger.synchronize()  # After the charters, because they say whose entries count.
+        ledger = self._ledger
+        if self._poll.is_due() or (ledger is not None and ledger.has_unwritten):
+            await self.refresh()
+            if ledger is not None:
+                ledger.synchronize()  # After the charters, because they say whose entries count.
         self._effects.after(self._effects.limits.community_interval_s, self.begin)
 
     async def refresh(self) -> None:

@@ -107,6 +107,10 @@ class StoredLedger(Ledger):
         return record
 
     @property
+    def has_unwritten(self) -> bool:
+        return bool(self._waiting)
+
+    @property
     def has_unwritten_failure(self) -> bool:
         return any(work.result == FAILED for work in self._waiting)
 

@@ -21,6 +21,7 @@ from dcnr.membership.roster import Node
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions, invite_key, is_invite_id
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.trust.expiry import charter_warning, trust_warning
@@ -42,6 +43,7 @@ class Operators:
         self.on_trusted: Callable[[], None] = lambda: None
         """Called when a PNode turns out to be trusted."""
         self._shared_log = SharedLog(effects, certificate_key, self._take)
+        self._poll = Poll(effects.pace)
         self._complete = False
         """Whether all certificates that were in the store at this orchestrator's start have been read."""
         self._judged_unix_s = self._next_end_unix_s = 0.0
@@ -52,7 +54,8 @@ class Operators:
         self._effects.flows.start(self._read())
 
     async def _read(self) -> None:
-        await self._shared_log.read()
+        if self._poll.is_due():
+            await self._shared_log.read()
         if not self._complete:
             self._complete = True
             for peer in self._effects.nodes:

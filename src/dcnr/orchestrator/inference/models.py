@@ -29,6 +29,7 @@ from dcnr.orchestrator.inference.precision import default_precision
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.inference.replicas import FormerSplit, ReplicaSet
 from dcnr.orchestrator.inference.turns import UNLOAD_S, Loaded, Turns, Waiter
+from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
@@ -208,16 +209,17 @@ class ServedModels:
 
     async def _renew(self, subscription: _Subscription, find: FindVersion) -> None:
         """Polls for newer weights for as long as the name has subscribers."""
-        limits = self._effects.limits
+        limits, poll = self._effects.limits, Poll(self._effects.pace)
         while True:
             await self._effects.pause(limits.serving_poll_s)
             if self._subscriptions.get((subscription.name, subscription.precision)) is not subscription:
                 return
             newest = subscription.next or subscription.served
             precision = subscription.precision or self._default_precision(subscription.name, newest.weights)
-            unfit = newest.failing or newest.weights.precision != precision
+            other_precision = newest.weights.precision != precision
+            unfit = newest.failing or other_precision
             rest_s = 0.0 if newest.weights.released or unfit else limits.serving_renewal_s
-            if self._effects.now - subscription.renewed_at < rest_s:
+            if self._effects.now - subscription.renewed_at < rest_s or not (other_precision or poll.is_due()):
                 continue
             try:
                 weights = await self._resolve(subscription.name, subscription.precision, find)

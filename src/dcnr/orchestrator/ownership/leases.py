@@ -2,15 +2,18 @@
 
 Wall clocks are never compared. A lease ages only while this process can read the store and sees it unchanged, so an unavailable store or a
 paused observer does not make others look dead. A mistake only causes an early takeover, which the log makes safe.
+
+A bucket bills each request, so a community's orchestrator there is *idle* while no session runs. Its lease then states a long duration, and is
+renewed early after each write to the store, so that the leases tell everybody when to read anything else (:mod:`dcnr.orchestrator.pace`).
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant, StoreFailed, StoreGet, StoreGot, StoreHint, StoreList
@@ -22,6 +25,8 @@ from dcnr.orchestrator.store_health import READS, WRITES, StoreHealth
 PREFIX = "orchestrators/"
 ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
+_IDLE_RENEWALS = 3
+"""Number of renewals per ``idle_lease_s``, each with a listing of the leases."""
 _ENFORCES_VOTES = "enforces_votes"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
 _ENFORCES_AUDITS = "enforces_audits"
@@ -36,12 +41,25 @@ def lease_key(peer: PeerId) -> str:
     return f"{PREFIX}{peer}/beat"
 
 
+class _StoredLease(NamedTuple):
+    """The content of a lease. The defaults stand for one that is missing or invalid."""
+
+    stamp: tuple[Any, ...] = ()
+    addresses: tuple[str, ...] = ()
+    sessions: tuple[SessionId, ...] = ()
+    blind: bool = False
+    """Whether no PNode is connected to the orchestrator."""
+    duration_s: float = 0.0
+    """0 = the orchestrator is older: it states none, and grants nobody more than ``lease_s``."""
+
+
 @dataclass(slots=True, kw_only=True)
 class _ObservedLease:
     """The newest lease of another orchestrator, and for how long it has not been renewed."""
 
     stamp: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()
+    duration_s: float = 0.0
     unchanged_s: float = 0.0
     blind_s: float = 0.0
     """For how long the other orchestrator has reported in its lease that no PNode is connected to it."""
@@ -49,7 +67,8 @@ class _ObservedLease:
 
 
 class Leases:
-    """Renews this orchestrator's lease and polls the others. ``after_round`` gets the sessions that others claim, after every poll."""
+    """Renews this orchestrator's lease and polls the others. ``after_round`` gets the sessions that others claim, after every poll.
+    ``may_idle``: whether the leases become slow while no session runs."""
 
     def __init__(
         self,
@@ -58,6 +77,7 @@ class Leases:
         seed: int,
         addresses: tuple[str, ...],
         after_round: Callable[[frozenset[SessionId]], None],
+        may_idle: bool = False,
     ) -> None:
         self._effects = effects
         self._seed = seed
@@ -67,7 +87,14 @@ class Leases:
         self._counter = 0
         self._rounds = 0
         self._observed: dict[PeerId, _ObservedLease] = {}
+        self.may_idle = may_idle
+        self._fast_until = self._list_at = self._read_at = 0.0
+        self._has_written = False
+        """Whether this orchestrator has written to the store since its last renewal."""
+        self._linked: set[PeerId] = set()
         self.owned: Callable[[], list[SessionId]] = list
+        self.has_sessions: Callable[[], bool] = bool
+        """Returns whether a session of any orchestrator has not ended."""
         self.alone = False
         """Whether the store has no lease of another orchestrator."""
         self.store_health = StoreHealth(effects)
@@ -84,21 +111,22 @@ class Leases:
 
     def others(self) -> tuple[str, ...]:
         """Addresses of the other living orchestrators."""
-        return tuple(
-            sorted(
-                a
-                for p, s in self._observed.items()
-                if s.stamp and s.unchanged_s < self._lease_s(p)
-                for a in s.addresses
-            )
-        )
+        return tuple(sorted(address for lease in self._living().values() for address in lease.addresses))
+
+    def _living(self) -> dict[PeerId, _ObservedLease]:
+        return {
+            peer: lease
+            for peer, lease in self._observed.items()
+            if lease.stamp and lease.unchanged_s < max(self._lease_s(peer), lease.duration_s)
+        }
 
     def candidates(self) -> tuple[DialTarget, ...]:
         """The other orchestrators on this store: a :class:`~dcnr.membership.discovery.Source`."""
         return tuple(DialTarget(peer=peer, addresses=lease.addresses) for peer, lease in self._observed.items())
 
     def expired(self, peer: PeerId, patience_s: float) -> bool:
-        """Whether another orchestrator has not renewed its lease for the lease duration plus ``patience_s``."""
+        """Whether a session's owner has not renewed its lease for ``lease_s`` plus ``patience_s``. The duration in the lease does not
+        count, because the owner may have failed between the session's start and its first fast renewal."""
         if peer == self._me:
             return False
         lease = self._observed.setdefault(peer, _ObservedLease())
@@ -124,11 +152,12 @@ class Leases:
         older = []
         for key in await self._effects.listed(PREFIX):
             peer = PeerId(key.split("/")[1])
-            if key == lease_key(peer) and peer != self._me and not self.expired(peer, 0.0):
+            if key == lease_key(peer) and peer != self._me:
                 data = await self._effects.read(key)
-                stamp, addresses, *_ = _parse(data)
-                if stamp and not json.loads(data or b"").get(field):
-                    older.append(", ".join(addresses) or peer)
+                stored = _parse(data)
+                is_alive = peer in self._living() or stored.stamp != self._observed.get(peer, _ObservedLease()).stamp
+                if stored.stamp and is_alive and not json.loads(data or b"").get(field):
+                    older.append(", ".join(stored.addresses) or peer)
         return older
 
     def blind(self, peer: PeerId) -> bool:
@@ -145,22 +174,67 @@ class Leases:
         word = hashlib.blake2b(f"{self._seed}/{peer}".encode(), digest_size=4).digest()
         return self._effects.limits.lease_s + self._pause_s * int.from_bytes(word, "little") / 2**32
 
+    # --- the pace -------------------------------------------------------------------------------------------
+
+    def hurry(self) -> None:
+        """Makes the leases fast for ``idle_after_s``."""
+        self._fast_until = self._effects.awake + self._effects.limits.idle_after_s
+
+    def link_up(self, peer: PeerId) -> None:
+        """Handles a new link to another orchestrator of this store, which may have just started."""
+        self._linked.add(peer)
+        self.hurry()
+
+    def link_down(self, peer: PeerId) -> None:
+        """Shortens the slow lease of an orchestrator whose link has closed: if it is alive, it hurries too."""
+        if peer in self._linked:
+            self._linked.remove(peer)
+            self.hurry()
+            if lease := self._observed.get(peer):
+                lease.duration_s = min(lease.duration_s, lease.unchanged_s + self._effects.limits.idle_after_s)
+
+    def written(self) -> None:
+        """Notes a write to the store, of which the next renewal tells the other orchestrators."""
+        self._has_written = True
+
+    def _is_idle(self) -> bool:
+        if not self.may_idle or self._effects.awake < self._fast_until or self.store_health.in_doubt:
+            return False
+        beside_older = any(not lease.duration_s for lease in self._living().values())
+        return not beside_older and not self.has_sessions()
+
     # --- the round ------------------------------------------------------------------------------------------
 
     def poll(self) -> None:
-        """Renews the own lease if it is due, reads the others, and schedules the next poll."""
+        """Renews the own lease and reads the others, as far as that is due, and schedules the next poll."""
+        effects, limits, pace = self._effects, self._effects.limits, self._effects.pace
+        if not self._rounds:
+            self.hurry()
         self._rounds += 1
-        if self._rounds % 2:
+        was_idle, pace.idle = pace.idle, self._is_idle()
+        if pace.idle != was_idle or (pace.idle and effects.awake >= self._list_at):
+            self._list_at = effects.awake + limits.idle_lease_s / _IDLE_RENEWALS
+            renews = lists = True
+        else:
+            lists = not pace.idle
+            renews = self._rounds % 2 == 1 and (self._has_written or not pace.idle)
+        if renews:
             self._write()
-        self._effects.after(self._pause_s, self.poll)
-        self._effects.flows.start(self._read())
+        effects.after(self._pause_s, self.poll)
+        if lists or effects.awake >= self._read_at:
+            self._read_at = effects.awake + limits.idle_poll_s
+            self.store_health.tried(READS)
+            effects.flows.start(self._read_all() if lists else self._read_living())
 
     def _write(self) -> None:
+        author, limits, pace = self._effects.author, self._effects.limits, self._effects.pace
         self._counter += 1
-        author = self._effects.author
+        self._has_written = False
+        pace.renewals += 1
         value = {
             "incarnation": [author.incarnation.boot, author.incarnation.nonce],
             "counter": self._counter,
+            "duration_s": limits.idle_lease_s if pace.idle else limits.lease_s,
             "addresses": list(self._addresses),
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
@@ -172,8 +246,7 @@ class Leases:
         self.store_health.tried(WRITES)
         self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))
 
-    async def _read(self) -> None:
-        self.store_health.tried(READS)
+    async def _read_all(self) -> None:
         listed = await self._effects.asked(lambda id: StoreList(id=id, prefix=PREFIX))
         self.store_health.answered(READS, listed.reason if isinstance(listed, StoreFailed) else "")
         if isinstance(listed, StoreFailed):
@@ -181,41 +254,63 @@ class Leases:
         peers = {PeerId(key.split("/")[1]) for key in listed.keys if key.endswith("/beat")} - {self._me}
         self.alone = not peers
         for peer in [p for p in self._observed if p not in peers]:
-            self._observe(peer, (), (), blind=False)  # It has never written a lease, or the store does not list it yet.
+            self._observe(peer, _StoredLease())  # It has never written a lease, or the store does not list it yet.
+        await self._read(peers)
+
+    async def _read_living(self) -> None:
+        """Reads the leases of the living and the linked orchestrators, or else the own one, by which a stalled store is noticed."""
+        failure = await self._read((self._living().keys() | self._linked) or {self._me})
+        self.store_health.answered(READS, failure)
+
+    async def _read(self, peers: Iterable[PeerId]) -> str:
+        """Reads leases and ends the round. Returns why a read has failed; '' = none has."""
         owned: set[SessionId] = set()
-        await self._effects.flows.together([self._read_lease(peer, owned) for peer in sorted(peers)])
+        failure = ""
+
+        async def read(peer: PeerId) -> None:
+            nonlocal failure
+            event = await self._effects.asked(lambda id: StoreGet(id=id, key=lease_key(peer)))
+            if not isinstance(event, StoreGot):
+                failure = event.reason
+            elif peer != self._me:
+                stored = _parse(event.data)
+                self._observe(peer, stored)
+                owned.update(stored.sessions)
+
+        await self._effects.flows.together([read(peer) for peer in sorted(peers)])
         self._after_round(frozenset(owned))
+        return failure
 
-    async def _read_lease(self, peer: PeerId, owned: set[SessionId]) -> None:
-        event = await self._effects.asked(lambda id: StoreGet(id=id, key=lease_key(peer)))
-        if isinstance(event, StoreGot):
-            stamp, addresses, sessions, blind = _parse(event.data)
-            self._observe(peer, stamp, addresses, blind=blind)
-            owned.update(sessions)
-
-    def _observe(self, peer: PeerId, stamp: tuple[Any, ...], addresses: tuple[str, ...], *, blind: bool) -> None:
+    def _observe(self, peer: PeerId, stored: _StoredLease) -> None:
         lease, now = self._observed.setdefault(peer, _ObservedLease()), self._effects.now
-        since_s = min(now - lease.read_at, 2 * self._pause_s) if lease.read_at is not None else 0.0
+        pause_s = self._effects.limits.idle_poll_s if self._is_idle() else self._pause_s
+        since_s = min(now - lease.read_at, 2 * pause_s) if lease.read_at is not None else 0.0
         lease.unchanged_s += since_s
-        lease.blind_s = lease.blind_s + since_s if blind else 0.0
-        if stamp != lease.stamp:
-            lease.stamp, lease.addresses, lease.unchanged_s = stamp, addresses, 0.0
+        lease.blind_s = lease.blind_s + since_s if stored.blind else 0.0
+        if stored.stamp != lease.stamp:
+            lease.stamp, lease.addresses, lease.duration_s = stored.stamp, stored.addresses, stored.duration_s
+            lease.unchanged_s = 0.0
+            self._effects.pace.renewals += 1
         lease.read_at = now
 
 
 def last_start(data: bytes) -> int:
     """The boot number of the orchestrator that wrote a stored lease; 0 = the lease is invalid."""
-    stamp = _parse(data)[0]
+    stamp = _parse(data).stamp
     return int(stamp[0]) if stamp else 0
 
 
-def _parse(data: bytes | None) -> tuple[tuple[Any, ...], tuple[str, ...], tuple[SessionId, ...], bool]:
-    """Parses a stored lease: stamp, addresses, owned sessions, whether it has no PNode. An invalid lease counts as missing."""
+def _parse(data: bytes | None) -> _StoredLease:
+    """Parses a stored lease. An invalid one counts as missing."""
     try:
         value = json.loads(data or b"")
         boot, nonce = value["incarnation"]
-        stamp = (int(boot), str(nonce), int(value["counter"]))
-        addresses = tuple(str(a) for a in value["addresses"])
-        return stamp, addresses, tuple(SessionId(str(s)) for s in value["sessions"]), bool(value.get("blind"))
+        return _StoredLease(
+            stamp=(int(boot), str(nonce), int(value["counter"])),
+            addresses=tuple(str(address) for address in value["addresses"]),
+            sessions=tuple(SessionId(str(session)) for session in value["sessions"]),
+            blind=bool(value.get("blind")),
+            duration_s=float(value.get("duration_s", 0.0)),
+        )
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
-        return (), (), (), False
+        return _StoredLease()

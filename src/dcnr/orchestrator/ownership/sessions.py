@@ -269,6 +269,8 @@ class Sessions:
             elif owner.phase is Phase.FOLLOWED and self._owner_failed(owner):
                 self._effects.emit("taking_over", owner.id, {"silent": _owner_of(owner)})
                 start(self._take_over(owner))
+            elif owner.phase is Phase.FOLLOWED and self._leases.may_idle and owner.id not in owned:
+                start(self.fresh(owner))  # It has probably ended, so that the leases can become slow.
 
     def _owner_failed(self, owner: Owner) -> bool:
         """Whether the session's owner has failed: it is gone, or it is cut off from every PNode while this orchestrator sees
