@@ -39,6 +39,7 @@ def about_people(state, rng):
             lambda: state.tie(name, key),
             lambda: state.consent(state.by_name(name) or state.owner, rng.random() < 0.5),
             lambda: state.announce(key, rng.random() < 0.5),
+            lambda: state.announce_server(name, key),
         ]
     )()
 
@@ -152,4 +153,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         field.name for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot) for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (5, "e1781f193eaf")
+    assert (SNAPSHOT_FORMAT, digest) == (6, "4ac65b7102cc")

@@ -23,6 +23,7 @@ from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, DAYS, Operator
 from dcnr.errors import UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
+from dcnr.membership.reachability import is_private, join_address
 from dcnr.platform.shell import quote, quote_powershell
 from dcnr.system.addresses import is_local, parse_listen
 
@@ -77,9 +78,10 @@ def invite(
             raise UnknownName(f"{error}. Add the person first:  dcnr people add {quote(person)}") from error
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
         status = net.status()
+        own = _with_domains(created.addresses, status.domains, net.server_urls())
         warn_of(reachability_warnings(status))
     standbys = [address for standby in status.standbys for address in standby.direct]
-    addresses = tuple(dict.fromkeys((*(given or _with_domains(created.addresses, status.domains)), *standbys)))
+    addresses = tuple(dict.fromkeys((*(given or own), *standbys)))
     issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
     text = str(issued)
     if json:
@@ -105,8 +107,6 @@ def invite(
     if trusted:
         renewal = f"dcnr trust issue {created.invite} --days {max(days, DAYS):g}"
         warn(f"Trusted until {moment(until_unix_s)}. To renew that:  {renewal}")
-    from dcnr.membership.reachability import is_private
-
     if given and all(map(is_local, given)):
         warn(
             "warning: an orchestrator that listens on 0.0.0.0 keeps its loopback address for local commands, and nobody can join "
@@ -120,12 +120,14 @@ def invite(
         )
 
 
-def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState]) -> list[str]:
-    """Puts the gateways' domain names before an orchestrator's addresses, so that an invite survives a move to another server."""
+def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState], servers: Sequence[str] = ()) -> list[str]:
+    """Puts the gateways' domain names before an orchestrator's addresses, so that an invite survives a move to another server.
+    ``servers``: the URLs of all servers, also of one that is off."""
     if not addresses or any(map(is_local, addresses)):
         return list(addresses)
     port = addresses[0].rpartition(":")[2]
-    return [*(f"{domain.name}:{port}" for domain in domains), *addresses]
+    names = *(urlsplit(url).hostname or "" for url in servers), *(domain.name for domain in domains)
+    return [*(join_address(name, int(port)) for name in names), *addresses]
 
 
 def volunteer_lines(invite: str, environment: Path) -> list[str]:

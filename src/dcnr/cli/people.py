@@ -52,9 +52,10 @@ def renew(name: NameArgument, url: UrlOption = "", network: NetworkOption = None
 def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: bool) -> None:
     url = url and parse_url(url, "--url")
     with open_client(network) as net:
+        servers = net.server_urls()  # The key is shown only once, so nothing that can fail comes after it.
         new = net.add_person(name, renew=renew)
         base = url or new.url or _DEFAULT_URL
-        standbys = [standby for standby in new.standby_urls if standby != base]
+        standbys = [standby for standby in (*servers, *new.standby_urls) if standby != base]
         # The key comes first, where the pages of older gateways expect it.
         link = f"{base}/#{urlencode([('key', new.key), *(('standby', each) for each in standbys)], safe=':/')}"
         others = [f"{standby}/#key={new.key}" for standby in standbys]
@@ -159,12 +160,15 @@ def create_link(
     url = url and parse_url(url, "--url")
     with open_client(network) as net:
         new = net.create_join_link(uses, days)
-        link = f"{url or new.url or _DEFAULT_URL}/{_JOIN}{new.secret}"
+        bases = dict.fromkeys((url or new.url or _DEFAULT_URL, *net.server_urls()))
+        link, *others = (f"{base}/{_JOIN}{new.secret}" for base in bases)
         if json:
-            print_json({"link": link, "id": new.id, "uses": uses, "days": days})
+            print_json({"link": link, "other_links": others, "id": new.id, "uses": uses, "days": days})
         else:
-            say(link)
+            say("\n".join((link, *others)))
             print_qr_code(link)
+            if others:
+                warn("Each link leads to another server. Pass on all: a first visit needs a server that runs.")
             warn(f"For {_people(uses)}, valid for {days:g} day{'s' if days != 1 else ''}.")
             warn("They can chat and submit at once, and review and vote after:  dcnr people confirm NAME")
             warn(f"To end it:  dcnr people link revoke {new.id}")

@@ -250,6 +250,8 @@ class Client(Blocking[AsyncClient]):
     confirm_person = waits(AsyncClient.confirm_person)
     create_join_link = waits(AsyncClient.create_join_link)
     join_links = waits(AsyncClient.join_links)
+    server_urls = waits(AsyncClient.server_urls)
+    announce_server = waits(AsyncClient.announce_server)
     revoke_join_link = waits(AsyncClient.revoke_join_link)
     tie_invite = waits(AsyncClient.tie_invite)
     submission = waits(AsyncClient.submission)

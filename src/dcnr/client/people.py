@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
-from dcnr.errors import NoCapacity, UnknownName, UsageError
+from dcnr.errors import NoCapacity, NotInThisVersion, UnknownName, UsageError
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.joining import DAY_S, DAYS, USES
 from dcnr.people.votes import QUOTA
@@ -57,6 +57,17 @@ class PeopleRequests(DocumentRequests):
     async def people(self) -> tuple[m.PersonInfo, ...]:
         """All people, in the order in which they were added."""
         return (await self.expect(m.ListPeople(), m.PersonList)).people
+
+    async def server_urls(self) -> tuple[str, ...]:
+        """In a community with several servers, the addresses of their gateways, whether they run or not."""
+        try:
+            return (await self.expect(m.ListPersonalKeys(), m.PersonList)).server_urls
+        except NotInThisVersion:
+            return ()
+
+    async def announce_server(self, orchestrator: str, url: str) -> None:
+        """Set the address of the gateway beside an orchestrator of the charter, given by its peer id, before that gateway runs."""
+        await self.expect(m.AnnounceGateway(url=url, public=True, server=orchestrator), m.PersonList)
 
     async def remove_person(self, name: str, *, withdraw: bool = False) -> str:
         """Remove a person, whose key stops working, and return the name. ``withdraw``: also delete the person's submissions."""

@@ -86,6 +86,8 @@ class Directory(LogState):
         self.links: dict[str, JoinLink] = {}
         self._urls: dict[bool, str] = {}
         """The newest address of a gateway, by whether it was given as ``--public-url``."""
+        self.servers: dict[str, str] = {}
+        """The public address of the gateway beside each of several orchestrators, by that one's peer id."""
 
     @property
     def url(self) -> str:
@@ -184,7 +186,15 @@ class Directory(LogState):
     def announce(self, url: str, public: bool) -> Entry | None:
         return None if self._urls.get(public) == url else {"do": "gateway", "url": url, "public": public}
 
+    def announce_server(self, server: str, url: str) -> Entry | None:
+        """Sets the public address of the gateway beside an orchestrator. Those of the others stay."""
+        if self.servers.get(server) == url:
+            return None
+        return {"do": "gateway", "url": url, "public": True, "server": server}
+
     def rows(self) -> Iterator[Entry]:
+        for server, url in self.servers.items():
+            yield {"do": "gateway", "url": url, "public": True, "server": server}
         yield from ({"do": "gateway", "url": url, "public": public} for public, url in self._urls.items())
         for id, link in self.links.items():
             rules = {"secret_sha256": link.secret_sha256, "uses": link.uses, "until_unix_s": link.until_unix_s}
@@ -223,6 +233,8 @@ class Directory(LogState):
                 person.named = bool(entry["named"])
             case "gateway":
                 self._urls[bool(entry["public"])] = str(entry["url"])
+                if "server" in entry:
+                    self.servers[str(entry["server"])] = str(entry["url"])
 
     def _add(self, entry: Entry) -> None:
         person = Person(

@@ -19,7 +19,7 @@ DOCUMENT = "document-"
 """Prefix of the id of a submission that is a document."""
 TOMBSTONES = f"{PREFIX}withdrawn/"
 SNAPSHOTS = "snapshots/"
-SNAPSHOT_FORMAT = 5
+SNAPSHOT_FORMAT = 6
 """Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""
 
 Entry = dict[str, Any]

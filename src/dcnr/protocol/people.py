@@ -46,6 +46,8 @@ class AnnounceGateway(Message):
     url: str
     public: bool
     """Whether the address was given as ``--public-url``, and so takes precedence."""
+    server: str = ""
+    """Peer id of the orchestrator on the gateway's machine; '' = there is none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,6 +81,8 @@ class PersonList(Message):
     """Whether the orchestrator knows ``FollowReplicas.preemptible``, so that keeping ``current`` loaded cannot block training."""
     links: tuple[str, ...] = ()
     """Ids of all join links, so that a gateway can refuse other secrets by itself."""
+    server_urls: tuple[str, ...] = ()
+    """In a community with several orchestrators, the public addresses of the gateways on their machines, whether they run or not."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,7 @@ from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.local_access import LocalAccess, LocalKeys
 from dcnr.roles.process import process_in, report_ready, supervised
 from dcnr.roles.web import address_of, listening, reachable_url, server_of, tls_context
-from dcnr.system.addresses import is_local
+from dcnr.system.addresses import is_local, is_loopback
 
 if TYPE_CHECKING:
     from dcnr.client.connect import AsyncClient
@@ -139,7 +139,7 @@ async def serve_gateway(
 
         if signals:
             processes.on_stop_in(asyncio.get_running_loop(), end)
-        tasks = {asyncio.create_task(_announce(client, url, announcing, public=bool(access.public_url)))}
+        tasks = {asyncio.create_task(_announce(client, url, announcing, options))}
         await asyncio.wait(tasks, timeout=_ANNOUNCE_WAIT_S if announcing.is_set() else 0)
         tasks |= {asyncio.create_task(end_when_stopping()), asyncio.create_task(people.library.watch())}
         tasks.add(asyncio.create_task(models.keep_current_loaded()))
@@ -166,12 +166,14 @@ async def serve_gateway(
             await people.calibrations.aclose()
 
 
-async def _announce(client: Requests, url: str, announcing: asyncio.Event, *, public: bool) -> None:
+async def _announce(client: Requests, url: str, announcing: asyncio.Event, options: GatewayOptions) -> None:
     """Tells the network the address for personal links, as soon as an orchestrator answers."""
     await announcing.wait()
+    public, is_on_server = bool(options.public_url), is_loopback(options.network.rpartition(":")[0])
     while True:
         try:
-            await client.expect(m.AnnounceGateway(url=url, public=public), m.PersonList)
+            server = (await client.status()).descriptor.peer if public and is_on_server else ""
+            await client.expect(m.AnnounceGateway(url=url, public=public, server=server), m.PersonList)
         except (Unavailable, StoreUnavailable):
             await asyncio.sleep(client.limits.redial_most_s)
             continue

@@ -10,6 +10,7 @@ from typing import Any
 from dcnr.errors import Refused, UsageError
 from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.gateways import link_url
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining
@@ -81,4 +82,4 @@ class JoinLinks:
             )
             for one in links
         )
-        return m.JoinLinkList(links=infos, url=directory.url, unix_s=self.effects.unix_s())
+        return m.JoinLinkList(links=infos, url=link_url(self.effects, directory), unix_s=self.effects.unix_s())

@@ -20,6 +20,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.corrections import list_corrections
 from dcnr.orchestrator.people.documents import StoredDocuments
 from dcnr.orchestrator.people.encoder import StoredEncoder
+from dcnr.orchestrator.people.gateways import announcement, link_url, server_urls
 from dcnr.orchestrator.people.join_links import JoinLinks
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import PromotionRule
@@ -100,8 +101,8 @@ class People:
                 return await self._links.revoke(message)
             case m.JoinByLink():
                 return await self._links.join(message)
-            case m.AnnounceGateway(url=url, public=public):
-                await self._directory.commit(lambda directory: directory.announce(url, public))
+            case m.AnnounceGateway():
+                await self._directory.commit(lambda directory: announcement(self._effects, directory, message))
                 return await self._list([])
             case m.GetProfile(key=key):
                 return self._profile(await self._person(key))
@@ -208,6 +209,7 @@ class People:
     def _profile(self, person: Person) -> dict[str, Any]:
         community = self._effects.community
         by_charter = 0 if community is None else community.charter.approvals
+        urls = server_urls(self._effects, self._directory.state) or (self._directory.state.url,)
         return {
             "person": person.id,
             "name": person.name,
@@ -215,7 +217,7 @@ class People:
             "community": "" if community is None else community.charter.name,
             "approvals": approvals_needed(by_charter, unconfirmed=person.unconfirmed),
             "unconfirmed": person.unconfirmed,
-            "gateways": list(dict.fromkeys(filter(None, (self._directory.state.url, *self._standby_urls)))),
+            "gateways": list(dict.fromkeys(filter(None, (*urls, *self._standby_urls)))),
         }
 
     @property
@@ -268,7 +270,8 @@ class People:
         voting = bool(people) and (await self._votes.fresh()).running is not None
         return m.PersonList(
             people=infos,
-            url=self._directory.state.url,
+            url=link_url(self._effects, self._directory.state),
+            server_urls=server_urls(self._effects, self._directory.state),
             voting=voting,
             standby_urls=self._standby_urls,
             preempts=True,

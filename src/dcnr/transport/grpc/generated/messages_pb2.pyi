@@ -2958,12 +2958,14 @@ class ListPersonalKeys(_message.Message):
     def __init__(self) -> None: ...
 
 class AnnounceGateway(_message.Message):
-    __slots__ = ("url", "public")
+    __slots__ = ("url", "public", "server")
     URL_FIELD_NUMBER: _ClassVar[int]
     PUBLIC_FIELD_NUMBER: _ClassVar[int]
+    SERVER_FIELD_NUMBER: _ClassVar[int]
     url: str
     public: bool
-    def __init__(self, url: _Optional[str] = ..., public: bool = ...) -> None: ...
+    server: str
+    def __init__(self, url: _Optional[str] = ..., public: bool = ..., server: _Optional[str] = ...) -> None: ...
 
 class PersonInfo(_message.Message):
     __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed")
@@ -2988,20 +2990,22 @@ class PersonInfo(_message.Message):
     def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ...) -> None: ...
 
 class PersonList(_message.Message):
-    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links")
+    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls")
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     VOTING_FIELD_NUMBER: _ClassVar[int]
     STANDBY_URLS_FIELD_NUMBER: _ClassVar[int]
     PREEMPTS_FIELD_NUMBER: _ClassVar[int]
     LINKS_FIELD_NUMBER: _ClassVar[int]
+    SERVER_URLS_FIELD_NUMBER: _ClassVar[int]
     people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
     url: str
     voting: bool
     standby_urls: _containers.RepeatedScalarFieldContainer[str]
     preempts: bool
     links: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ...) -> None: ...
+    server_urls: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CreateJoinLink(_message.Message):
     __slots__ = ("secret_sha256", "uses", "valid_s")
