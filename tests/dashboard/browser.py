@@ -26,7 +26,7 @@ def _fonts():
 
 @asynccontextmanager
 async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **options):
-    """A page. Afterwards, no script has failed, and only ``host`` was asked. ``launcher`` maps Chromium's path to the program to start.
+    """A page. Afterwards, no script has failed, and only ``host``, or a set of them, was asked. ``launcher`` maps Chromium's path to the program to start.
     ``profile``: a folder that keeps the browser's storage for its next start. ``arguments``: further ones for Chromium."""
     program = shutil.which("chromium") or shutil.which("chromium-browser")
     if not profile:  # The shell starts in a third of the time, but cannot install apps.
@@ -57,7 +57,7 @@ async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **
             yield page
         finally:
             await chromium.close()
-        assert (errors, hosts) == ([], {host})
+        assert (errors, hosts) == ([], {host} if isinstance(host, str) else host)
 
 
 async def shows(page, *texts):

@@ -67,9 +67,10 @@ def application(
     if watched is not None:
         files = StaticFiles("index.html")
         routes += [*dashboard.routes(watched, limits), *dashboard.details(watched)]
-        routes += [*files.routes(), *web_app.routes(files, people.library if people else None)]
-    app, metrics = guarded_app(routes, access, limits, personal=personal, keys=people.keys if people else None)
-    app.add_middleware(CrossOrigin, access=access)
+        routes += [*files.asset_routes(), *web_app.routes(files, people)]
+    keys = people.keys if people else None
+    app, metrics = guarded_app(routes, access, limits, personal=personal, keys=keys)
+    app.add_middleware(CrossOrigin, access=access, keys=keys)
     grammars = GrammarSandbox(limits, limits.grammar_cpu_s)
     app.state.gateway = Gateway(
         network=network,

@@ -46,7 +46,7 @@ def key_of(request: Request) -> str:
 
 
 def route(path: str, handler: Handler, *, post: str = "", name: str | None = None) -> Route:
-    """An endpoint that pages of other origins do not reach, whatever ``--allow-origin`` says.
+    """An endpoint that only the pages of the community's gateways reach, whatever ``--allow-origin`` says.
 
     ``post``: the content type of a POST endpoint, which HTML forms cannot send. The handler gets a JSON body, or else the query, as fields.
     """

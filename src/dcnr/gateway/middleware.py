@@ -120,6 +120,11 @@ def _bearer(headers: Headers) -> str:
     return content.strip() if scheme.lower() == "bearer" else ""
 
 
+def _is_sibling(origin: str, access: Access, keys: PersonalKeys | None) -> bool:
+    """Whether an origin is that of another gateway of the community. A gateway without API keys would give its pages the owner's rights."""
+    return bool(access.keys) and keys is not None and origin in keys.siblings.values()
+
+
 def _origin_refusal(origin: str) -> Response:
     message = (
         f"Origin {origin!r} is not allowed. If its pages may call the API, start the gateway with --allow-origin ORIGIN"
@@ -128,9 +133,10 @@ def _origin_refusal(origin: str) -> Response:
 
 
 class CrossOrigin(CORSMiddleware):
-    """CORS for the origins that :class:`Access` allows. Preflight requests have no API key, so this comes before :class:`RequestGuard`."""
+    """CORS for the origins that :class:`Access` allows, and for the community's other gateways, which ``keys`` knows. Preflight requests
+    have no API key, so this comes before :class:`RequestGuard`."""
 
-    def __init__(self, app: ASGIApp, *, access: Access) -> None:
+    def __init__(self, app: ASGIApp, *, access: Access, keys: PersonalKeys | None = None) -> None:
         super().__init__(
             app,
             allow_methods=("GET", "POST"),
@@ -138,10 +144,22 @@ class CrossOrigin(CORSMiddleware):
             allow_private_network=True,
             expose_headers=("Retry-After",),
         )
-        self._access = access
+        self._access, self._keys = access, keys
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._keys is not None and scope["type"] == "http":
+            headers = Headers(scope=scope)
+            origin = headers.get("origin")
+            if (
+                origin
+                and not self._access.is_same_origin(headers)
+                and not _is_sibling(origin, self._access, self._keys)
+            ):
+                await self._keys.fresh_siblings()
+        await super().__call__(scope, receive, send)
 
     def is_allowed_origin(self, origin: str) -> bool:
-        return self._access.allows_origin(origin)
+        return self._access.allows_origin(origin) or _is_sibling(origin, self._access, self._keys)
 
     def preflight_response(self, request_headers: Headers) -> Response:
         origin = request_headers["origin"]
@@ -222,7 +240,8 @@ class RequestGuard:
         try:
             refused = refused or self._over_limit(headers, limits, kind)
             if refused is None:
-                same_origin, own_key = self._access.is_same_origin(headers), access.has_key(_bearer(headers))
+                own_key = access.has_key(_bearer(headers))
+                same_origin = access.is_same_origin(headers) or (self._is_of_sibling(headers) and not own_key)
                 scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
                 scope["state"] |= {"own_key": own_key, "private": access.hosts is not None and not access.public_url}
                 # Otherwise visitors could fill all slots with bodies that never arrive.
@@ -241,6 +260,9 @@ class RequestGuard:
             path = self._metrics.known(scope["path"])
             self._metrics.requests.labels(path=path, status=response.status or "gone").inc()
 
+    def _is_of_sibling(self, headers: Headers) -> bool:
+        return _is_sibling(headers.get("origin", ""), self._access, self._keys)
+
     async def _access_to(self, path: str, headers: Headers) -> Access:
         """Returns the access policy with its keys. The dashboard's files do not wait for them, so that the page can say what is wrong."""
         is_file = path in self._public and not path.startswith("/api/") and "authorization" not in headers
@@ -254,6 +276,8 @@ class RequestGuard:
         """Returns the request's refusal, or its person, for whom it stays open until ``admission`` closes. Raises :class:`DCNRError`."""
         key, public = _bearer(headers), scope["path"] in self._public
         keys = self._keys if key.startswith(KEY_PREFIX) and not access.has_key(key) else None
+        if self._is_of_sibling(headers):
+            access = replace(access, origins=frozenset({headers["origin"]}))
         refused = access.refusal(headers, public=public, personal=keys is not None)
         if refused is not None or keys is None:
             return refused, None

@@ -12,12 +12,17 @@ from dataclasses import dataclass, field
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, Unavailable
 from dcnr.gateway.ports import PeopleCalls
+from dcnr.gateway.siblings import siblings_in
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
 
 _FETCH_PAUSE_S = 0.1
 """Least time between two fetches, which requests with wrong keys can cause."""
+_SIBLINGS_AGE_S = 10.0
+"""Age from which the list of the community's gateways is fetched again. Requests without a key can cause that."""
+_SIBLINGS_PATIENCE_S = 1.0
+"""Time for which a page waits for that list. Without an orchestrator, it gets the last one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,13 +37,15 @@ class Caller:
 
 
 class PersonalKeys:
-    """A gateway's cache of the key hashes. It is only fetched when a request has a personal key or a join link."""
+    """A gateway's cache of the key hashes. It is only fetched when a request has a personal key or a join link, or is for a page."""
 
     def __init__(self, calls: PeopleCalls, limits: Limits) -> None:
         self._calls, self._limits = calls, limits
         self._people: dict[str, m.PersonInfo] = {}
         self._links: frozenset[str] = frozenset()
         self._most_flops = 0.0
+        self.siblings: dict[str, str] = {}
+        """The origins of the community's gateways by their URLs, if it has several."""
         self.voting = False
         """Whether a vote is open."""
         self._fetched_at = -math.inf
@@ -83,6 +90,11 @@ class PersonalKeys:
                 raise Unavailable("join links cannot be checked now: no orchestrator answers", reason_code="join_waits")
         return id in self._links
 
+    async def fresh_siblings(self) -> dict[str, str]:
+        """Returns :attr:`siblings`, after a brief attempt to fetch an old list again."""
+        await self._fetched(asyncio.get_running_loop().time() - _SIBLINGS_AGE_S, _SIBLINGS_PATIENCE_S)
+        return self.siblings
+
     async def _fetched(self, since: float, patience_s: float) -> None:
         """Waits for a fetch that has begun at or after ``since``, until one fails or the time is up."""
         with suppress(TimeoutError):
@@ -107,6 +119,7 @@ class PersonalKeys:
             return
         self._people = {one.key_sha256: one for one in reply.people}
         self._links = frozenset(reply.links)
+        self.siblings = siblings_in(reply)
         self._most_flops = max((one.flops for one in reply.people), default=0.0)
         self._fetched_at, self._problem, self.voting = begun, "", reply.voting
 

@@ -45,21 +45,27 @@ class StaticFiles:
 
     def routes(self) -> Iterator[Route]:
         yield file_route("/", self.page, self.headers)
+        yield from self.asset_routes()
+
+    def asset_routes(self) -> Iterator[Route]:
         for name, content in self.assets.items():
             yield file_route(f"/{self.folder}/{name}", content, self.headers | _IMMUTABLE)
             yield file_route(f"/static/{name}", content, self.headers)
 
 
 def file_route(address: str, content: bytes, headers: Mapping[str, str]) -> Route:
-    media_type = _TYPES[Path(address).suffix or ".html"]
-    headers = {**headers, "ETag": f'"{_digest(content)}"'}
-
     async def send(request: Request) -> Response:
-        if request.headers.get("if-none-match") == headers["ETag"]:
-            return Response(status_code=304, headers=headers)
-        return Response(content, media_type=media_type, headers=headers)
+        return file_response(request, content, headers)
 
     return Route(address, send, name=PUBLIC)
+
+
+def file_response(request: Request, content: bytes, headers: Mapping[str, str]) -> Response:
+    """The response with a file, whose type follows from the request's path, or status 304 if the browser has it."""
+    headers = {**headers, "ETag": f'"{_digest(content)}"'}
+    if request.headers.get("if-none-match") == headers["ETag"]:
+        return Response(status_code=304, headers=headers)
+    return Response(content, media_type=_TYPES[Path(request.scope["path"]).suffix or ".html"], headers=headers)
 
 
 def _digest(content: bytes) -> str:

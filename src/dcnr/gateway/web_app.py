@@ -1,4 +1,4 @@
-"""Makes the gateway's page an installable web app: its manifest, its service worker, and the page that opens while the gateway is off.
+"""Serves the gateway's page as an installable web app: with its manifest, its service worker, and the page that opens while the gateway is off.
 
 All addresses are relative, because a proxy may serve the gateway under a path.
 """
@@ -11,8 +11,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from dcnr.gateway.static_files import PUBLIC, StaticFiles, file_route
-from dcnr.retrieval.library import Library
+from dcnr.gateway.personal_models import People
+from dcnr.gateway.static_files import PUBLIC, StaticFiles, file_response
 
 _WORKER = "service-worker.js"
 _MANIFEST = {
@@ -29,8 +29,28 @@ _MANIFEST = {
 }
 
 
-def routes(files: StaticFiles, library: Library | None) -> list[Route]:
-    """``library`` knows the community's name, and follows a renaming by itself."""
+def routes(files: StaticFiles, people: People | None) -> list[Route]:
+    """``people`` knows the community's name and its other gateways, and follows changes by itself."""
+    library, offline = people.library if people else None, f"{files.folder}/offline.html"
+
+    async def siblings() -> dict[str, str]:
+        return await people.keys.fresh_siblings() if people else {}
+
+    async def page(request: Request) -> Response:
+        """Names the gateways that the page may call, and lets it reach no other host."""
+        attributes = " data-offline" if request.scope["path"].endswith(offline) else ""
+        headers = dict(files.headers)
+        if gateways := await siblings():
+            attributes += f' data-gateways="{" ".join(gateways)}"'
+            headers["Content-Security-Policy"] += f"; connect-src 'self' {' '.join(gateways.values())}"
+        return file_response(request, files.page.replace(b"<html", f"<html{attributes}".encode()), headers)
+
+    async def worker(request: Request) -> Response:
+        """The script changes with the gateways, so that browsers cache the page again."""
+        assets = [f"{files.folder}/{name}" for name in files.assets]
+        cached = {"version": files.version, "page": offline, "assets": assets, "gateways": list(await siblings())}
+        script = f"self.files = {json.dumps(cached)};\n".encode() + files.assets[_WORKER]
+        return file_response(request, script, files.headers)
 
     async def manifest(request: Request) -> Response:
         if library and not library.community:
@@ -39,11 +59,9 @@ def routes(files: StaticFiles, library: Library | None) -> list[Route]:
         names = {"name": community or "DCNR", "dcnr_community": community}
         return JSONResponse(names | _MANIFEST, headers=files.headers, media_type="application/manifest+json")
 
-    offline = f"{files.folder}/offline.html"
-    cached = {"version": files.version, "page": offline, "assets": [f"{files.folder}/{name}" for name in files.assets]}
-    worker = f"self.files = {json.dumps(cached)};\n".encode() + files.assets[_WORKER]
     return [
+        Route("/", page, name=PUBLIC),
         Route("/manifest.webmanifest", manifest, name=PUBLIC),
-        file_route(f"/{_WORKER}", worker, files.headers),
-        file_route(f"/{offline}", files.page.replace(b"<html", b"<html data-offline"), files.headers),
+        Route(f"/{_WORKER}", worker, name=PUBLIC),
+        Route(f"/{offline}", page, name=PUBLIC),
     ]

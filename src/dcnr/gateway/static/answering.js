@@ -2,7 +2,7 @@
 
 import { useChecks } from "./checks.js";
 import { failure, reasonOf } from "./failures.js";
-import { ask, events } from "./live.js";
+import { ask, events, streamed } from "./live.js";
 import { referencesOf } from "./sources.js";
 import { t } from "./texts.js";
 import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
@@ -64,17 +64,22 @@ async function complete(chat, messages, fields, signal, show) {
       }
     }
     const turns = prompt.filter((one) => one.role !== "system");
-    let finish;
-    for await (const chunk of events(await ask("v1/chat/completions", { body, signal }))) {
-      if (chunk.error) throw chunk.error;
-      answer = extended(answer, chunk);
-      if (answer.check?.result === "wrong") return answer; // Another machine would only continue the wrong text.
-      if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
-      finish = chunk.choices[0].finish_reason;
-      show(answer);
-    }
-    if (!finish) throw failure("broken_stream");
-    return finish === "length" ? { ...answer, note: t("answer.cut") } : answer;
+    const unanswered = answer;
+    return await streamed("v1/chat/completions", { body, signal }, async (response) => {
+      let finish;
+      answer = unanswered;
+      for await (const chunk of events(response)) {
+        if (chunk.error) throw chunk.error;
+        if (chunk.check && response.gateway) chunk.check.gateway = response.gateway; // Only that knows the check.
+        answer = extended(answer, chunk);
+        if (answer.check?.result === "wrong") return answer; // Another machine would only continue the wrong text.
+        if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
+        finish = chunk.choices[0].finish_reason;
+        show(answer);
+      }
+      if (!finish) throw failure("broken_stream");
+      return finish === "length" ? { ...answer, note: t("answer.cut") } : answer;
+    });
   } catch (error) {
     if (signal.reason?.check) return { ...answer, check: signal.reason.check };
     if (signal.aborted) return { ...answer, note: t("answer.stopped") };

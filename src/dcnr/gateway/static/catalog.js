@@ -322,6 +322,10 @@ export const CATALOG = {
     en: "These two answers have expired, so your pick was not counted. Ask again.",
     de: "Diese beiden Antworten sind abgelaufen, deine Wahl wurde deshalb nicht gezählt. Frag noch einmal.",
   },
+  "failure.pair_lost": {
+    en: "The server that had these two answers is off, so your pick may not have been counted. Ask again.",
+    de: "Der Server mit diesen beiden Antworten ist aus, deine Wahl wurde vielleicht nicht gezählt. Frag noch einmal.",
+  },
   "failure.ballot_final": {
     en: "Your first pick has been counted, and cannot be changed. Go on with another question.",
     de: "Deine erste Wahl wurde schon gezählt und lässt sich nicht ändern. Mach mit einer anderen Frage weiter.",
@@ -345,6 +349,10 @@ export const CATALOG = {
     de:
       "Diese Seite versucht es weiter. Wenn es so bleibt, obwohl dein Internet geht, sag den Verantwortlichen " +
       "deiner Community Bescheid.",
+  },
+  "outage.single_copy": {
+    en: "Saved, so far on one machine only.",
+    de: "Gespeichert, bisher nur auf einem Rechner.",
   },
   "outage.meanwhile": {
     en: "This page goes on by itself when that is back. You can still chat and submit examples.",

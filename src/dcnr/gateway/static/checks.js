@@ -1,5 +1,6 @@
 // Shows whether the answer of an untrusted machine has passed its audit, and asks the gateway until that is known.
 
+import { OWN } from "./failover.js";
 import { Details } from "./failures.js";
 import { ask } from "./live.js";
 import { rich } from "./texts.js";
@@ -13,8 +14,8 @@ const TEXTS = new Map([
   ["wrong", "check.wrong"],
 ]);
 
-const fetchCheck = (id) =>
-  ask(`v1/checks/${encodeURIComponent(id)}`)
+const fetchCheck = ({ id, gateway = OWN }) =>
+  ask(`v1/checks/${encodeURIComponent(id)}`, { gateway })
     .then((reply) => reply.json())
     .catch(({ status }) => ({ id, result: status === 404 ? "unchecked" : "pending" }));
 
@@ -22,16 +23,16 @@ const fetchCheck = (id) =>
 // gets a function that returns an answer with its new `check`, or else the same object. Each change of `progress`
 // postpones the next poll.
 export function useChecks(answers, onVerdict, progress) {
-  const ids = answers.filter((one) => one.check?.result === "pending").map((one) => one.check.id);
+  const pending = answers.map((answer) => answer.check).filter((check) => check?.result === "pending");
   const newest = useRef();
   const turn = useRef(0);
   newest.current = onVerdict;
   useEffect(() => {
-    let ended = !ids.length;
+    let ended = !pending.length;
     async function poll() {
       if (ended) return;
       if (!document.hidden) {
-        const check = await fetchCheck(ids[turn.current++ % ids.length]);
+        const check = await fetchCheck(pending[turn.current++ % pending.length]);
         if (check.result !== "pending" && !ended)
           newest.current((answer) => (answer.check?.id === check.id ? { ...answer, check } : answer));
       }
@@ -41,7 +42,7 @@ export function useChecks(answers, onVerdict, progress) {
     return () => {
       ended = true;
     };
-  }, [ids.join(), progress]);
+  }, [pending.map((check) => check.id).join(), progress]);
 }
 
 // The note below an answer with the field `uncertified`. `children` are offered if it is wrong.

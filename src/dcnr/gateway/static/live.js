@@ -1,6 +1,7 @@
 // The connection to the server: requests with the key, server-sent events, and the state that they keep current.
 
-import { storage } from "./drafts.js";
+import { orNull, storage } from "./drafts.js";
+import { allGateways, isLost, OWN, turnTo, watched } from "./failover.js";
 import { failure } from "./failures.js";
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
@@ -50,32 +51,87 @@ function reported(error) {
   throw error;
 }
 
+// It gets an event for each reply which says that a write is on one machine only.
+export const singleCopies = new EventTarget();
+
+// The gateways that a request may go to. An API key only holds at its own gateway, and a visitor has no key.
+const gatewaysFor = (keyless) => (keyless || key.isPersonal() ? allGateways() : [OWN]);
+
+// Sends a request to one gateway, which becomes the response's `gateway`. `movable`: it ends if that is lost.
+async function askAt(gateway, path, { signal, ...request }, movable) {
+  const connection = new AbortController();
+  if (signal?.aborted) connection.abort(signal.reason);
+  signal?.addEventListener("abort", () => connection.abort(signal.reason));
+  async function exchange() {
+    const response = await fetch(gateway + path, { ...request, signal: connection.signal });
+    const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
+    return [Object.assign(response, { gateway, movable }), isJson && (await response.clone().text())];
+  }
+  const [response, text] = await (movable ? watched(gateway, exchange()) : exchange()).catch((error) => {
+    connection.abort(); // Otherwise the request could still arrive, after later ones.
+    throw Object.assign(error, { reason: "offline" });
+  });
+  const reply = orNull(() => JSON.parse(text));
+  if (reply?.single_copy) singleCopies.dispatchEvent(new Event("reply"));
+  if (response.ok) return response;
+  const { status, statusText } = response;
+  const { reason, message = `HTTP ${status} ${statusText}` } = reply?.error ?? {};
+  throw Object.assign(failure(reason, message), { status });
+}
+
 // Sends a request with the API key. Throws an error with the server's `message`, `reason` and `status`.
-export async function ask(path, { body, signal, keyless } = {}) {
+// A member's request is idempotent, and goes on to the next gateway if one is lost or has no orchestrator. One that
+// needs what a certain `gateway` remembers stays there, and its error says whether that is `lost`.
+export async function ask(path, { body, signal, keyless, gateway: only } = {}) {
   const headers = { "DCNR-Page": PAGE_ID };
   if (key.get() && !keyless) headers.Authorization = `Bearer ${key.get()}`;
   const [content, type] =
     body instanceof Blob ? [body, "application/octet-stream"] : [JSON.stringify(body), "application/json"];
   const sent = body && { method: "POST", body: content, headers: { ...headers, "Content-Type": type } };
-  const response = await fetch(path, { headers, signal, ...sent }).catch((error) =>
-    reported(Object.assign(error, { reason: "offline" })),
-  );
-  if (response.ok) return response;
-  const reply = await response.json().catch(() => null);
-  const { status, statusText } = response;
-  const { reason, message = `HTTP ${status} ${statusText}` } = reply?.error ?? {};
-  reported(Object.assign(failure(reason, message), { status }));
+  const allowed = gatewaysFor(keyless);
+  const movable = allowed.length > 1;
+  const untried = new Set(allowed.includes(only) ? [only] : allowed);
+  let failed;
+  while (untried.size) {
+    const gateway = allGateways().find((candidate) => untried.has(candidate));
+    untried.delete(gateway);
+    try {
+      const response = await askAt(gateway, path, { headers, signal, ...sent }, movable);
+      if (failed) turnTo(gateway);
+      return response;
+    } catch (error) {
+      if (signal?.aborted || !isOutage(error)) reported(error);
+      if (!failed?.status) failed = error;
+      if (error.status) continue;
+      error.lost ||= movable && (await isLost(gateway));
+      if (!error.lost) break;
+    }
+  }
+  reported(failed);
 }
 
 // Returns the JSON reply to an idempotent request. It is repeated while the gateway or its orchestrator is away, as
-// during a restart.
-export async function send(path, body) {
+// during a restart. `gateway`: as for `ask`.
+export async function send(path, body, gateway) {
   for (let failures = 0; ; failures++) {
     try {
-      return await (await ask(path, { body })).json();
+      return await (await ask(path, { body, gateway })).json();
     } catch (error) {
-      if (!isOutage(error) || failures === RETRIES) throw error;
+      if (!isOutage(error) || failures === RETRIES || (error.lost && gateway !== undefined)) throw error;
       await pause(failures);
+    }
+  }
+}
+
+// Returns what `read` makes of a streamed response. If that breaks off with its gateway, another one is asked anew.
+export async function streamed(path, options, read) {
+  for (let left = allGateways().length - 1; ; left--) {
+    const response = await ask(path, options);
+    try {
+      return await read(response);
+    } catch (error) {
+      const brokeOff = error.reason === "broken_stream" && response.movable && !options.signal?.aborted;
+      if (!left || !brokeOff || !(error.lost || (await isLost(response.gateway)))) throw error;
     }
   }
 }
@@ -118,8 +174,10 @@ export async function* events(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   while (true) {
-    const { done, value } = await reader.read().catch((error) => {
-      throw failure("broken_stream", error.message);
+    const reading = response.movable ? watched(response.gateway, reader.read()) : reader.read();
+    const { done, value } = await reading.catch(({ message, lost }) => {
+      reader.cancel().catch(() => {});
+      throw Object.assign(failure("broken_stream", message), { lost });
     });
     if (done) return;
     const lines = (rest + value).split("\n");

@@ -5,7 +5,7 @@ import { Failure, failure, IsOperator } from "./failures.js";
 import { gateways, key, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
 import { Card, Empty } from "./parts.js";
-import { Outage, useOutage } from "./standbys.js";
+import { Outage, SingleCopy, useOutage } from "./standbys.js";
 import { language, t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
 import { Chat } from "./views/chat.js";
@@ -159,4 +159,4 @@ function Page() {
 
 key.fromLink();
 keepOnDevice();
-render(html`<${Page} />`, document.getElementById("page"));
+render(html`<${Page} /><${SingleCopy} />`, document.getElementById("page"));

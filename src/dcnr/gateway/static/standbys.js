@@ -1,8 +1,9 @@
-// What a person's page says when its gateway is gone, or when a standby waits for the community's store.
+// What a page says when no gateway answers it, a standby waits for the community's store, or a write has no copy.
 
 import { openedOffline } from "./app.js";
+import { currentGateway, isOther, OWN, turnTo } from "./failover.js";
 import { failure } from "./failures.js";
-import { ask, gateways, isOutage, key, outages } from "./live.js";
+import { ask, gateways, isOutage, key, outages, singleCopies } from "./live.js";
 import { Banner } from "./parts.js";
 import { rich, t } from "./texts.js";
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
@@ -10,7 +11,16 @@ import { html, useEffect, useState } from "./vendor/htm-preact.js";
 const CALM_MS = 15000;
 const TROUBLED_MS = 4000;
 const PATIENCE_MS = 10000; // A gateway without an orchestrator says so after 8 s. A frozen one says nothing.
-export const isLoopback = ({ hostname }) => /^(localhost|127\.[\d.]+|\[::1\])$/.test(hostname);
+const SINGLE_COPY_MS = 10000;
+
+// Turns the page back to its own gateway if that works again.
+function tryOwnGateway() {
+  if (currentGateway() === OWN) return;
+  ask("api/v1/me", { gateway: OWN, signal: AbortSignal.timeout(PATIENCE_MS) }).then(
+    () => turnTo(OWN),
+    () => {},
+  );
+}
 
 // Polls the profile for `onProfile`, and at once after a failed request. Returns the error with which this gateway
 // does not work, or null. `onRefused` is called if the key is no longer valid.
@@ -19,10 +29,11 @@ export function useOutage(onProfile, onRefused) {
   useEffect(() => {
     const stop = new AbortController();
     let timer, polling, troubled, refused;
-    async function poll() {
+    async function poll({ failed } = {}) {
       if (polling) return;
       clearTimeout(timer);
       polling = true;
+      if (!failed) tryOwnGateway();
       try {
         const me = await (await ask("api/v1/me", { signal: AbortSignal.timeout(PATIENCE_MS) })).json();
         troubled = me.waits_for;
@@ -39,7 +50,7 @@ export function useOutage(onProfile, onRefused) {
     }
     const whileVisible = () => document.hidden || poll();
     timer = setTimeout(whileVisible, openedOffline ? 0 : CALM_MS);
-    outages.addEventListener("outage", () => troubled || poll(), { signal: stop.signal });
+    outages.addEventListener("outage", () => troubled || poll({ failed: true }), { signal: stop.signal });
     document.addEventListener("visibilitychange", whileVisible, { signal: stop.signal });
     return () => {
       stop.abort();
@@ -49,20 +60,14 @@ export function useOutage(onProfile, onRefused) {
   return outage;
 }
 
-// The other gateways to which a link may take the key. Somebody else's loopback address would lead to a program on this
-// machine.
+// The other gateways to which a link may take the key. The page cannot call all of them itself.
 function others() {
   const parsed = gateways
     .get()
     .map(
       (text) => /^https?:\/\/[^@?#]+$/.test(text) && Object.assign(document.createElement("a"), { href: `${text}/` }),
     );
-  return parsed.filter(
-    (url) =>
-      url.hostname &&
-      url.origin + url.pathname !== location.origin + location.pathname &&
-      (!isLoopback(url) || isLoopback(location)),
-  );
+  return parsed.filter((url) => url.hostname && isOther(url));
 }
 
 const gatewayLink = (url, at) => html`
@@ -85,3 +90,17 @@ export const Waits = ({ me, what }) =>
   me.waits_for
     ? html`<${Banner} tone="warning" title=${what} details=${me.waits_for}>${t("outage.meanwhile")}<//>`
     : null;
+
+// Says for a moment that what was just saved has not reached the community's standby.
+export function SingleCopy() {
+  const [shown, setShown] = useState(false);
+  useEffect(() => {
+    let timer;
+    singleCopies.addEventListener("reply", () => {
+      clearTimeout(timer);
+      timer = setTimeout(() => setShown(false), SINGLE_COPY_MS);
+      setShown(true);
+    });
+  }, []);
+  return html`<p class="single-copy muted note" aria-live="polite">${shown && t("outage.single_copy")}</p>`;
+}

@@ -1,10 +1,10 @@
 // Takes a person's key to another device, by a link and its QR code. They are only shown when they are asked for.
 
+import { currentGateway, isLoopback } from "../failover.js";
 import { Failure } from "../failures.js";
 import { ask, useAction } from "../live.js";
 import { copy } from "../markdown.js";
 import { Card } from "../parts.js";
-import { isLoopback } from "../standbys.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 
@@ -22,7 +22,7 @@ export function Devices({ me }) {
   const [shown, setShown] = useState(null);
   const [show, { busy, error }] = useAction(async () => {
     // Another device does not reach this machine's loopback address.
-    const url = (isLoopback(location) && me.gateways?.[0]) || location.origin + location.pathname;
+    const url = currentGateway() || (isLoopback(location) && me.gateways?.[0]) || location.origin + location.pathname;
     setShown(await (await ask("api/v1/me/link", { body: { url } })).json());
   });
   return html`

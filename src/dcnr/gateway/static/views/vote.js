@@ -2,7 +2,7 @@
 
 import { storage, useDraft } from "../drafts.js";
 import { Failure, failure } from "../failures.js";
-import { ask, events, send, useAction, usePolling } from "../live.js";
+import { events, send, streamed, useAction, usePolling } from "../live.js";
 import { Markdown } from "../markdown.js";
 import { Banner, Card, Empty, Facts, Table, useSome } from "../parts.js";
 import { Example } from "../sharing.js";
@@ -82,15 +82,20 @@ const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
 function Ballot({ me, tally, onTally }) {
   const [pair, setPair] = useState(null);
   const [question, setQuestion] = useDraft(me, "vote");
-  const [draw, drawing] = useAction(async (body) => {
-    for await (const drawn of events(await ask("api/v1/vote/pair", { body }))) {
-      if (drawn.error) throw drawn.error;
-      return setPair({ ...drawn, typed: Boolean(body.question) });
-    }
-    throw failure("broken_stream");
-  });
+  const [draw, drawing] = useAction((body) =>
+    streamed("api/v1/vote/pair", { body }, async (response) => {
+      for await (const drawn of events(response)) {
+        if (drawn.error) throw drawn.error;
+        return setPair({ ...drawn, typed: Boolean(body.question), gateway: response.gateway });
+      }
+      throw failure("broken_stream");
+    }),
+  );
   const [cast, casting] = useAction(async (pick) => {
-    const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick });
+    // Only the gateway that has drawn the pair knows which answer is the candidate's.
+    const counted = await send("api/v1/vote/ballot", { receipt: pair.receipt, pick }, pair.gateway).catch((error) => {
+      throw error.lost ? failure("pair_lost") : error;
+    });
     storage.set(picksItem(me, tally), { ...picksOf(me, tally), [pair.receipt]: pick });
     if (pair.typed) setQuestion();
     setPair(null);
