@@ -461,7 +461,7 @@ def scenario(seed: int) -> Scenario:
     plan = replace(plan, released=random.Random(f"released {seed}").random() < 0.1)
     plan = _leavers(seed, _disks(seed, _clocks(seed, _split_brain(seed, _store(seed, plan)))))
     plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
-    if plan.community:
+    if plan.community and random.Random(f"s3 {seed}").random() < 0.5:
         plan = on_a_bucket(seed, plan)
     share = random.Random(f"lora {seed}").random() if plan.released else 1.0
     if share < _INT8_SHARE:
