@@ -7,9 +7,10 @@ import contextlib
 import importlib.util
 import logging
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Any
 
 from dcnr.config import LIMITS
 from dcnr.data.remote.opening import open_sources
@@ -22,7 +23,7 @@ from dcnr.orchestrator.phase import ENDED
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
-from dcnr.roles import last_store
+from dcnr.roles import last_store, succession
 from dcnr.roles.joining import found_or_find, has_charter, record_of
 from dcnr.roles.orchestrator_options import OrchestratorOptions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring, default_commands_address
@@ -196,9 +197,21 @@ class OrchestratorProcess:
             _on_lan(store.security, self._wiring.hub),
             self._mapper.renewed(),
             _copying(store.mirror),
-            _watching(standbys),
+            _running(self._community_tasks(store, standbys)),
         ):
             yield
+
+    def _community_tasks(self, store: _OpenedStore, standbys: Standbys | None) -> list[Coroutine[Any, Any, None]]:
+        if store.security is None or standbys is None:
+            return []
+        hub, machine = self._wiring.hub, self._wiring.machine
+        works = [
+            standbys.run(),
+            succession.watch_domains(store.security, machine.domains, hub.listen.rpartition(":")[2]),
+        ]
+        if store.lineage.continued:
+            works.append(succession.deliver_own_queue(store.plain, hub.commands))
+        return works
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,14 +249,16 @@ async def _copying(mirror: Mirror | None) -> AsyncIterator[None]:
 
 
 @contextlib.asynccontextmanager
-async def _watching(standbys: Standbys | None) -> AsyncIterator[None]:
-    """Tells the state machine of the community's standbys during the block."""
-    task = asyncio.create_task(asyncio.sleep(0) if standbys is None else standbys.run())
-    task.add_done_callback(lambda done: done.cancelled() or done.result())
+async def _running(works: list[Coroutine[Any, Any, None]]) -> AsyncIterator[None]:
+    """Runs coroutines as tasks during the block."""
+    tasks = [asyncio.create_task(work) for work in works]
+    for task in tasks:
+        task.add_done_callback(lambda done: done.cancelled() or done.result())
     try:
         yield
     finally:
-        task.cancel()
+        for task in tasks:
+            task.cancel()
 
 
 async def _outer_addresses(hub: LinkHub, mapper: PortMapper) -> tuple[str, ...]:

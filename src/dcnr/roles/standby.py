@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import socket
@@ -16,7 +15,6 @@ from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused, UsageError
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.platform import processes
-from dcnr.protocol.messages import Message
 from dcnr.roles import flat_memory
 from dcnr.roles.client import TOOLKIT, NumpyDataClient
 from dcnr.roles.gateway import serve_gateway
@@ -30,17 +28,16 @@ from dcnr.roles.state import STANDBY_COMMANDS
 from dcnr.roles.web import address_of, listening
 from dcnr.runtime.ports import EventSink, Store
 from dcnr.store.opening import open_store
-from dcnr.store.standby import queue, takeover
+from dcnr.store.standby import takeover
 from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder, community_of
-from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.trust.takeover import has_taken_over
 
 logger = logging.getLogger(__name__)
 
 _RETRY_S = 2.0
-"""Pause between two attempts to find this standby in the charter, or to deliver its queue after a takeover."""
+"""Pause between two attempts to find this standby in the charter."""
 
 
 def run_standby(options: StandbyOptions) -> NoReturn:
@@ -169,21 +166,4 @@ class _Lifetime:
             split_for_speed=options.split_for_speed,
             ready=options.became_store,
         )
-        delivery = asyncio.create_task(self._deliver(mirror))
-        try:
-            return await OrchestratorProcess(orchestrator, self._folder, self._sink, was_standby=True).run(listens)
-        finally:
-            delivery.cancel()
-
-    async def _deliver(self, mirror: Store) -> None:
-        """Delivers the queue that this process had as a standby to its own store."""
-        await self._is_store.wait()
-
-        async def call(message: Message) -> object:
-            async with OrchestratorClient(self._commands) as client:
-                return await client.call(message)
-
-        while True:
-            with contextlib.suppress(DCNRError):
-                return await queue.deliver(mirror, call)
-            await asyncio.sleep(_RETRY_S)
+        return await OrchestratorProcess(orchestrator, self._folder, self._sink, was_standby=True).run(listens)

@@ -1,4 +1,4 @@
-"""The charter version by which a standby becomes the store, and the rule that fences every other store by it."""
+"""The charter version by which a standby or a restored server becomes the store, and the rule that fences every other store by it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dcnr.trust.charter import Charter, Charters, Version
 
 
 def takeover_charter(charters: Charters, key: str, unix_s: float) -> Charter:
-    """Returns the next charter version, whose only orchestrator is the standby with this key. It also ends a fork."""
+    """Returns the next charter version, whose only orchestrator has this key. It also ends a fork."""
     old = charters.current
     return replace(
         as_next_version(old, charters),
@@ -23,6 +23,12 @@ def has_taken_over(charters: Charters, key: str) -> bool:
     """Whether the holder of this key is an orchestrator because it has taken over as a standby."""
     takeovers = (one.charter for one in charters.versions if one.charter.takeover)
     return key in charters.current.orchestrators and any(key in charter.orchestrators for charter in takeovers)
+
+
+def is_restore(charters: Charters, takeover: Charter) -> bool:
+    """Whether a takeover is by a server that is restored from a backup, and not by a standby."""
+    standbys = {key for version in charters.versions for key in version.charter.standbys}
+    return standbys.isdisjoint(takeover.orchestrators)
 
 
 def replacement_of(charters: Charters, key: str) -> Version | None:

@@ -16,7 +16,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import STATEMENT, SUPERSEDED, Lineage, refusal, stores_in
 from dcnr.session.log import Entry, Kind
-from dcnr.trust.takeover import replacement_of
+from dcnr.trust.takeover import is_restore, replacement_of
 
 LAST_EPOCH = 1 << 48
 """An epoch above that of any log entry, for fencing a session whose log's end may be lost."""
@@ -62,7 +62,7 @@ class Succession:
             self.end()
 
     def charter_changed(self) -> None:
-        """Exits if a standby has taken over in place of this store."""
+        """Exits if a standby or a restored server has taken over in place of this store."""
         self.tell_standbys()
         self._end_if_taken_over()
 
@@ -73,16 +73,17 @@ class Succession:
         if community is None or signer is None:
             return
         if version := replacement_of(community.charters, signer.key.hex()):
+            successor = "restored server" if is_restore(community.charters, version.charter) else "standby"
             self.end(
-                f"store {self._store} is not written any more, because a standby has taken over, by {version} of the charter. "
-                + self._directions(version.charter.orchestrators)
+                f"store {self._store} is not written any more, because a {successor} has taken over, by {version} of the charter. "
+                + self._directions(version.charter.orchestrators, successor)
             )
 
-    def _directions(self, successors: tuple[str, ...]) -> str:
+    def _directions(self, successors: tuple[str, ...], kind: str) -> str:
         """Tells the user of a replaced store where the new one is, and how to take part again. ``successors``: its orchestrators' keys."""
         peers = {peer_of(bytes.fromhex(key)) for key in successors}
         addresses = ",".join(each for one in self._effects.standbys if one.peer in peers for each in one.direct)
-        place = f"at {addresses}" if addresses else "on that standby's machine"
+        place = f"at {addresses}" if addresses else f"on that {kind}'s machine"
         return (
             f"The community's store is now {place}. Run `dcnr invite` there, because older invites may only name this store. "
             "With the new invite, `dcnr join INVITE` or `dcnr standby INVITE --home NEW_FOLDER` lets this machine take part again, "
