@@ -40,8 +40,9 @@ FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")
 """Global options that are also accepted after the command's name, where people look for them."""
-_ONLY_IN_OWN_TABLE = {("serve", "listen")}
-"""Options that a key above all tables does not set. There, ``listen`` is the address of a network, to which the API must not move."""
+_ONLY_IN_OWN_TABLE = {("serve", "listen"), ("init", "store")}
+"""Options that a key above all tables does not set. There, ``listen`` is the address of a network, to which the API must not move, and ``store``
+is that of an existing one."""
 
 Command = Any
 """Type of Typer's commands, groups and parameters, whose classes are private to Typer."""

@@ -144,6 +144,11 @@ async def read_exclusions(store: Store, community: Community) -> None:
         community.decide(decision)
 
 
+async def stored_community(store: Store) -> Community:
+    """Returns the community of a store that has a charter."""
+    return _community_of(await _read(store))
+
+
 async def has_charter(store: Store) -> bool:
     """Whether the store contains a charter, and so belongs to a community."""
     try:

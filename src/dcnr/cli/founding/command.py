@@ -43,6 +43,7 @@ To give it a new domain name:  dcnr service install --system gateway --domain NA
     {
         "Community": "name founder documents",
         "Where people are": "people domain accept_terms acme_directory",
+        "Two servers": "store second_server as_server",
         "Model": "model compute pnode_memory pnode_cores",
     }
 )
@@ -80,6 +81,15 @@ def init(
     pnode_cores: Annotated[
         str, typer.Option(metavar="COUNT", help="Its processor cores. Default: this one's, or 4 for another.")
     ] = "",
+    store: Annotated[
+        str, typer.Option(metavar="s3://BUCKET/PREFIX", help="Found the community in a bucket, for two servers.")
+    ] = "",
+    second_server: Annotated[
+        str, typer.Option(metavar="NAME", help="With --store: the second server's domain name, or its host in a LAN.")
+    ] = "",
+    as_server: Annotated[
+        str, typer.Option(metavar="NAME", help="Found nothing, but serve the community in --store under this name.")
+    ] = "",
     yes: Annotated[
         bool, typer.Option("--yes", help="Ask nothing: take the defaults, and download the model and the encoder.")
     ] = False,
@@ -89,6 +99,7 @@ def init(
     Asks for what the options do not say, and shows each command that it runs. After an interruption, it continues where it has stopped.
     It never changes a community that exists.
     """
+    from dcnr.cli.founding.second_server import serve_here
     from dcnr.cli.founding.steps import Founding
 
     given = {
@@ -102,11 +113,22 @@ def init(
         "compute": {None: "", True: "yes", False: "no"}[compute],
         "pnode_memory": pnode_memory,
         "pnode_cores": pnode_cores,
+        "store": store,
+        "second_server": second_server,
+        "as_server": as_server,
     }
     if domain and people.lower() == "lan":
         raise UsageError("--domain is for people on the internet: leave out --people lan")
     with _locked():
         record = Record.load()
+        if record.done and store not in ("", record.answers.get("store", "")):
+            raise Refused(f"this machine has a community with another store than {store}, and `dcnr init` moves none")
+        if as_server or "as_server" in record.answers:
+            if not record.done:
+                _check_unused()
+            record.answers |= {option: value for option, value in given.items() if value}
+            serve_here(record, context.find_root(), accept_terms)
+            return
         if "charter" in record.done:
             founded = questions.parse_community_name(record.answers["name"])
             if name and questions.parse_community_name(name) != founded:
@@ -170,6 +192,7 @@ def _check_unused() -> None:
 
 def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
     """Asks the open questions, and checks all that can be checked before anything is founded."""
+    from dcnr.cli.founding import bucket, second_server
     from dcnr.cli.founding.model_choice import choose_model, choose_pnode
     from dcnr.cli.founding.steps import Plan
 
@@ -186,6 +209,13 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
         https.check_domain(domain)
         https.agree_to_terms(directory, accept_terms or answers.get("terms_of") == directory)
         answers["terms_of"] = directory
+    store, second = answers.get("store", ""), ""
+    if store:
+        if "charter" not in record.done:
+            bucket.check_unused(bucket.parse_url(store))
+        second = second_server.ask_for_name(interview, domain)
+    elif "second_server" in answers:
+        raise UsageError("--second-server needs a bucket that both servers reach: add --store s3://bucket/prefix")
     name = ask("name", "What is the community called?", questions.parse_community_name)
     founder = ask("founder", "What is your name?", questions.parse_person_name, getpass.getuser())
     documents = ask(
@@ -208,6 +238,8 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
         http_port=int(answers["http_port"]),
         system=system,
         compute=compute,
+        store=store,
+        second_server=second,
         pnode_options=(
             "--memory",
             f"{pnode.memory_bytes >> 20}MiB",

@@ -1,30 +1,28 @@
-"""The steps of ``dcnr init``. Each is a ``dcnr`` command, which is shown and then run in this process."""
+"""The steps with which ``dcnr init`` founds a community."""
 
 from __future__ import annotations
 
-import gc
-import io
-import json
 import os
 import sys
-from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import dataclass
 from typing import Any
 
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.founding import bucket, second_server
 from dcnr.cli.founding.questions import NONE
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
+from dcnr.cli.founding.runner import StepRunner
 from dcnr.cli.options import ORCHESTRATOR
-from dcnr.cli.service.definition import installed
-from dcnr.cli.service.lifecycle import MANAGERS
 from dcnr.cli.show.invitations import print_qr_code
 from dcnr.cli.show.output import EXIT_FAILURE, say, warn
 from dcnr.huggingface.sources import local_gguf, means_gguf
+from dcnr.membership.identity import peer_of
 from dcnr.platform import allocator
 from dcnr.platform.shell import quote
 from dcnr.roles.web import reachable_url
+from dcnr.system.charter_drafts import read_files
 
 _TRUSTED_DAYS = 365
 _ADVICE = f"""
@@ -53,13 +51,18 @@ class Plan:
     compute: bool
     """Whether the founder's PNode runs on this machine."""
     pnode_options: tuple[str, ...]
+    store: str = ""
+    """The URL of the bucket; '' = the store is on this machine."""
+    second_server: str = ""
+    """With a bucket, the second server's domain name, or its name or address in the local network."""
 
 
-class Founding:
+class Founding(StepRunner):
     """Runs the steps of a plan that ``record`` lacks. ``root``: the parser context of ``dcnr``. A failure raises ``typer.Exit``."""
 
     def __init__(self, plan: Plan, record: Record, root: Any) -> None:
-        self._plan, self._record, self._root = plan, record, root
+        super().__init__(record, root, system=plan.system)
+        self._plan = plan
         self._http = f"0.0.0.0:{plan.http_port}"
         self._url = f"https://{plan.domain}" if plan.domain else reachable_url("http", self._http)
 
@@ -87,15 +90,26 @@ class Founding:
         plan, charter = self._plan, str(charter_file())
         if "charter" not in self._record.done:
             charter_file().unlink(missing_ok=True)
-            self._run_quietly("charter", "new", "--name", plan.name, "--audited-training", "--output", charter)
+            keys = bucket.orchestrator_keys(plan.store) if plan.store else ()
+            named = [word for key in keys for word in ("--orchestrator", key)]
+            self._run_quietly("charter", "new", "--name", plan.name, *named, "--audited-training", "--output", charter)
             self._finish("charter")
-        # With a charter, an orchestrator refuses the store of any other community.
-        self._install("orchestrator", "--listen", f"0.0.0.0:{ORCHESTRATOR_PORT}", "--charter", charter)
+        self._install_orchestrator(plan.store)
         if plan.domain:
-            authority = ("--acme-directory", plan.acme_directory) if plan.acme_directory else ()
-            self._install("gateway", "--network", ORCHESTRATOR, "--domain", plan.domain, "--accept-terms", *authority)
+            self._install_https_gateway(plan.domain, plan.acme_directory)
         else:
-            self._install("gateway", "--network", ORCHESTRATOR, "--listen", self._http)
+            public = ("--public-url", self._url) if plan.store else ()
+            self._install("gateway", "--network", ORCHESTRATOR, "--listen", self._http, *public)
+        if plan.store:
+            self._announce_servers()
+
+    def _announce_servers(self) -> None:
+        """Lets invites, links and pages name both servers before the second one runs."""
+        urls = self._url, second_server.url_of(self._plan.second_server, lan=not self._plan.domain)
+        keys = read_files([charter_file()]).charters.current.orchestrators
+        with open_client(ORCHESTRATOR) as net:
+            for key, url in zip(keys, urls, strict=True):
+                net.announce_server(peer_of(bytes.fromhex(key)), url)
 
     def _add_model(self) -> None:
         with open_client(ORCHESTRATOR) as net:
@@ -150,6 +164,11 @@ class Founding:
             say(f"\nYou have a personal link already. If it is lost:\n  dcnr people renew {quote(plan.founder)}")
         say(f"\nThe link for members ({members['uses']} people, {members['days']:g} days). It opens all documents:")
         say(f"  {members['link']}")
+        for link in members["other_links"]:
+            say(f"The same at the second server, for those who come while this one is off:\n  {link}")
+        if plan.store:
+            say("\nOn the second server, set the same AWS_ variables, and type:")
+            say(f"  {second_server.command(plan.store, plan.second_server, not plan.domain, plan.acme_directory)}")
         say(f"\nVolunteers ({invite['uses']} machines, {invite['days']:g} days) install DCNR and type:")
         say(f"  dcnr service install join '{invite['invite']}'")
         if own_invite:
@@ -160,64 +179,7 @@ class Founding:
         return str(self._invite("--trusted", "--uses", "1", "--days", str(_TRUSTED_DAYS))["invite"])
 
     def _invite(self, *options: str) -> Any:
-        address = ("--address", f"{self._plan.domain}:{ORCHESTRATOR_PORT}") if self._plan.domain else ()
+        names = filter(None, (self._plan.domain, self._plan.second_server))
+        addresses = ",".join(f"{name}:{ORCHESTRATOR_PORT}" for name in names)
+        address = ("--address", addresses) if self._plan.domain else ()
         return self._result("invite", *options, *address)
-
-    # --- services -------------------------------------------------------------------------------------------
-
-    def _install(self, service: str, *options: str) -> None:
-        if not self._resume(service, *options):
-            self._run(*self._installing(service, *options))
-            self._finish(service, *options)
-
-    def _installing(self, *words: str) -> tuple[str, ...]:
-        return ("service", "install", "--system", *words) if self._plan.system else ("service", "install", *words)
-
-    def _resume(self, name: str, *options: str) -> bool:
-        """Whether an earlier run has installed this service with these options. If it has stopped since, it is started."""
-        service = next((one for one in installed() if one.name == name), None)
-        if service is None or self._record.done.get(name) != list(options):
-            return False
-        if not MANAGERS[service.manager].pid(service):
-            self._run("service", "restart", name)
-        return True
-
-    def _finish(self, step: str, *options: str) -> None:
-        self._record.done[step] = list(options)
-        self._record.save()
-
-    # --- commands -------------------------------------------------------------------------------------------
-
-    def _run(self, *words: str, secret: str = "") -> None:
-        """Runs a command. ``secret``: an invite, which is not shown."""
-        _announce(*("INVITE" if word == secret else word for word in words))
-        self._invoke(*words)
-
-    def _result(self, *words: str) -> Any:
-        """Runs a command, and returns what it prints with ``--json``."""
-        _announce(*words)
-        with redirect_stdout(io.StringIO()) as output:
-            self._invoke(*words, "--json")
-        return json.loads(output.getvalue())
-
-    def _run_quietly(self, *words: str) -> None:
-        """Runs a command whose advice on the next steps would mislead. Its output is only shown if it fails."""
-        _announce(*words)
-        output = io.StringIO()
-        try:
-            with redirect_stdout(output), redirect_stderr(output):
-                self._invoke(*words)
-        except typer.Exit:
-            sys.stderr.write(output.getvalue())
-            raise
-
-    def _invoke(self, name: str, *arguments: str) -> None:
-        gc.collect()
-        allocator.return_freed_memory()  # The previous step may have parsed a large tokenizer.
-        command = self._root.command.commands[name]
-        with command.make_context(name, list(arguments), parent=self._root) as context:
-            command.invoke(context)
-
-
-def _announce(*words: str) -> None:
-    warn(f"\n$ dcnr {' '.join(map(quote, words))}")

@@ -24,6 +24,8 @@ SERIES = ("community/ledger/", "community/draws/")
 TRIMMED = (*SERIES, EVIDENCE)
 """Key prefixes under which orchestrators delete the oldest objects."""
 LASTING = (*COMMUNITY, *WORK, people.PREFIX)
+HANDOVER = "handover/orchestrator-key"
+"""Key of the object in which a private key waits for a community's second server. No copy of the store gets it."""
 LARGE = (".safetensors", ".bin")
 """Key suffixes of the objects that may be too large for memory."""
 

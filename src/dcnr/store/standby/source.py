@@ -10,6 +10,7 @@ from contextlib import suppress
 from dcnr.errors import NotFound, StoreUnavailable
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
+from dcnr.store.mirror.layout import HANDOVER
 
 READ_BYTES_MOST = 2 << 20
 """Most bytes of objects in one reply to a standby."""
@@ -42,6 +43,8 @@ class Source:
         """Raises :class:`~dcnr.errors.StoreError`, also if the standby copies another store."""
         if message.store not in ("", self._id):
             raise StoreUnavailable("another store answers than the one that this standby copies")
+        if isinstance(message, m.ReadStore) and HANDOVER in (message.key, *message.ahead):
+            raise NotFound(f"{HANDOVER} is only for those who have the bucket's credentials")
         return await (self._list(message) if isinstance(message, m.ListStore) else self._read(message))
 
     async def _list(self, message: m.ListStore) -> m.StoreListing:
