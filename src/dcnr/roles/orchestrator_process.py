@@ -37,7 +37,8 @@ from dcnr.session.lineage import Lineage
 from dcnr.store.mirror import starting
 from dcnr.store.mirror.mirror import Mirror
 from dcnr.store.opening import mirror_url, open_other, open_store
-from dcnr.store.standby.reports import Standbys, WithStandbys
+from dcnr.store.standby.reports import Standbys
+from dcnr.store.standby.store_calls import WithStandbys
 from dcnr.system import clock
 from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder

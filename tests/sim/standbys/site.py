@@ -24,7 +24,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.clients import PendingCalls
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.store.mirror import continuing
-from dcnr.store.standby import calls, history, queue, reports, takeover
+from dcnr.store.standby import calls, history, queue, reports, store_calls, takeover
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.served import ServedMirror
 from dcnr.trust.takeover import has_taken_over
@@ -109,7 +109,7 @@ class Site(Process):
         self.lineage = replace(await continuing.lineage_of(port, self.peer, self.tell), unsure=bool(known.standbys))
         standbys = reports.Standbys(port, known, world.limits, self.post)
         stores, nonce = self.lineage.stores, str(self.boot)
-        self.calls = reports.WithStandbys(
+        self.calls = store_calls.WithStandbys(
             calls=self.clients, standbys=standbys, store=port, stores=stores, nonce=nonce, limits=world.limits
         )
         self.calls.ready = lambda: self.machine.ready
