@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, nullcontext
 from typing import TypeVar
@@ -13,6 +14,8 @@ from dcnr.client.ports import Calls, DataCalls, Toolkit
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NotOwner, ProtocolError, Refused, Unreachable
 from dcnr.protocol.messages import GetStatus, Message, Refusal, SessionInfo, SessionList, SessionQuery, Status
+
+logger = logging.getLogger(__name__)
 
 Reply = TypeVar("Reply", bound=Message)
 
@@ -29,6 +32,7 @@ class OrchestratorPool:
         self._hung_until: dict[str, float] = {}
         """Addresses of orchestrators that hang, with the loop's time until which they are not asked again."""
         self._asked_for_others = False
+        self._warned = False
         self._open(self._addresses[0])
 
     def _open(self, address: str) -> None:
@@ -67,7 +71,14 @@ class OrchestratorPool:
                 continue
             if not isinstance(reply, kind):
                 raise ProtocolError(f"{type(message).__name__} was answered by {type(reply).__name__}")
+            self._warn_of_single_copy(reply)
             return reply
+
+    def _warn_of_single_copy(self, reply: Message) -> None:
+        """Logs a warning at the first reply to a change that no standby has confirmed."""
+        if getattr(reply, "single_copy", None) is True and not self._warned:
+            self._warned = True
+            logger.warning("this change is on one machine only, until a standby has copied it: see `dcnr status`")
 
     async def _fail_over(self, message: Message, error: Unreachable | NotOwner, address: str, tried: set[str]) -> bool:
         """Fails over from ``address`` to an orchestrator that this call has not tried. Returns ``False`` if none is left. Another call may
@@ -116,6 +127,7 @@ class OrchestratorPool:
                         if on_begin and not begun:
                             on_begin(address)
                         begun = True
+                        self._warn_of_single_copy(reply)
                         yield reply
             except (Unreachable, NotOwner) as error:
                 # Only the caller can restart a stream that has begun, because it knows what it has received. If the

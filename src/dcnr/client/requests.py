@@ -87,8 +87,9 @@ class Requests:
         return await self._orchestrators.expect(message, kind, prefer)
 
     async def document(self, message: m.Message) -> dict[str, Any]:
-        """Sends a request whose reply is a JSON object, and returns that."""
-        return dict(json.loads((await self.expect(message, m.Document)).json))
+        """Sends a request whose reply is a JSON object, and returns that. It has ``single_copy`` if only one machine has the change."""
+        reply = await self.expect(message, m.Document)
+        return dict(json.loads(reply.json)) | ({"single_copy": True} if reply.single_copy else {})
 
     def stream(
         self, message: m.Message, watched: bool = False, on_begin: Callable[[str], None] | None = None

@@ -81,7 +81,7 @@ _GOVERNORS = frozenset(
     }
 )
 """RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
-_STANDBYS = frozenset({"ReportStandby", "ListStore", "ReadStore", "DeliverQueue", "InspectStandby"})
+_STANDBYS = frozenset({"ReportStandby", "FollowChanges", "ListStore", "ReadStore", "DeliverQueue", "InspectStandby"})
 _BACKUP_CALLS = frozenset({"ListStore", "ReadStore"})
 """The RPCs of standbys with which governors make backups."""
 BALLOT_CALLS = frozenset({"PrepareBallot", "CastBallot"})

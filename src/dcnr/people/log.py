@@ -57,8 +57,12 @@ class LogState(ABC):
         """Number of the newest entry that was applied."""
 
     @classmethod
+    def prefix(cls) -> str:
+        return f"{PREFIX}{cls.folder}/"
+
+    @classmethod
     def key(cls, number: int) -> str:
-        return f"{PREFIX}{cls.folder}/{number:020d}"
+        return f"{cls.prefix()}{number:020d}"
 
     def take(self, data: bytes) -> bool:
         """Applies the next log entry. One that a later version wrote is skipped, and so is a damaged one, for which it returns ``False``."""

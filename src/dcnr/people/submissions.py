@@ -4,8 +4,10 @@ from them. It has no texts. :mod:`~.moderation` has further decisions."""
 from __future__ import annotations
 
 import hashlib
+import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
@@ -14,7 +16,7 @@ from dcnr.people.directory import Person
 from dcnr.people.documents import DocumentText
 from dcnr.people.editions import Details
 from dcnr.people.examples import RatedExample
-from dcnr.people.log import DOCUMENT, Entry, LogState
+from dcnr.people.log import DOCUMENT, Entry, LogState, text_key
 
 DATASET = "community"
 """The name by which commands mean the approved examples. Their frozen versions are the datasets ``community-v1`` and so on."""
@@ -37,6 +39,18 @@ def authored(entry: Entry | None, author: Person) -> Entry | None:
     if entry and author.unconfirmed and entry["do"] in ("submit", "document"):
         return entry | {"do": entry["do"] + _UNCONFIRMED}
     return entry
+
+
+def texts_of(data: bytes) -> list[str]:
+    """Returns the store keys of the texts that a log entry adds; none if it is damaged."""
+    with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        entry = json.loads(data)
+        kind, unconfirmed = entry["do"].removesuffix(_UNCONFIRMED), entry["do"].endswith(_UNCONFIRMED)
+        if kind == "submit":
+            return [text_key(id, unconfirmed=unconfirmed) for id, _ in entry["texts"]]
+        if kind == "document":
+            return [text_key(entry["id"], unconfirmed=unconfirmed)]
+    return []
 
 
 @dataclass(slots=True, kw_only=True, eq=False)

@@ -75,6 +75,7 @@ class InviteCreated(Message):
     community: str
     addresses: tuple[str, ...]
     """Addresses of the community's orchestrators."""
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +89,7 @@ class RevokeInvite(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InviteRevoked(Message):
     invite: str
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,6 +134,7 @@ class BlockPeer(Message):
 class PeerBlocked(Message):
     peer: PeerId
     undo: bool
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,6 +179,7 @@ class PublishAuditCharter(Message):
 class CharterPublished(Message):
     version: int
     """Version of the charter that is now in force."""
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -189,6 +193,8 @@ class Certify(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certified(Message):
     """Confirms a certificate: it is in force at this orchestrator, and within seconds at the others."""
+
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

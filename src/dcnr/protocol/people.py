@@ -16,6 +16,8 @@ class Document(Message):
     """A reply that is only displayed, as a JSON object."""
 
     json: bytes
+    single_copy: bool = False
+    """Whether the request has changed something that no standby has confirmed. The other replies to decisions have this field too."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,6 +85,7 @@ class PersonList(Message):
     """Ids of all join links, so that a gateway can refuse other secrets by itself."""
     server_urls: tuple[str, ...] = ()
     """In a community with several orchestrators, the public addresses of the gateways on their machines, whether they run or not."""
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,6 +129,7 @@ class JoinLinkList(Message):
     """The address for links; '' = no gateway has announced one."""
     unix_s: float
     """The orchestrator's time, by which links expire."""
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

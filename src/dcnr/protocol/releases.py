@@ -56,6 +56,7 @@ class ReleaseEntry(Message):
 class ReleaseList(Message):
     releases: tuple[ReleaseEntry, ...]
     """The matching releases, oldest first."""
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,6 +99,7 @@ class ReleaseProgress(Message):
     done_bytes: int
     size_bytes: int
     releases: tuple[ReleaseEntry, ...] = ()
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,3 +126,4 @@ class DeleteRelease(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReleaseDeleted(Message):
     release: str
+    single_copy: bool = False

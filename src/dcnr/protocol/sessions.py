@@ -116,6 +116,7 @@ class ControlSession(Message):
 class Controlled(Message):
     session: SessionId
     state: str
+    single_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

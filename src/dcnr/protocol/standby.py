@@ -62,6 +62,8 @@ class ReportStandby(Message):
     copying: tuple[HeldCheckpoint, ...] = ()
     wait: bool = False
     """Long polling: the reply comes when a confirmation is wanted, or after ``standby_report_s``."""
+    follows_changes: bool = False
+    """Whether the standby confirms decisions with :class:`FollowChanges`. An older one is asked in ``wanted``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +75,42 @@ class StandbyReported(Message):
     standbys: tuple[StandbyState, ...]
     wanted: tuple[str, ...] = ()
     """Confirmations for which clients wait, each as ``PART/ID``."""
+    epoch: str = ""
+    """Id of this start of the orchestrator, in which its change feeds are numbered; '' = it has no feeds."""
+    own_addresses: tuple[str, ...] = ()
+    """The addresses among ``orchestrators`` that are this orchestrator's."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowChanges(Message):
+    """Confirms that a standby has a feed (:mod:`dcnr.store.standby.changes`) up to ``position``, and long-polls for the next keys."""
+
+    peer: PeerId
+    feed: str
+    epoch: str = ""
+    """The epoch of ``position``; '' = the standby confirms nothing yet."""
+    position: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreChanges(Message):
+    position: int
+    keys: tuple[str, ...]
+    complete: bool
+    """Whether ``keys`` are all since the confirmed position. Otherwise the standby has to list the store."""
+    other_writes: int
+    """A counter that grows with each write which the feed of decisions does not cover."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SingleCopy(Message):
+    """What would be lost with the store, because no standby has it."""
+
+    since_unix_s: float
+    everything: bool = False
+    """Whether no standby of the charter has ever had a complete copy."""
+    changes: int = 0
+    """Otherwise, the number of decisions and submissions that no standby has confirmed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -157,3 +195,60 @@ class TakeOver(Message):
     """The signed charter versions, of which the last is the takeover; empty = only check that a takeover is allowed."""
     catch_up: bool = False
     """Whether to copy from a fresher standby first, instead of refusing."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CompareStore(Message):
+    """A replaced store's question which of its objects the successor lacks. Answered by a :class:`StoreDifferences`."""
+
+    keys: tuple[str, ...]
+    sha256s: tuple[str, ...]
+    """The hash of the object of each key."""
+    by: str = ""
+    """The caller's public key, which the server fills in."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreDifferences(Message):
+    keys: tuple[str, ...]
+    """The keys whose objects are missing, or have other hashes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeliverSetAside(Message):
+    """Like :class:`DeliverQueue`, for what was set aside (:mod:`dcnr.store.standby.set_aside`), which older orchestrators would drop."""
+
+    entries: tuple[bytes, ...]
+    by: str = ""
+    """The caller's public key, which the server fills in."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListSetAside(Message):
+    """Asks for the decisions that were set aside, and wait for a governor. Answered by a :class:`SetAsideList`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AcceptSetAside(Message):
+    """Applies or discards decisions that were set aside. Answered by a :class:`SetAsideList` with their outcomes."""
+
+    numbers: tuple[int, ...]
+    discard: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetAsideDecision(Message):
+    number: int
+    description: str
+    sender: PeerId
+    """The standby or replaced store that has delivered the decision; '' = this machine, when it was a standby."""
+    release: bytes = b""
+    """The description of the release that the decision adds. Its weights must be uploaded before it is accepted."""
+    obstacle: str = ""
+    """Why accepting the decision has failed, so that it still waits."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetAsideList(Message):
+    decisions: tuple[SetAsideDecision, ...]
+    single_copy: bool = False

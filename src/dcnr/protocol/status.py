@@ -10,7 +10,7 @@ from dcnr.protocol.data_parallel import ContributorState
 from dcnr.protocol.domains import DomainState
 from dcnr.protocol.heartbeats import MemoryGrant, PackedWeights, ServingState
 from dcnr.protocol.registration import CannotReach, Capabilities, Descriptor
-from dcnr.protocol.standby import StandbyState
+from dcnr.protocol.standby import SingleCopy, StandbyState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,6 +217,10 @@ class Status(Message):
     training_warnings: tuple[str, ...] = ()
     """The advice to demand audited training, in a community with untrusted PNodes whose charter does not; and the unchecked steps of
     the current release."""
+    single_copy: SingleCopy | None = None
+    """What only the store has; ``None`` = nothing, or this is a standby or an older orchestrator."""
+    set_aside: int = 0
+    """Number of decisions that were set aside after a takeover or restore, and wait for a governor."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

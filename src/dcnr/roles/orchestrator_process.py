@@ -37,6 +37,7 @@ from dcnr.session.lineage import Lineage
 from dcnr.store.mirror import starting
 from dcnr.store.mirror.mirror import Mirror
 from dcnr.store.opening import mirror_url, open_other, open_store
+from dcnr.store.standby.changes import Changes, RecordedStore
 from dcnr.store.standby.reports import Standbys
 from dcnr.store.standby.store_calls import WithStandbys
 from dcnr.system import clock
@@ -74,24 +75,27 @@ class OrchestratorProcess:
         self._wiring = OrchestratorWiring(folder, sink)
         self._driver = self._wiring.driver
         self._mapper = PortMapper()
+        self._changes = Changes(folder.incarnation.nonce, clock.unix_s)
 
     async def run(self, listens: Callable[[str], None] = lambda commands: None) -> int:
         """Runs until shutdown, and returns the exit code. ``listens`` is called with the actual address for commands."""
         options, wiring = self._options, self._wiring
         store = await self._open_store()
-        standbys = None
-        if store.security is not None:
-            standbys = Standbys(store.plain, store.security.community, LIMITS, self._driver.post)
-        calls = self._client_calls(store, standbys)
-        hub = await self._listen(store, calls)
+        calls: ClientCalls = self._driver.clients
+        if store.mirror is not None:
+            calls = _WithMirror(calls, store.mirror)
+        standbys = await self._with_standbys(store, calls)
+        hub = await self._listen(store, standbys or calls)
         listens(hub.commands)
         if not supervised():
             options.ready(hub.commands or hub.descriptor.addresses[0])
         wiring.make_machine(PrimaryRole(split_for_speed=options.split_for_speed), store.shared, store.lineage)
-        if isinstance(calls, WithStandbys):
-            calls.ready = lambda: wiring.machine.ready
+        states, single_copy = None, None
+        if standbys is not None:
+            standbys.ready = lambda: wiring.machine.ready
+            states, single_copy = standbys.standbys.states, standbys.single_copy.state
         if options.metrics is not None:
-            wiring.measure(options.metrics, store.plain, store.mirror, standbys.states if standbys else None)
+            wiring.measure(options.metrics, store.plain, store.mirror, states, single_copy)
         sampler = ThreadWorker(SamplingExecutor(self._driver.table))
         return await wiring.run_machine(self._background(store, standbys), workers=(sampler,), plan=solve)
 
@@ -110,6 +114,8 @@ class OrchestratorProcess:
         shared = SharedStore(SpaceWatch(plain, self._driver.post))
         await self._skip_known_incarnations(shared)
         security = await self._open_community(shared)
+        if security is not None:
+            shared = SharedStore(SpaceWatch(RecordedStore(plain, self._changes), self._driver.post))
         lineage, mirror = await starting.begin(
             plain,
             target,
@@ -147,21 +153,20 @@ class OrchestratorProcess:
 
     # --- the services ---------------------------------------------------------------------------------------
 
-    def _client_calls(self, store: _OpenedStore, standbys: Standbys | None) -> ClientCalls:
-        """Returns the state machine's handler of client calls, wrapped by those for the mirror and the standbys."""
-        calls: ClientCalls = self._driver.clients
-        if store.mirror is not None:
-            calls = _WithMirror(calls, store.mirror)
-        if standbys is not None:
-            calls = WithStandbys(
-                calls=calls,
-                standbys=standbys,
-                store=store.plain,
-                stores=store.lineage.stores,
-                nonce=self._folder.incarnation.nonce,
-                limits=LIMITS,
-            )
-        return calls
+    async def _with_standbys(self, store: _OpenedStore, calls: ClientCalls) -> WithStandbys | None:
+        """Wraps the handler of client calls for a community's standbys; ``None`` = there is no community."""
+        if store.security is None:
+            return None
+        wrapped = WithStandbys(
+            calls=calls,
+            standbys=Standbys(store.plain, store.security.community, LIMITS, self._driver.post),
+            store=store.plain,
+            stores=store.lineage.stores,
+            changes=self._changes,
+            limits=LIMITS,
+        )
+        await wrapped.single_copy.load()
+        return wrapped
 
     def _data_service(self, store: Store) -> DataService:
         sources = open_sources(self._options.data_from)
@@ -192,7 +197,7 @@ class OrchestratorProcess:
         return hub
 
     @contextlib.asynccontextmanager
-    async def _background(self, store: _OpenedStore, standbys: Standbys | None) -> AsyncIterator[None]:
+    async def _background(self, store: _OpenedStore, standbys: WithStandbys | None) -> AsyncIterator[None]:
         """Runs the tasks beside the state machine during the block."""
         async with (
             _on_lan(store.security, self._wiring.hub),
@@ -202,7 +207,7 @@ class OrchestratorProcess:
         ):
             yield
 
-    def _community_tasks(self, store: _OpenedStore, standbys: Standbys | None) -> list[Coroutine[Any, Any, None]]:
+    def _community_tasks(self, store: _OpenedStore, standbys: WithStandbys | None) -> list[Coroutine[Any, Any, None]]:
         if store.security is None or standbys is None:
             return []
         hub, machine = self._wiring.hub, self._wiring.machine

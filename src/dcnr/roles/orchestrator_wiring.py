@@ -14,7 +14,7 @@ from dcnr.config import LIMITS
 from dcnr.dataservice.service import DataService
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.role import Role
-from dcnr.protocol.messages import Message, StandbyState, Status
+from dcnr.protocol.messages import Message, SingleCopy, StandbyState, Status
 from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.joining import presence
 from dcnr.roles.process import (
@@ -112,11 +112,12 @@ class OrchestratorWiring:
         store: Store,
         mirror: Mirror | None,
         standbys: Callable[[], Sequence[StandbyState]] | None,
+        single_copy: Callable[[], SingleCopy | None] | None = None,
     ) -> None:
         """Serves Prometheus metrics while the machine runs. ``store`` must not be wrapped, or its disk is not measured."""
         from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 
-        metrics = OrchestratorMetrics(self.machine, self._sink, store, mirror, standbys)
+        metrics = OrchestratorMetrics(self.machine, self._sink, store, mirror, standbys, single_copy)
         self._sink = metrics.counters
         self._metrics_server = endpoint.serving(metrics.collect)
 

@@ -10,6 +10,7 @@
     standby/distrusted/<name>      a PNode that the standby's own audit has contradicted
     standby/releases/<20 digits>   the store's release log up to this entry, whose ``current`` the mirror has
     standby/known/<peer>           the addresses of a standby; a store has these too
+    standby/single-copy            only in a store: what no standby has, and since when
 
 An entry of the queue is a JSON object whose field ``do`` is its kind. Entries are delivered in the order of their keys, so withdrawals come
 before submissions.
@@ -28,6 +29,7 @@ BLOCKED = f"{PREFIX}blocked/"
 RELEASE_LOG = f"{PREFIX}releases/"
 DISTRUSTED = f"{PREFIX}distrusted/"
 KNOWN = f"{PREFIX}known/"
+SINGLE_COPY = f"{PREFIX}single-copy"
 FINDING, RETRACT, SUBMIT = "finding", "retract", "submit"
 
 

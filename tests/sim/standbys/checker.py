@@ -39,6 +39,8 @@ class StandbyChecker:
 
     def created(self, site: Site, key: str, data: bytes) -> None:
         self.written[site.name][key], objects = data, site.disk.objects
+        if site.follower is None:
+            site.changes.created(key)
         if text := re.search(rb"answer \d+ of \w+", data):
             self.texts[key.rpartition("/")[2].removesuffix(".json")] = text[0].decode()
         if key.startswith(_LOG):
@@ -63,6 +65,8 @@ class StandbyChecker:
             raise Violation("ReadOnly", f"the mirror of {site.name} is continued without a takeover")
 
     def deleted(self, site: Site, key: str) -> None:
+        if site.follower is None:
+            site.changes.deleted(key)
         if key.startswith(QUEUE):
             self.keepers[key] |= {site.name, site.store}
         for keepers in self.keepers.values() if key == markers.SOURCE else ():

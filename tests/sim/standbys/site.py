@@ -25,6 +25,7 @@ from dcnr.runtime.clients import PendingCalls
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.store.mirror import continuing
 from dcnr.store.standby import calls, history, queue, reports, store_calls, takeover
+from dcnr.store.standby.changes import Changes
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.served import ServedMirror
 from dcnr.trust.takeover import has_taken_over
@@ -50,13 +51,15 @@ class Site(Process):
         self.port = _Folder(name, self.disk, self)
         self.loop = ProcessLoop(world, self)
         self.follower: Follower | None = None
+        self.changes = Changes("", self.unix_s)
+        """The change feeds of the newest start as the store. The checker tells them of the disk's writes."""
         self.standby: Any = None
         """The role of the newest state machine if that is a standby's."""
         self.clock_error_s = 0
         self.night_seen_s = 0.0
         """The world's ``night_s`` when the state machine has last read its wall clock."""
         self.listed_unix_s = 0.0
-        """The true time at which this standby has last got a listing, so that its copy cannot be younger."""
+        """The true time at which this standby has last got a listing or changes, so that its copy cannot be younger."""
         self.pins: set[str] = set()
         """Addresses whose servers have shown their charters. They do so again after a failed call."""
         self.ended = False
@@ -108,13 +111,19 @@ class Site(Process):
         known = world.communities[self] = community.knowing([await port.get(k) for k in await port.list("charter/")])
         self.lineage = replace(await continuing.lineage_of(port, self.peer, self.tell), unsure=bool(known.standbys))
         standbys = reports.Standbys(port, known, world.limits, self.post)
-        stores, nonce = self.lineage.stores, str(self.boot)
+        self.changes = Changes(f"{self.name}-{self.boot}", self.unix_s)
         self.calls = store_calls.WithStandbys(
-            calls=self.clients, standbys=standbys, store=port, stores=stores, nonce=nonce, limits=world.limits
+            calls=self.clients,
+            standbys=standbys,
+            store=port,
+            stores=self.lineage.stores,
+            changes=self.changes,
+            limits=world.limits,
         )
+        await self.calls.single_copy.load()
         self.calls.ready = lambda: self.machine.ready
         world.start(self)
-        self.loop.create_task(standbys.run())
+        self.loop.create_task(self.calls.run())
         while True:
             with suppress(errors.DCNRError):
                 return await queue.deliver(port, Connection(self, self).call)
@@ -209,7 +218,7 @@ class Connection:
                 reply = await replies.get()
                 await self._travel()
                 caller.world.line(caller, f"is answered by {server.name}", reply)
-                if isinstance(reply, m.StoreListing):
+                if isinstance(reply, m.StoreListing | m.StoreChanges):
                     caller.listed_unix_s = caller.world.unix_s
                 if isinstance(reply, m.Refusal):
                     raise getattr(errors, reply.kind)(reply.reason)

@@ -16,7 +16,7 @@ from dcnr.client.dashboard.machines import STATES, state_of
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.overview import Overview
 from dcnr.orchestrator.phase import Phase
-from dcnr.protocol.messages import DomainState, StandbyState
+from dcnr.protocol.messages import DomainState, SingleCopy, StandbyState
 from dcnr.roles.metrics.domains import DomainGauges
 from dcnr.roles.metrics.endpoint import by_state
 from dcnr.roles.metrics.events import EventCounters
@@ -53,8 +53,9 @@ class OrchestratorMetrics:
         store: Store,
         mirror: Mirror | None,
         standbys: Callable[[], Sequence[StandbyState]] | None = None,
+        single_copy: Callable[[], SingleCopy | None] | None = None,
     ) -> None:
-        self._machine, self._mirror, self._standbys = machine, mirror, standbys
+        self._machine, self._mirror, self._standbys, self._single_copy = machine, mirror, standbys, single_copy
         self.counters = EventCounters(sink)
         self._started_at = time.monotonic()
         self._folder = store.root if isinstance(store, FolderStore) else None
@@ -74,6 +75,7 @@ class OrchestratorMetrics:
             *disk,
             *self._replication(),
             *self._standby_gauges(),
+            *self._single_copy_gauges(),
             *self._expiry_gauges(),
             *DomainGauges(self._domains).collect(),
         ]
@@ -110,6 +112,20 @@ class OrchestratorMetrics:
         lag_s = state.behind_s if state.behind_s >= 0 else time.monotonic() - self._started_at
         yield GaugeMetricFamily("dcnr_mirror_lag_seconds", "Age of the newest complete state of the mirror.", lag_s)
         yield CounterMetricFamily("dcnr_mirror_copied_bytes", "Bytes copied to the mirror.", state.copied_bytes)
+
+    def _single_copy_gauges(self) -> Iterator[Metric]:
+        if self._single_copy is None:
+            return
+        state = self._single_copy() or SingleCopy(since_unix_s=0.0)
+        since = GaugeMetricFamily(
+            "dcnr_single_copy_since_timestamp_seconds",
+            "Since when everything, or the newest changes, are on one machine only; 0 = they are not.",
+            labels=("what",),
+        )
+        since.add_metric(("everything",), state.since_unix_s if state.everything else 0)
+        since.add_metric(("changes",), state.since_unix_s if state.changes else 0)
+        yield since
+        yield GaugeMetricFamily("dcnr_single_copy_changes", "Acknowledged changes that no standby has.", state.changes)
 
     def _standby_gauges(self) -> Iterator[Metric]:
         if self._standbys is None:

@@ -168,14 +168,17 @@ class Mirror:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def _pause(self, lane: Lane, seconds: float) -> None:
-        """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but not so much as to load the store."""
+    async def _pause(self, lane: Lane, seconds: float) -> bool:
+        """Sleep between two rounds of mirroring. A client that waits for the mirror shortens that, but not so much as to load the store.
+        Returns whether one waits."""
         least_s = self.limits.mirror_interval_s / _HURRIED_ROUNDS
         await asyncio.sleep(least_s)
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds - least_s):
                 await lane.asked.wait()
+        asked = lane.asked.is_set()
         lane.asked.clear()
+        return asked
 
     async def _write_freshness(self, mirror: Store) -> None:
         """Write the time up to which the mirror is complete, so that a failover can report how old it is."""

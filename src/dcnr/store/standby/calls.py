@@ -15,6 +15,7 @@ from dcnr.protocol.inference import UNCHECKED
 from dcnr.runtime.ports import ClientCalls
 from dcnr.session.standby import BLOCKED
 from dcnr.store.standby import queue
+from dcnr.store.standby.barrier import feed_for, on_one_machine
 from dcnr.store.standby.follower import Follower, StoreLink
 from dcnr.store.standby.source import Source
 from dcnr.store.standby.takeover import Takeover
@@ -91,7 +92,8 @@ class StandbyCalls:
             except (Unavailable, StoreUnavailable) as error:
                 if isinstance(error, NoCapacity):
                     raise
-        return await self.machine.call(message, local=local)
+        reply = await self.machine.call(message, local=local)
+        return on_one_machine(reply) if feed_for(message) else reply
 
     async def _status(self, message: m.GetStatus) -> m.Message:
         follower, reply = self.follower, await self.machine.call(message)

@@ -19,6 +19,7 @@ from dcnr.runtime.ports import Store
 from dcnr.session.standby import QUEUE, MirrorCompleted, StoreSeen
 from dcnr.store.mirror import markers
 from dcnr.store.standby import history, queue
+from dcnr.store.standby.feeds import Feeds
 from dcnr.store.standby.remote import RemoteStore
 from dcnr.store.standby.replication import Replication, Turn
 from dcnr.store.standby.reports import Standbys
@@ -74,6 +75,8 @@ class StoreLink:
 
     connection: Connection
     lost: asyncio.Event = field(default_factory=asyncio.Event)
+    feeds: asyncio.Future[object] | None = None
+    """The task that follows the orchestrator's change feeds, unless its link at another address has one."""
 
     async def during(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs ``work``. Raises :class:`Unreachable` when the link is lost first: a frozen process keeps its connections open."""
@@ -112,6 +115,7 @@ class Follower:
         self._links: dict[str, StoreLink] = {}
         self._linked, self._claimed = asyncio.Event(), asyncio.Event()
         self._replication: Replication | None = None
+        self._feeds: Feeds | None = None
         self._copying: dict[str, m.HeldCheckpoint] = {}
         self._served_at: float | None = None
         self._seen: StoreSeen | None = None
@@ -180,6 +184,8 @@ class Follower:
                 finally:
                     self._links.pop(address, None)
                     link.lost.set()
+                    if link.feeds is not None:
+                        link.feeds.cancel()
                     self._publish()
             await asyncio.sleep(_ROUND_S)
 
@@ -188,7 +194,9 @@ class Follower:
         met = False
         while True:
             copying = tuple(self._copying.values())
-            report = m.ReportStandby(state=self.state(), confirmed=confirmed, copying=copying, wait=met)
+            report = m.ReportStandby(
+                state=self.state(), confirmed=confirmed, copying=copying, wait=met, follows_changes=True
+            )
             reply: m.StandbyReported = await reports.call(report, self.limits.standby_silence_s)
             for state in (*reply.standbys, self.state()):
                 self.standbys.heard(state)
@@ -197,12 +205,22 @@ class Follower:
             if reply.stores:
                 self._move_to(*self._links, *reply.orchestrators)
             self._publish()
+            self._follow_changes(reply, reports, link)
             if not met:
                 await self.host.met(address)
                 met = True
             copied = await asyncio.gather(*(self._copied(id.partition("/")[0]) for id in reply.wanted))
             confirmed = tuple(id for id, done in zip(reply.wanted, copied, strict=True) if done)
             self._tell_completion()
+
+    def _follow_changes(self, reply: m.StandbyReported, reports: Connection, link: StoreLink) -> None:
+        if self._feeds is None or not reply.stores:
+            return
+        self._feeds.orchestrators = reply.orchestrators
+        if reply.epoch and not self._feeds.follows(reply.epoch):
+            if link.feeds is not None:
+                raise Unreachable("the orchestrator has restarted, perhaps on another store")
+            link.feeds = self._feeds.start(reply, reports.call)
 
     async def _adopt(self, address: str, reply: m.StandbyReported, link: StoreLink) -> None:
         """Accepts the store at an address as the one to follow. Raises :class:`Refused` if it is not."""
@@ -274,6 +292,9 @@ class Follower:
             listing_share=_LISTING_SHARE,
             served=self.served,
             reader=reader,
+        )
+        self._feeds = Feeds(
+            self.peer, self._replication, lambda call: RemoteStore(call, id, self.mirror, self.pacer), self.limits
         )
         await self._replication.run()
 

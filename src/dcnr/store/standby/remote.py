@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import bisect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NoReturn
 
 from dcnr.dataservice.pacer import Pacer
@@ -41,10 +41,14 @@ class RemoteStore:
         self._call, self._mirror, self._pacer, self._turn = call, mirror, pacer, turn
         self._listings: dict[str, tuple[bytes, list[str]]] = {}
         self._new: list[str] = []
-        """The keys of the small objects that the newest changed listing has added, ascending."""
+        """The keys of the small objects that are expected to be read, ascending."""
         self._read: dict[str, m.StoreObject] = {}
         """Cache of the objects that the last read at offset 0 has returned, because copying one asks for its size, its hash and its bytes."""
         self._read_bytes = _READ_BYTES_LEAST
+
+    def expect(self, keys: Iterable[str]) -> None:
+        """Announces the objects that will be read in ascending order, so that each call brings many of the small ones."""
+        self._new = sorted(key for key in keys if not key.endswith(LARGE))
 
     async def size(self, key: str) -> int:
         return (await self._object(key, 0)).size_bytes
@@ -118,5 +122,5 @@ class RemoteStore:
         if self._listings[prefix][0] != listing.digest:
             # Some buckets are newer than others, so an entry may be listed without the text that it names.
             keys = set(await self.list(prefix))
-        self._new = sorted(key for key in keys.difference(known) if not key.endswith(LARGE))
+        self.expect(keys.difference(known))
         return self._listings[prefix][1]

@@ -19,6 +19,9 @@ from dcnr.store.standby.served import ServedMirror
 Turn = Callable[[], Awaitable[object]]
 """Waits until a lane of low priority may read from the store."""
 
+_RELIST_S = 600.0
+"""Interval at which a lane lists the store although the change feeds show nothing, to find what was repaired or lost on either side."""
+
 
 class CurrentCopier(Copier):
     """Copies the release that is current in the store, and then shows the store's release log to the standby."""
@@ -83,6 +86,8 @@ class Replication(Mirror):
         self._urgent = {lane: name for name, lane in self._lanes.items() if lane is not self._work}
         """The lanes that serving needs, with their names."""
         self._copying: set[Lane] = set(self._urgent)
+        self._covered: set[Lane] = set()
+        """The lanes that the change feeds have kept complete during their present pause."""
         self._quiet = asyncio.Event()
         """Set while no urgent lane is copying."""
         self._readers = {lane: self.reader(name, None) for lane, name in self._urgent.items()}
@@ -103,6 +108,33 @@ class Replication(Mirror):
             if lane.problem:
                 raise Unavailable(lane.problem)
 
+    async def has(self, part: str) -> None:
+        """Waits until the mirror has a part of the store as it is now, whatever problems its lane meets."""
+        lane, asked_at = self._lanes[part], asyncio.get_running_loop().time()
+        lane.asked.set()
+        while lane.complete_at is None or lane.complete_at < asked_at:
+            await self._changed.wait()
+
+    def covered(self, part: str, since: float, until: float) -> None:
+        """Notes that between two loop times, a part of the store has got nothing that the mirror lacks."""
+        lane = self._lanes[part]
+        if lane.complete_at is not None and lane.complete_at >= since and not lane.problem:
+            lane.complete_at = max(lane.complete_at, until)
+            self._covered.add(lane)
+        else:
+            self._covered.discard(lane)
+
+    async def _pause(self, lane: Lane, seconds: float) -> bool:
+        """Pauses for as long as the change feeds cover the lane."""
+        now = asyncio.get_running_loop().time
+        relist_at = now() + _RELIST_S
+        while True:
+            self._covered.discard(lane)
+            asked = await super()._pause(lane, seconds)
+            if asked or lane not in self._covered or now() > relist_at:
+                return asked
+            await self._write_freshness(self.store)
+
     def _copier(self, lane: Lane, mirror: Store) -> Copier:
         if not lane.prefixes:
             return CurrentCopier(self._readers[lane], mirror, self.served)
@@ -115,6 +147,7 @@ class Replication(Mirror):
     async def _round(self, lane: Lane, copier: Copier, keys: set[str]) -> list[str]:
         if lane is self._work:
             return await copier.round(keys)
+        copier.forget()  # The change feeds write the mirror too.
         self._copying.add(lane)
         self._quiet.clear()
         try:

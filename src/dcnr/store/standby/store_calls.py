@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+import math
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 
 from dcnr.config import Limits
@@ -13,38 +14,55 @@ from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls, Store
 from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.store.standby.barrier import Barrier, feed_for
+from dcnr.store.standby.changes import Changes
 from dcnr.store.standby.reports import Standbys
+from dcnr.store.standby.single_copy import SingleCopyCount
 from dcnr.store.standby.source import Source
 
 _PART_CHARACTERS = 20
 """Length to which the id of a confirmation cuts the name of a part of the store, which a client has chosen."""
+_BUCKET_PROBE_S = 10.0
+"""Least time between two reads with which reports test a bucket, because each is billed."""
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class WithStandbys:
-    """Wraps an orchestrator's handler of client calls: answers those of standbys, and adds their states to ``Status``.
+    """Wraps an orchestrator's handler of client calls: answers those of standbys, lets every decision wait for one, and adds their states
+    to ``Status``.
 
-    ``stores``: the ids of the store and its predecessors. ``nonce`` differs between starts. ``ready`` says whether the orchestrator
-    answers requests.
+    ``stores``: the ids of the store and its predecessors. ``ready`` says whether the orchestrator answers requests.
     """
 
     calls: ClientCalls
     standbys: Standbys
     store: Store
     stores: tuple[str, ...]
-    nonce: str
+    changes: Changes
     limits: Limits
     ready: Callable[[], bool] = lambda: False
     _asked: int = 0
     _wanted: dict[str, set[PeerId]] = field(default_factory=dict)
-    """The confirmations for which clients wait, each with the standbys that have given it."""
-    _changed: asyncio.Event = field(default_factory=asyncio.Event)
+    """The confirmations for which requests for the status wait, each with the standbys that have given it."""
+    _probed_at: float = -math.inf
 
     def __post_init__(self) -> None:
         self._source = Source(self.store, self.stores[-1])
+        self._barrier = Barrier(self.changes, self.standbys, self.limits)
+        self.single_copy = SingleCopyCount(self.store, self.changes, self._barrier, self.standbys)
+
+    async def run(self) -> None:
+        """Watches the standbys until this is canceled."""
+        await asyncio.gather(self.standbys.run(), self.single_copy.run())
 
     def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
-        return self.calls.stream(message)
+        return self._acknowledged(message) if feed_for(message) else self.calls.stream(message)
+
+    async def _acknowledged(self, promotion: m.Message) -> AsyncGenerator[m.Message]:
+        async with aclosing(self.calls.stream(promotion)) as replies:  # type: ignore[type-var]
+            async for reply in replies:
+                is_last = isinstance(reply, m.ReleaseProgress) and reply.releases
+                yield await self._barrier.acknowledge(feed_for(promotion), reply) if is_last else reply
 
     async def call(self, message: m.Message, *, local: bool = False) -> m.Message:
         match message:
@@ -52,15 +70,19 @@ class WithStandbys:
                 return await self._source.answer(message)
             case m.ReportStandby():
                 return await self._report(message)
+            case m.FollowChanges():
+                return await self._barrier.follow(message)
             case m.InspectStandby():
                 await self.store.size(IDENTITY_KEY)
                 return m.StandbyCopy(state=m.StandbyState(peer=PeerId("")), store_answers=True)
             case m.GetStatus(mirrored=part):
                 reply, confirmed = await asyncio.gather(self.calls.call(message, local=local), self._confirmed(part))
-                states = tuple(replace(one, confirmed=one.peer in confirmed) for one in self.standbys.states())
-                return replace(reply, standbys=states) if isinstance(reply, m.Status) else reply
+                if not isinstance(reply, m.Status):
+                    return reply
+                states = tuple(replace(state, confirmed=state.peer in confirmed) for state in self.standbys.states())
+                return replace(reply, standbys=states, single_copy=self.single_copy.state())
             case _:
-                return await self.calls.call(message, local=local)
+                return await self._barrier.acknowledge(feed_for(message), await self.calls.call(message, local=local))
 
     async def _report(self, message: m.ReportStandby) -> m.StandbyReported:
         """Raises :class:`~dcnr.errors.DCNRError` if this orchestrator or its store does not work, so that the standby serves by itself."""
@@ -70,44 +92,50 @@ class WithStandbys:
         self.standbys.heard(replace(message.state, silent_s=0.0))
         self.standbys.hold(peer, message.copying)
         self.standbys.publish()
+        self._barrier.heard(peer)
+        self._barrier.given(peer, message.confirmed)
         for id in filter(self._wanted.__contains__, message.confirmed):
             self._wanted[id].add(peer)
-            self._notify()
+            self.changes.notify()
 
         def wanted() -> tuple[str, ...]:
-            return tuple(id for id, given in self._wanted.items() if peer not in given)
+            asked = tuple(id for id, given in self._wanted.items() if peer not in given)
+            return asked if message.follows_changes else asked + self._barrier.wanted_of(peer, beside=bool(asked))
 
-        await self._until(lambda: not message.wait or bool(wanted()), self.limits.standby_report_s)
-        await self.store.size(IDENTITY_KEY)
+        await self.changes.until(lambda: not message.wait or bool(wanted()), self.limits.standby_report_s)
+        await self._probe()
         status = await self.calls.call(m.GetStatus())
         if not isinstance(status, m.Status):
             raise Unavailable("the orchestrator is ending")
-        addresses = *status.descriptor.addresses, *status.others
         return m.StandbyReported(
-            stores=self.stores, orchestrators=addresses, standbys=self.standbys.states(), wanted=wanted()
+            stores=self.stores,
+            orchestrators=(*status.descriptor.addresses, *status.others),
+            standbys=self.standbys.states(),
+            wanted=wanted(),
+            epoch=self.changes.epoch,
+            own_addresses=status.descriptor.addresses,
         )
+
+    async def _probe(self) -> None:
+        """Raises :class:`~dcnr.errors.StoreError` if the store does not work."""
+        now = asyncio.get_running_loop().time()
+        if not self.store.url.startswith("s3:") or now > self._probed_at + _BUCKET_PROBE_S:
+            await self.store.size(IDENTITY_KEY)
+            self._probed_at = now
 
     async def _confirmed(self, part: str) -> set[PeerId]:
         """Waits briefly until the living standbys have copied a part of the store as it is now. Returns those that have."""
         living = {state.peer for state in self.standbys.states() if self.standbys.is_living(state)}
-        if not part or not living:
+        awaited = {peer for peer in living if not self._barrier.is_asleep(peer)}
+        if not part or not awaited:
             return set()
         self._asked += 1
-        id = f"{part[:_PART_CHARACTERS]}/{self.nonce}-{self._asked}"
+        id = f"{part[:_PART_CHARACTERS]}/{self.changes.epoch}-{self._asked}"
         given = self._wanted[id] = set()
-        self._notify()
+        self.changes.notify()
+        patience_s = self.limits.mirror_wait_s + self.limits.dial_timeout_s / 2
         try:
-            await self._until(lambda: living <= given, self.limits.mirror_wait_s + self.limits.dial_timeout_s / 2)
+            await self.changes.until(lambda: awaited <= given, patience_s)
         finally:
             del self._wanted[id]
         return given
-
-    async def _until(self, reached: Callable[[], bool], patience_s: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(patience_s):
-                while not reached():
-                    await self._changed.wait()
-
-    def _notify(self) -> None:
-        self._changed.set()
-        self._changed = asyncio.Event()

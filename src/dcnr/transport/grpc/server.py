@@ -29,6 +29,7 @@ from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
 from dcnr.protocol.messages import (
     AddDocument,
+    FollowChanges,
     KeepAddressing,
     ModerateSubmission,
     Refusal,
@@ -371,6 +372,8 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         message = from_proto(request)
         if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
             message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
+        if isinstance(message, FollowChanges) and security is not None:
+            message = replace(message, peer=security.caller(context).peer)
         if isinstance(message, ReportAnswer) and security is not None:
             caller = security.caller(context)
             if not (message.reporter and STANDBY in caller.roles):

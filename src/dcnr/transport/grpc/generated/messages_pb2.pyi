@@ -214,16 +214,18 @@ class CreateCopyInvite(_message.Message):
     def __init__(self, valid_s: _Optional[float] = ..., join_key: _Optional[str] = ..., secret: _Optional[str] = ..., standby: _Optional[str] = ...) -> None: ...
 
 class InviteCreated(_message.Message):
-    __slots__ = ("invite", "join_key", "community", "addresses")
+    __slots__ = ("invite", "join_key", "community", "addresses", "single_copy")
     INVITE_FIELD_NUMBER: _ClassVar[int]
     JOIN_KEY_FIELD_NUMBER: _ClassVar[int]
     COMMUNITY_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     invite: str
     join_key: str
     community: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, invite: _Optional[str] = ..., join_key: _Optional[str] = ..., community: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, invite: _Optional[str] = ..., join_key: _Optional[str] = ..., community: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., single_copy: bool = ...) -> None: ...
 
 class RevokeInvite(_message.Message):
     __slots__ = ("invite", "members")
@@ -234,10 +236,12 @@ class RevokeInvite(_message.Message):
     def __init__(self, invite: _Optional[str] = ..., members: bool = ...) -> None: ...
 
 class InviteRevoked(_message.Message):
-    __slots__ = ("invite",)
+    __slots__ = ("invite", "single_copy")
     INVITE_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     invite: str
-    def __init__(self, invite: _Optional[str] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, invite: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
 
 class ListInvites(_message.Message):
     __slots__ = ("invite",)
@@ -280,12 +284,14 @@ class BlockPeer(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., undo: bool = ...) -> None: ...
 
 class PeerBlocked(_message.Message):
-    __slots__ = ("peer", "undo")
+    __slots__ = ("peer", "undo", "single_copy")
     PEER_FIELD_NUMBER: _ClassVar[int]
     UNDO_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     peer: str
     undo: bool
-    def __init__(self, peer: _Optional[str] = ..., undo: bool = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, peer: _Optional[str] = ..., undo: bool = ..., single_copy: bool = ...) -> None: ...
 
 class CommunityNews(_message.Message):
     __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known", "trusted_until_unix_s")
@@ -322,10 +328,12 @@ class PublishAuditCharter(_message.Message):
     def __init__(self, charters: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class CharterPublished(_message.Message):
-    __slots__ = ("version",)
+    __slots__ = ("version", "single_copy")
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     version: int
-    def __init__(self, version: _Optional[int] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, version: _Optional[int] = ..., single_copy: bool = ...) -> None: ...
 
 class Certify(_message.Message):
     __slots__ = ("certificate",)
@@ -334,8 +342,10 @@ class Certify(_message.Message):
     def __init__(self, certificate: _Optional[_Union[Signed, _Mapping]] = ...) -> None: ...
 
 class Certified(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("single_copy",)
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    single_copy: bool
+    def __init__(self, single_copy: bool = ...) -> None: ...
 
 class ListCertificates(_message.Message):
     __slots__ = ()
@@ -1452,12 +1462,14 @@ class ControlSession(_message.Message):
     def __init__(self, session: _Optional[str] = ..., action: _Optional[str] = ..., steps: _Optional[int] = ..., learning_rate: _Optional[float] = ...) -> None: ...
 
 class Controlled(_message.Message):
-    __slots__ = ("session", "state")
+    __slots__ = ("session", "state", "single_copy")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     session: str
     state: str
-    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
 
 class FollowSession(_message.Message):
     __slots__ = ("session", "after_step", "evaluations")
@@ -1662,7 +1674,7 @@ class UnauditedModel(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings", "single_copy", "set_aside")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1687,6 +1699,8 @@ class Status(_message.Message):
     UNCONFIRMED_PEOPLE_FIELD_NUMBER: _ClassVar[int]
     EXPIRY_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     TRAINING_WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    SET_ASIDE_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1711,7 +1725,9 @@ class Status(_message.Message):
     unconfirmed_people: int
     expiry_warnings: _containers.RepeatedScalarFieldContainer[str]
     training_warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    single_copy: SingleCopy
+    set_aside: int
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ...) -> None: ...
 
 class DomainState(_message.Message):
     __slots__ = ("name", "expires_unix_s", "problem")
@@ -1856,10 +1872,12 @@ class ReleaseEntry(_message.Message):
     def __init__(self, description: _Optional[bytes] = ..., added_unix_s: _Optional[float] = ..., promoted: bool = ..., current: bool = ..., used_by: _Optional[_Iterable[str]] = ..., model_name: _Optional[str] = ..., unchecked: _Optional[_Iterable[_Union[UncheckedSteps, _Mapping]]] = ...) -> None: ...
 
 class ReleaseList(_message.Message):
-    __slots__ = ("releases",)
+    __slots__ = ("releases", "single_copy")
     RELEASES_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     releases: _containers.RepeatedCompositeFieldContainer[ReleaseEntry]
-    def __init__(self, releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
 
 class PrepareRelease(_message.Message):
     __slots__ = ("name", "network")
@@ -1892,14 +1910,16 @@ class PromoteSession(_message.Message):
     def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ..., release: _Optional[str] = ...) -> None: ...
 
 class ReleaseProgress(_message.Message):
-    __slots__ = ("done_bytes", "size_bytes", "releases")
+    __slots__ = ("done_bytes", "size_bytes", "releases", "single_copy")
     DONE_BYTES_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     RELEASES_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     done_bytes: int
     size_bytes: int
     releases: _containers.RepeatedCompositeFieldContainer[ReleaseEntry]
-    def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, done_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., releases: _Optional[_Iterable[_Union[ReleaseEntry, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
 
 class RollBackModel(_message.Message):
     __slots__ = ("model", "release", "force", "across_models")
@@ -1920,10 +1940,12 @@ class DeleteRelease(_message.Message):
     def __init__(self, release: _Optional[str] = ...) -> None: ...
 
 class ReleaseDeleted(_message.Message):
-    __slots__ = ("release",)
+    __slots__ = ("release", "single_copy")
     RELEASE_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     release: str
-    def __init__(self, release: _Optional[str] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, release: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
 
 class Generate(_message.Message):
     __slots__ = ("target", "prompt", "max_tokens", "temperature", "top_p", "seed")
@@ -2932,10 +2954,12 @@ class NotPassed(_message.Message):
     def __init__(self, objects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Document(_message.Message):
-    __slots__ = ("json",)
+    __slots__ = ("json", "single_copy")
     JSON_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     json: bytes
-    def __init__(self, json: _Optional[bytes] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, json: _Optional[bytes] = ..., single_copy: bool = ...) -> None: ...
 
 class ChangePerson(_message.Message):
     __slots__ = ("action", "name", "key_sha256", "invite")
@@ -2990,7 +3014,7 @@ class PersonInfo(_message.Message):
     def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ...) -> None: ...
 
 class PersonList(_message.Message):
-    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls")
+    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy")
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     VOTING_FIELD_NUMBER: _ClassVar[int]
@@ -2998,6 +3022,7 @@ class PersonList(_message.Message):
     PREEMPTS_FIELD_NUMBER: _ClassVar[int]
     LINKS_FIELD_NUMBER: _ClassVar[int]
     SERVER_URLS_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
     url: str
     voting: bool
@@ -3005,7 +3030,8 @@ class PersonList(_message.Message):
     preempts: bool
     links: _containers.RepeatedScalarFieldContainer[str]
     server_urls: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: bool = ...) -> None: ...
 
 class CreateJoinLink(_message.Message):
     __slots__ = ("secret_sha256", "uses", "valid_s")
@@ -3044,14 +3070,16 @@ class JoinLinkInfo(_message.Message):
     def __init__(self, link: _Optional[str] = ..., uses: _Optional[int] = ..., joined: _Optional[int] = ..., until_unix_s: _Optional[float] = ..., revoked: bool = ...) -> None: ...
 
 class JoinLinkList(_message.Message):
-    __slots__ = ("links", "url", "unix_s")
+    __slots__ = ("links", "url", "unix_s", "single_copy")
     LINKS_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     links: _containers.RepeatedCompositeFieldContainer[JoinLinkInfo]
     url: str
     unix_s: float
-    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ...) -> None: ...
+    single_copy: bool
+    def __init__(self, links: _Optional[_Iterable[_Union[JoinLinkInfo, _Mapping]]] = ..., url: _Optional[str] = ..., unix_s: _Optional[float] = ..., single_copy: bool = ...) -> None: ...
 
 class JoinByLink(_message.Message):
     __slots__ = ("secret", "key", "name", "check_only")
@@ -3514,28 +3542,126 @@ class HeldCheckpoint(_message.Message):
     def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ...) -> None: ...
 
 class ReportStandby(_message.Message):
-    __slots__ = ("state", "confirmed", "copying", "wait")
+    __slots__ = ("state", "confirmed", "copying", "wait", "follows_changes")
     STATE_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     COPYING_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
+    FOLLOWS_CHANGES_FIELD_NUMBER: _ClassVar[int]
     state: StandbyState
     confirmed: _containers.RepeatedScalarFieldContainer[str]
     copying: _containers.RepeatedCompositeFieldContainer[HeldCheckpoint]
     wait: bool
-    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: bool = ...) -> None: ...
+    follows_changes: bool
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: bool = ..., follows_changes: bool = ...) -> None: ...
 
 class StandbyReported(_message.Message):
-    __slots__ = ("stores", "orchestrators", "standbys", "wanted")
+    __slots__ = ("stores", "orchestrators", "standbys", "wanted", "epoch", "own_addresses")
     STORES_FIELD_NUMBER: _ClassVar[int]
     ORCHESTRATORS_FIELD_NUMBER: _ClassVar[int]
     STANDBYS_FIELD_NUMBER: _ClassVar[int]
     WANTED_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    OWN_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     stores: _containers.RepeatedScalarFieldContainer[str]
     orchestrators: _containers.RepeatedScalarFieldContainer[str]
     standbys: _containers.RepeatedCompositeFieldContainer[StandbyState]
     wanted: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, stores: _Optional[_Iterable[str]] = ..., orchestrators: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., wanted: _Optional[_Iterable[str]] = ...) -> None: ...
+    epoch: str
+    own_addresses: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, stores: _Optional[_Iterable[str]] = ..., orchestrators: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., wanted: _Optional[_Iterable[str]] = ..., epoch: _Optional[str] = ..., own_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class FollowChanges(_message.Message):
+    __slots__ = ("peer", "feed", "epoch", "position")
+    PEER_FIELD_NUMBER: _ClassVar[int]
+    FEED_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    peer: str
+    feed: str
+    epoch: str
+    position: int
+    def __init__(self, peer: _Optional[str] = ..., feed: _Optional[str] = ..., epoch: _Optional[str] = ..., position: _Optional[int] = ...) -> None: ...
+
+class StoreChanges(_message.Message):
+    __slots__ = ("position", "keys", "complete", "other_writes")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    OTHER_WRITES_FIELD_NUMBER: _ClassVar[int]
+    position: int
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    complete: bool
+    other_writes: int
+    def __init__(self, position: _Optional[int] = ..., keys: _Optional[_Iterable[str]] = ..., complete: bool = ..., other_writes: _Optional[int] = ...) -> None: ...
+
+class SingleCopy(_message.Message):
+    __slots__ = ("since_unix_s", "everything", "changes")
+    SINCE_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    EVERYTHING_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    since_unix_s: float
+    everything: bool
+    changes: int
+    def __init__(self, since_unix_s: _Optional[float] = ..., everything: bool = ..., changes: _Optional[int] = ...) -> None: ...
+
+class CompareStore(_message.Message):
+    __slots__ = ("keys", "sha256s", "by")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    SHA256S_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    sha256s: _containers.RepeatedScalarFieldContainer[str]
+    by: str
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., sha256s: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ...) -> None: ...
+
+class StoreDifferences(_message.Message):
+    __slots__ = ("keys",)
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, keys: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DeliverSetAside(_message.Message):
+    __slots__ = ("entries", "by")
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedScalarFieldContainer[bytes]
+    by: str
+    def __init__(self, entries: _Optional[_Iterable[bytes]] = ..., by: _Optional[str] = ...) -> None: ...
+
+class ListSetAside(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class AcceptSetAside(_message.Message):
+    __slots__ = ("numbers", "discard")
+    NUMBERS_FIELD_NUMBER: _ClassVar[int]
+    DISCARD_FIELD_NUMBER: _ClassVar[int]
+    numbers: _containers.RepeatedScalarFieldContainer[int]
+    discard: bool
+    def __init__(self, numbers: _Optional[_Iterable[int]] = ..., discard: bool = ...) -> None: ...
+
+class SetAsideDecision(_message.Message):
+    __slots__ = ("number", "description", "sender", "release", "obstacle")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
+    SENDER_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    OBSTACLE_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    description: str
+    sender: str
+    release: bytes
+    obstacle: str
+    def __init__(self, number: _Optional[int] = ..., description: _Optional[str] = ..., sender: _Optional[str] = ..., release: _Optional[bytes] = ..., obstacle: _Optional[str] = ...) -> None: ...
+
+class SetAsideList(_message.Message):
+    __slots__ = ("decisions", "single_copy")
+    DECISIONS_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    decisions: _containers.RepeatedCompositeFieldContainer[SetAsideDecision]
+    single_copy: bool
+    def __init__(self, decisions: _Optional[_Iterable[_Union[SetAsideDecision, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
 
 class ListStore(_message.Message):
     __slots__ = ("store", "prefix", "digest", "buckets", "bucket_count")
