@@ -40,6 +40,8 @@ LOCAL_NETWORK_PRIVACY = (
     "Settings > Privacy & Security > Local Network"
 )
 """Advice for a Mac that cannot reach its LAN. The system only reports "No route to host"."""
+OTHER_VERSION = "is not an orchestrator of this version"
+"""Part of the refusal of a call that the server does not know."""
 DISK_LIMIT = "its disk limit"
 """Words in every reason with which a PNode refuses work for lack of room in its home. No memory is missing then, and it is not at fault."""
 

@@ -42,6 +42,7 @@ def net(monkeypatch):
         status=status,
         sessions=tuple,
         nodes=tuple,
+        server_urls=tuple,
         roll_back=lambda model, force: None,
         add_person=lambda name, renew: PersonalKey(name=name, key="K", url="https://f.org", standby_urls=(FRESH.url,)),
         invite=lambda *_: m.InviteCreated(invite="i", join_key="j", community="c" * 64, addresses=("f.org:1",)),

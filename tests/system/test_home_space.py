@@ -103,7 +103,7 @@ def test_accepted_work_has_the_space_above_the_high_water_mark(home: HomeFolder)
 
 def test_hard_links_to_a_store_take_no_space(home: HomeFolder, tmp_path: Path) -> None:
     (tmp_path / f"{A}.safetensors").write_bytes(DATA)
-    home.weights.nearby = tmp_path
+    home.weights.nearby = (tmp_path,)
     leave_room_for(home, 0)
     assert home.weights.reserve({A: MIB}, ()) == ((A,), "")
     assert home.scan().room_bytes > 0

@@ -91,6 +91,7 @@ class Club:
         volunteer, own = re.findall(r"dcnr service install join .*", init.finish().output)
         for machine, printed in ((self.ana, own), (self.ben, volunteer)):
             assert re.sub("'.*'", "", self.page.take(machine, "dcnr service")) == re.sub("'.*'", "", printed)
+        assert "also keeps a copy of the community. It holds everything: the people" in init.output
         founder, members = re.findall(rf"https://{DOMAIN}/#\S+", init.output)
         return {"founder": founder, "members": members, "own": own, "volunteer": volunteer}
 
@@ -107,7 +108,7 @@ class Club:
             self._remotely("scp")
             assert "certificate until" in page.run(ana, "dcnr status").screen
             assert re.search(r"Cem .* no ", page.run(ana, "dcnr people list").output)
-            assert "Version 2 of the charter applies" in page.run(ana, "dcnr charter propose").output
+            assert "Version 3 of the charter applies" in page.run(ana, "dcnr charter propose").output
             self._remotely("ssh")
             assert f"{len(DOCUMENTS)} unchanged" in page.run(ana, "dcnr documents add").screen
         assert (DOMAIN if self._behind_nat else self.server.host.ipv4) in ana.run("dcnr invite").output

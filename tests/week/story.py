@@ -11,6 +11,10 @@ from functools import partial
 from itertools import pairwise, product
 from pathlib import Path
 
+from dcnr.roles.state import copy_home
+from dcnr.session.release import WEIGHTS
+from dcnr.store.folder import FolderStore
+from dcnr.store.mirror.checking import check
 from dcnr.training.chat import HELD_OUT_LEAST
 from tests.dashboard.browser import overflowing_fonts
 from tests.e2e.pages import Page
@@ -30,6 +34,8 @@ POLL_S = 1.0
 LONG_SESSION = "--steps 1000 --lr 0.00001"
 BALLOTS = list(product(texts.BALLOT_QUESTIONS, ("Ana", "Ben")))
 """The fewest with which a candidate wins."""
+COPIED = "charter", "community/members", "people", "releases"
+"""The folders of the store in which the copy at home has exactly the same files."""
 
 
 class Story:
@@ -85,6 +91,7 @@ class Story:
             await phase("opening vote 2", self._run, "dcnr vote open")
             await phase("ballots 2", self._vote)
             await phase("promotion 2", self._switch, "dcnr model promote", "club-v2")
+            await phase("copy at home", self._check_copy)
 
     async def _phase(self, name, action, *arguments):
         journal, server, begun = self._journal, self._club.server, time.monotonic()
@@ -272,6 +279,26 @@ class Story:
         self._await_serving(lambda serving: serving["ready"] and serving["name"] == release)
         switched = time.time()
         self._wait(lambda: self._journal.questions[-1].begun > switched)
+
+    async def _check_copy(self):
+        """The laptop has what the server has, and one file of each of the weights that its PNode uses."""
+        laptop = self._ana.state / "dcnr" / "joined"
+        copy = FolderStore(copy_home(laptop) / "store")
+        store = self._club.server.folder / ".local" / "state" / "dcnr" / "orchestrator" / "store"
+
+        def keys(root):
+            return {file.relative_to(root) for prefix in COPIED for file in (root / prefix).rglob("*")}
+
+        def is_shared(cached):
+            return cached.samefile(copy.root / WEIGHTS / cached.name)
+
+        self._wait(lambda: keys(store) == keys(copy.root))
+        assert await check(copy, None) == []
+        [standby] = json.loads(self._ana.run("dcnr status --json").output)["standbys"]
+        assert min(standby["age_s"], standby["behind_s"]) >= 0, standby
+        used = [file for file in (laptop / "serving").glob("*.safetensors") if (store / WEIGHTS / file.name).exists()]
+        assert used
+        self._wait(lambda: all(map(is_shared, used)))
 
     # --- acting and waiting ---------------------------------------------------------------------------------
 

@@ -29,7 +29,7 @@ async def test_a_founding_and_two_weeks_in_tight_memory(world, tmp_path, behind_
     journal = Journal(tmp_path)
     await Story(club, sizes.tiny(model), journal).play()
     [vote] = [phase for phase in journal.phases if phase.name == "ballots 1"]
-    assert sorted(name.split()[1] for name in vote.pnode) == ["pnode", "serving", "watchdog"]
+    assert sorted(name.split()[1] for name in vote.pnode) == ["copy", "pnode", "serving", "watchdog"]
 
 
 def test_a_steps_speed_leaves_out_the_answers_and_what_was_computed_during_them():

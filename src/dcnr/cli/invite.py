@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.invite_copy import CONTENTS, CopyGrant, warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.nodes import node_state
 from dcnr.cli.options import JsonOption, NetworkOption
@@ -52,6 +53,13 @@ def invite(
             "the invite is valid. `dcnr trust issue` renews that.",
         ),
     ] = False,
+    copy: Annotated[
+        bool,
+        typer.Option(
+            "--copy",
+            help="For one machine, if you are a governor: it also keeps a copy of the whole store. This adds a standby to the charter.",
+        ),
+    ] = False,
     person: Annotated[
         str,
         typer.Option(
@@ -67,9 +75,15 @@ def invite(
     if has_subcommand(context):
         return
     given = tuple(parse_listen(part.strip(), "--address") for part in address.split(",")) if address else ()
+    if copy:
+        source = context.get_parameter_source("uses")
+        if uses != 1 and source is not None and source.name == "COMMANDLINE":
+            raise UsageError(f"--copy is for one machine, found --uses {uses}: make one such invite for each")
+        uses = 1
     with open_client(network) as net:
         operator = Operator(net) if trusted else None
-        created = net.invite(uses, days * DAY_S)
+        grant = CopyGrant(net) if copy else None
+        created = net.invite(uses, days * DAY_S) if grant is None else grant.invite(days * DAY_S)
         try:
             if person:
                 net.tie_invite(person, created.invite)
@@ -77,6 +91,8 @@ def invite(
             net.revoke_invite(created.invite, False)
             raise UnknownName(f"{error}. Add the person first:  dcnr people add {quote(person)}") from error
         until_unix_s = 0 if operator is None else operator.certify(created.invite, max(days, DAYS))
+        if grant is not None:
+            grant.propose()
         status = net.status()
         own = _with_domains(created.addresses, status.domains, net.server_urls())
         warn_of(reachability_warnings(status))
@@ -85,7 +101,8 @@ def invite(
     issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
     text = str(issued)
     if json:
-        print_json({"invite": text, "id": created.invite, "uses": uses, "days": days, "trusted": trusted})
+        fields = {"invite": text, "id": created.invite, "uses": uses, "days": days, "trusted": trusted}
+        print_json(fields if grant is None else fields | {"standby": grant.standby})
         return
     say(text)
     print_qr_code(text)
@@ -97,10 +114,14 @@ def invite(
             f"Its address is a loopback address, so only this machine can use it:  dcnr join '{shown}'\n"
             "For other machines, start the orchestrator with --listen 0.0.0.0:50050."
         )
+    elif copy:
+        warn(f"On the machine that is to keep the copy, install DCNR and type:  dcnr service install join '{shown}'")
     else:
         warn("\n".join(volunteer_lines(shown, Path(sys.prefix))))
     if shown != text or given or not all(map(is_local, issued.addresses)):
         warn("INVITE stands for the invite above, which begins with dcnr://.")
+    if copy:
+        warn(f"Whoever uses it first can read {CONTENTS}. A machine that has joined already can use it too.")
     if person:
         warn(f"The machines that join with it belong to {person}: `dcnr people list` counts them.")
     warn(f"To end it:  dcnr invite revoke {created.invite}")
@@ -242,6 +263,7 @@ def revoke(
         net.revoke_invite(invite, members)
         say(f"invite {invite} is revoked" + (", and the machines that joined by it are excluded" if members else ""))
         tell_mirrored(net, "community")
+        warn_of_lasting_copy(net, info)
     if joined and not members:
         warn(
             f"{joined} machine{'s' if joined != 1 else ''} joined by it and can stay. To exclude them too:  dcnr invite revoke {invite} --members"

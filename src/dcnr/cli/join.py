@@ -26,7 +26,7 @@ from dcnr.installation import extra_command
 from dcnr.membership.invite import Invite
 from dcnr.platform import processes
 from dcnr.platform.durable import remove
-from dcnr.roles.state import joined_home
+from dcnr.roles.state import copy_home, joined_home
 from dcnr.system.addresses import host_of, is_local, parse_listen
 from dcnr.system.home_lock import user_of
 
@@ -328,3 +328,8 @@ def leave(home: PNodeHomeOption = None) -> None:
     clear(folder)
     remove(folder / PAUSED)
     say(f"left community {community[:12]}")
+    if (copy_home(folder) / "store").exists():
+        say(
+            f"This machine's copy of the store stays in {copy_home(folder)}, and is no longer updated. Unless the community needs it, "
+            "delete that folder, and ask a governor for `dcnr charter propose --remove-standby`"
+        )

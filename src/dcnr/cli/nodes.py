@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.invite_copy import warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
@@ -297,6 +298,9 @@ def block(
         peer_id = net.block(peer, not undo)
         say(f"PNode {peer_id[:12]} is {'admitted again' if undo else 'excluded: its VNodes are placed elsewhere'}")
         tell_mirrored(net, "community")
+        for invite in () if undo else net.invites().invites:
+            if invite.standby and peer_id in net.invites(invite.invite).invites[0].machines:
+                warn_of_lasting_copy(net, invite)
 
 
 def _drained(before: NodeInfo | None, name: str, *, undo: bool) -> str:

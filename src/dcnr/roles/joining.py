@@ -15,14 +15,15 @@ from dcnr.membership.community import COMMUNITY, Admission, Community, recall, r
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, peer_of, sign
-from dcnr.membership.invite import Invite
+from dcnr.membership.invite import Invite, copy_seed
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import decision_key
 from dcnr.orchestrator.community.charter_log import VERSION_FENCE, charter_key
-from dcnr.platform.durable import read_file, remove, replace_whole
+from dcnr.platform import files
+from dcnr.platform.durable import read_file, remove, replace_durably, replace_whole, replacing, sync_folder
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
-from dcnr.roles.state import client_key, state_folder
-from dcnr.runtime.keys import open_key, verify
+from dcnr.roles.state import client_key, copy_home, state_folder
+from dcnr.runtime.keys import PrivateKey, open_key, verify
 from dcnr.runtime.ports import Store
 from dcnr.system.charter_files import open_envelope, seal
 from dcnr.system.home import HomeFolder, community_of
@@ -230,6 +231,8 @@ class Membership:
         self._join_key = invite.join_key
         self._joining = asyncio.Lock()
         self._folder = folder
+        self.copy_peer = _copy_peer(copy_home(folder.path), invite.community)
+        """The standby's id of the copy of the store that this machine keeps; '' = no invite has granted one."""
         self._renew = bool(invite.join_key)
         """Whether the invite has yet to be shown to an orchestrator: the saved admission may be of one that was revoked."""
         if (saved := folder.load(_ADMISSION)) is not None:
@@ -252,11 +255,44 @@ class Membership:
                 if admitted:  # A standby admits nobody, but accepts the saved admission.
                     return
                 raise
+            if joined.copy_secret:
+                self._save_copy_key(copy_seed(self._join_key, joined.copy_secret))
             signed, self._renew = joined.admission, False
             parts = "\n".join((signed.body.decode(), signed.key.hex(), signed.signature.hex()))
             self._folder.persist(_ADMISSION, parts.encode())
             self.security.admission = (signed,)
             logger.info("joined community %s", self.community.id)
+
+    def _save_copy_key(self, seed: bytes) -> None:
+        """Gives the copy's home its key. The copy of another community is moved aside. Raises ``OSError``."""
+        home, peer = copy_home(self._folder.path), peer_of(PrivateKey(seed).key)
+        if peer == self.copy_peer:
+            return
+        try:
+            saved = community_of(home)
+        except ProtocolError:
+            saved = None
+        if saved is not None and saved.community != self.community.id:
+            aside = home.rename(home.with_name(f"{home.name}-{saved.community[:12]}-{self._folder.incarnation.boot}"))
+            logger.warning("the copy of community %s is now in %s", saved.community[:12], aside)
+        files.make_private_folder(home)
+        sync_folder(home.parent)
+        with replacing(home / "key", durable=True, private=True) as file:
+            file.write(seed)
+        if saved is None or saved.community != self.community.id:
+            replace_durably(home / COMMUNITY, remembered(self.community, self.addresses))
+        self.copy_peer = peer
+
+
+def _copy_peer(home: Path, community: str) -> PeerId:
+    """Returns the id of the copy with this home; '' = there is none of this community. A damaged one must not stop the PNode."""
+    try:
+        saved = community_of(home)
+        if saved is not None and saved.community == community:
+            return peer_of(PrivateKey(read_file(home / "key")).key)
+    except (OSError, ValueError, ProtocolError) as error:
+        logger.warning("the copy in %s cannot be used, and needs a new `dcnr invite --copy`: %s", home, error)
+    return PeerId("")
 
 
 async def join_first(folder: HomeFolder, invite: Invite, http_proxy: str, environment: Mapping[str, str]) -> None:

@@ -42,6 +42,7 @@ from dcnr.pnode.limits import VolunteerLimits
 from dcnr.pnode.pnode import INT8_WITHDRAWN, PNodeMachine
 from dcnr.protocol.messages import Capabilities, Register, Registered
 from dcnr.roles.capabilities import default_memory_bytes
+from dcnr.roles.copy_keeper import CopyKeeper
 from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.group import lead
 from dcnr.roles.joining import Membership, presence
@@ -49,7 +50,7 @@ from dcnr.roles.kernel_process import KernelProcess
 from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, seed_of, stop_on_signals
-from dcnr.roles.state import standby_home
+from dcnr.roles.state import copy_home, standby_home
 from dcnr.roles.training_pause import TrainingPause
 from dcnr.roles.training_workers import TrainingWorkers
 from dcnr.roles.volunteer import Narrator, VolunteerDashboard, local_time, warn_of_expiry
@@ -60,7 +61,7 @@ from dcnr.runtime.tensors import CountedTable
 from dcnr.runtime.worker import ThreadWorker
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
-from dcnr.store.nearby import NearbyTransfer
+from dcnr.store.nearby import NearbyTransfer, with_copied_pieces
 from dcnr.system.addresses import is_local
 from dcnr.system.home import HomeFolder
 from dcnr.system.throttle import Throttle
@@ -150,7 +151,8 @@ class PNodeProcess:
         options, folder, driver, pace = self.options, self.folder, self.driver, self.pace
         self.sink = sink
         folder.weights.limit_bytes = options.cache_limit_bytes
-        folder.weights.nearby = (standby_home() / "store" if store is None else store.root) / WEIGHTS
+        copy, other_store = copy_home(folder.path), standby_home() / "store" if store is None else store.root
+        folder.weights.nearby = copy / "store" / WEIGHTS, other_store / WEIGHTS
         servings = self._serving_processes()
         self.hub = hub = await listen_on(
             addresses,
@@ -200,7 +202,7 @@ class PNodeProcess:
                     servings=servings,
                     check_frame=machine.check_frame,
                     transfer=transfer,
-                    get_piece=service.get_piece,
+                    get_piece=with_copied_pieces(service.get_piece, copy),
                     admit=self.snapshots.admit,
                     return_memory=allocator.return_freed_memory,
                     register=self._register,
@@ -415,6 +417,10 @@ class PNodeProcess:
         yield self._narrate(narrator)
         if self.security is not None:
             yield warn_of_expiry(machine.peer, self.security.community, options.tell)
+        if self.member is not None:
+            yield CopyKeeper(
+                member=self.member, home=options.home, http_proxy=options.http_proxy, pacer=self.pace.down, tell=tell
+            ).run()
         if options.page is not None:
             yield VolunteerDashboard(
                 options.page, narrator, self.limiter, self.offered, options.home, self.driver.shutdown

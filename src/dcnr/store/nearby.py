@@ -12,17 +12,19 @@ import hashlib
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
+from pathlib import Path
 
 from dcnr.config import Limits
 from dcnr.errors import AlreadyExists, DCNRError, UsageError
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import PeerId, SessionId, Sha256, sha256_of
 from dcnr.machine import TensorRef
 from dcnr.platform import files
-from dcnr.platform.durable import Content
+from dcnr.platform.durable import Content, open_file
 from dcnr.protocol.messages import RowsRef
-from dcnr.runtime.ports import ObjectTransfer
+from dcnr.runtime.ports import ObjectTransfer, PieceReader
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.log import object_key, record_key
+from dcnr.session.pieces import Piece
 from dcnr.session.release import weights_key
 from dcnr.store.folder import FolderStore
 from dcnr.store.opening import folder_of
@@ -42,6 +44,24 @@ def open_nearby(url: str) -> FolderStore:
     if not (folder / IDENTITY_KEY).is_file():
         raise UsageError(f"--store {url}: there is no store in this folder; give the one that the orchestrator uses")
     return FolderStore(folder)
+
+
+def with_copied_pieces(download: PieceReader, standby_home: Path) -> PieceReader:
+    """Returns a reader of pieces of weights that does not ``download`` what the standby with this home has, also in unfinished files."""
+
+    def read(piece: Piece, digest: Sha256) -> bytes | None:
+        whole = standby_home / "store" / weights_key(piece.sha256)
+        for path in (*standby_home.glob(f"downloads/*/{whole.name}"), whole):
+            with suppress(OSError), open_file(path) as file:
+                file.seek(piece.offset)
+                if sha256_of(data := file.read(piece.size_bytes)) == digest:
+                    return data
+        return None
+
+    async def get_piece(peer: PeerId, piece: Piece, digest: Sha256, token: str, address: str) -> bytes:
+        return await asyncio.to_thread(read, piece, digest) or await download(peer, piece, digest, token, address)
+
+    return get_piece
 
 
 class NearbyTransfer:

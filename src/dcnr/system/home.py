@@ -19,6 +19,7 @@
     sockets/<number>                           local ends of tunnels to peers behind relays; emptied at each start
     serving/<sha256>.safetensors               the weight cache: releases and served checkpoints (:mod:`dcnr.system.weight_files`)
     serving/<hash>.packed                      a served model's weights in the layout of the kernels
+    copy/                                      the machine's copy of the store (:mod:`dcnr.roles.copy`); never counted or deleted
     tables/<sha256>                            cached shards of remote tables
 
 :mod:`dcnr.system.home_space` enforces the disk limit, and :mod:`dcnr.pnode.home` decides which sessions are deleted.

@@ -42,8 +42,8 @@ class WeightFiles:
         """The objects that the newest :meth:`reserve` has named, and those that were used since. They are never evicted."""
         self.limit_bytes = LIMITS.weight_cache_bytes
         """Size beyond which objects that are not in use are evicted, the least recently used first."""
-        self.nearby: Path | None = None
-        """Folder with the weights of releases in a store on this machine. They are hard-linked instead of copied, if possible."""
+        self.nearby: tuple[Path, ...] = ()
+        """Folders with the weights of releases in stores on this machine. They are hard-linked instead of copied, if possible."""
 
     def path(self, sha256: Sha256, suffix: str = _WHOLE) -> Path:
         if not is_sha256(sha256):
@@ -106,9 +106,9 @@ class WeightFiles:
 
     def _make_room(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> str:
         for sha256 in wanted:
-            if self.nearby is not None and not self.path(sha256).exists():
-                with suppress(OSError):  # It is no release, or the store is on another file system.
-                    os.link(self.nearby / self.path(sha256).name, self.path(sha256))
+            for folder in self.nearby:
+                with suppress(OSError):  # It is here already, it is no release, or the store is on another file system.
+                    os.link(folder / self.path(sha256).name, self.path(sha256))
         self.drop_orphans()
         for sha256 in keep:
             with suppress(OSError):
@@ -137,6 +137,8 @@ class WeightFiles:
         if not self._space.make_room(growth) and missing:
             limit = mb(self._space.effective_limit_bytes)
             return f"{DISK_LIMIT} of {limit} has no room for the model, whose weights need {mb(growth)} more"
+        for sha256 in missing:  # A standby on this machine waits for these downloads instead of repeating them.
+            os.close(files.open_descriptor(self.path(sha256, _PARTIAL), os.O_WRONLY | os.O_CREAT))
         return ""
 
     def _unused(self) -> list[Path]:

@@ -14,6 +14,7 @@ from dcnr.cli.founding import bucket, second_server
 from dcnr.cli.founding.questions import NONE
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
 from dcnr.cli.founding.runner import StepRunner
+from dcnr.cli.invite_copy import CONTENTS
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.invitations import print_qr_code
 from dcnr.cli.show.output import EXIT_FAILURE, say, warn
@@ -137,9 +138,9 @@ class Founding(StepRunner):
         plan = self._plan
         with open_client(ORCHESTRATOR) as net:
             has_link = any(one.name.casefold() == plan.founder.casefold() for one in net.people())
-        own_invite = "" if plan.compute else self._own_invite()
         invite = self._invite()
         members = self._result("people", "link", "--url", self._url)
+        own_invite = "" if plan.compute else self._own_invite("--copy")
         # The founder's key is shown only once, so nothing that can fail comes after it.
         own_link = "" if has_link else self._result("people", "add", plan.founder, "--url", self._url)["link"]
         # The codes and the advice come first, so that all that has to be copied fits the last screen.
@@ -174,9 +175,13 @@ class Founding(StepRunner):
         if own_invite:
             say("\nTo run the model, type this on your own machine only, which becomes trusted:")
             say(f"  dcnr service install join '{own_invite}' {' '.join(plan.pnode_options)}")
+            say(f"That machine also keeps a copy of the community. It holds {CONTENTS}.")
+        else:
+            place = "in the bucket" if plan.store else "on this machine"
+            say(f"\nEverything is {place} only. To keep a copy on another machine:  dcnr invite --copy")
 
-    def _own_invite(self) -> str:
-        return str(self._invite("--trusted", "--uses", "1", "--days", str(_TRUSTED_DAYS))["invite"])
+    def _own_invite(self, *options: str) -> str:
+        return str(self._invite("--trusted", *options, "--uses", "1", "--days", str(_TRUSTED_DAYS))["invite"])
 
     def _invite(self, *options: str) -> Any:
         names = filter(None, (self._plan.domain, self._plan.second_server))

@@ -32,11 +32,11 @@ def tell_mirrored(net: Client, part: str, advice: str = "") -> Status | None:
         later = f"does not have it yet, and is {lag(state)}. `dcnr status` shows when it has caught up"
         warn(f"the mirror {'has it' if state.behind_s == 0 else later}")
     lacking = [standby for standby in status.standbys if not standby.confirmed]
+    serving = [standby for standby in lacking if not standby.copy_only and (standby.addresses or standby.silent_s >= 0)]
     for standby in lacking:
-        is_new = standby.silent_s < 0 and not standby.addresses
-        lack = "will copy it" if is_new else "does not have it yet, and would serve as before"
+        lack = "does not have it yet, and would serve as before" if standby in serving else "will copy it"
         warn(f"standby {standby.peer[:12]} {lack} ({described(standby)})")
-    if lacking and advice:
+    if serving and advice:
         warn(advice)
     if status.standbys and not lacking:
         warn("every standby has it")

@@ -45,13 +45,15 @@ def described(state: StandbyState) -> str:
 
 
 def reachability_warnings(status: Status) -> list[str]:
-    """Warnings for a community that has standbys, but none that machines reach, or none that people reach."""
-    if status.standbys and not any(state.direct for state in status.standbys):
+    """Warnings for a community that has standbys, but none that machines reach, or none that people reach. Copies serve nobody, and a
+    standby that has not reported may be one."""
+    serving = [state for state in status.standbys if not state.copy_only and (state.addresses or state.silent_s >= 0)]
+    if serving and not any(state.direct for state in serving):
         return [
             "no standby is directly reachable, so PNodes and people elsewhere cannot use one while the store is away: forward the "
             "ports of a standby's --listen and --http in its router's settings"
         ]
-    if status.standbys and not any(state.url for state in status.standbys):
+    if serving and not any(state.url for state in serving):
         return ["no standby has a gateway that others reach: start one with --http 0.0.0.0:8000 or --public-url URL"]
     return []
 

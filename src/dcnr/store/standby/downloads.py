@@ -1,4 +1,7 @@
-"""A standby's downloads of large objects: they resume after an interruption, stay within its disk limit, and use what this machine has."""
+"""A standby's downloads of large objects: they resume after an interruption, stay within its disk limit, and use what this machine has.
+
+The weights of releases are shared with the machine's PNode by hard links. If both need the same ones, the PNode downloads them.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,17 @@ import hashlib
 import math
 import os
 import shutil
+import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
-from dcnr.errors import NoCapacity, StoreUnavailable
+from dcnr.errors import AlreadyExists, NoCapacity, StoreUnavailable
 from dcnr.model.memory import mb
-from dcnr.platform.durable import open_file, remove
+from dcnr.platform import files
+from dcnr.platform.durable import open_file, remove, sync_folder
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import WEIGHTS
 from dcnr.store.mirror.layout import LARGE, hash_in
@@ -26,6 +32,10 @@ _SPARE_SHARE = 0.25
 """Share of the disk limit that checkpoints, datasets and other releases leave to the next current release."""
 _MEASURE_S = 30.0
 """Time after which the size of the mirror's folder is measured again. In between, the downloads are added to it."""
+_PNODE_POLL_S = 0.2
+"""Interval at which a download checks whether the PNode has finished the same one."""
+_PNODE_STALLED_S = 60.0
+"""Time without a new piece of weights after which a standby no longer waits for the PNode's downloads."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -38,6 +48,9 @@ class Disk:
     limit_bytes: float = math.inf
     _used_bytes: int = 0
     _measured_at: float = -math.inf
+    _linking: threading.Lock = field(default_factory=threading.Lock)
+    _unshareable: set[tuple[str, int]] = field(default_factory=set)
+    """Name and inode of the PNode's files that are damaged or cannot be linked, so that they are hashed only once."""
 
     async def claim(self, size: int, spare_share: float) -> None:
         """Raises :class:`NoCapacity` unless an object fits twice, as it does while it is copied, with a share of the limit to spare."""
@@ -47,10 +60,50 @@ class Disk:
             self._used_bytes, self._measured_at = await asyncio.to_thread(_size_of, self.mirror), now
         if self._used_bytes + 2 * size > (1 - spare_share) * self.limit_bytes:
             raise NoCapacity(f"the standby's disk limit of {mb(int(self.limit_bytes))} is reached: raise its --disk")
+        self._used_bytes += size
+
+    def check_free(self, size: int) -> None:
+        """Raises :class:`NoCapacity` unless the disk has room for writing an object twice."""
         free = shutil.disk_usage(self.mirror).free
         if 2 * size + _FREE_BYTES > free:
             raise NoCapacity(f"the standby's disk has only {mb(free)} free")
-        self._used_bytes += size
+
+    def pnode_downloads(self, name: str) -> bool:
+        """Whether the PNode waits for the file of weights with this name, and its downloads advance. It blocks."""
+        if not (self.cache / name).with_suffix(".part").exists() or (self.cache / name).exists():
+            return False
+        for part in (self.cache, *self.cache.glob("*.part")):  # A finished download has changed the folder.
+            with suppress(FileNotFoundError):
+                if abs(time.time() - part.stat().st_mtime) < _PNODE_STALLED_S:
+                    return True
+        return False
+
+    def link(self, cached: Path) -> bool:
+        """Makes an intact file of the PNode's cache the mirror's, durably. Returns whether the file system allows that. It blocks."""
+        temporary, weights = self.partial / "link", self.mirror / WEIGHTS
+        with self._linking, suppress(OSError):
+            for folder in (self.partial, weights):
+                folder.mkdir(parents=True, exist_ok=True)
+            remove(temporary)
+            os.link(cached, temporary)
+            with open_file(temporary, "r+b") as file:  # A PNode does not fsync its cache.
+                files.sync_file(file.fileno())
+            files.retrying(os.replace, temporary, weights / cached.name)
+            remove(temporary)  # It stays if another lane has linked the same file.
+            for folder in (weights, weights.parent, self.mirror):
+                sync_folder(folder)
+            return True
+        return False
+
+    def share_weights(self) -> None:
+        """Links the weights that the PNode and the mirror have each written, because they finished at the same moment. It blocks."""
+        for cached in self.cache.glob("*.safetensors"):
+            with suppress(OSError):  # The mirror lacks it.
+                mirrored, inode = self.mirror / WEIGHTS / cached.name, cached.stat().st_ino
+                if mirrored.stat().st_ino == inode or (cached.name, inode) in self._unshareable:
+                    continue
+                if not (_is_intact(cached, cached.stem) and mirrored.exists() and self.link(cached)):
+                    self._unshareable.add((cached.name, inode))
 
 
 class Downloads(ForwardingStore):
@@ -79,20 +132,32 @@ class Downloads(ForwardingStore):
         if mirrored.exists():
             return mirrored
         # A session may name the weights of a release without having them. The store must say so, or they would be kept twice.
-        candidate = self._disk.cache / f"{sha256}.safetensors" if key.startswith(WEIGHTS) else mirrored
-        return candidate if await asyncio.to_thread(_is_intact, candidate, sha256) else None
+        if not key.startswith(WEIGHTS):
+            return None
+        while await asyncio.to_thread(self._disk.pnode_downloads, mirrored.name):  # noqa: ASYNC110
+            await asyncio.sleep(_PNODE_POLL_S)
+        cached = self._disk.cache / mirrored.name
+        return cached if await asyncio.to_thread(_is_intact, cached, sha256) else None
 
     async def get(self, key: str, start: int = 0, length: int | None = None) -> bytes:
+        """Raises :class:`AlreadyExists` instead of reading weights that it has linked into the mirror, which ends their copying."""
         opened, size, file = self._open
         if key != opened or length is None:
             return await self._remote.get(key, start, length)
         with _own_disk():
+            partial, copied = self._folder / key.rpartition("/")[2], self._disk.mirror / key
             if not start:
                 await self._disk.claim(size, self._spare_share)
-            copied = self._disk.mirror / key
+            if file is None and await asyncio.to_thread(self._disk.pnode_downloads, partial.name):
+                await self.size(key)  # The PNode has come to these weights too, and takes over what is here.
+                _, _, file = self._open
             if copied.exists():  # A more urgent lane has overtaken this one.
                 file = copied
-            partial = self._folder / key.rpartition("/")[2]
+            elif file is not None and await asyncio.to_thread(self._disk.link, file):
+                remove(partial)
+                raise AlreadyExists(f"{key} is linked from {self._disk.cache}")
+            if not start:
+                self._disk.check_free(size)
             if file is None:
                 await self._download(key, partial, start + length)
             data = await asyncio.to_thread(_read, file or partial, start, length)

@@ -129,6 +129,6 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
                 f"are correct, and that no firewall blocks the connection{community}"
             )
         case grpc.StatusCode.UNIMPLEMENTED:
-            return Refused(f"the program at {address} is not an orchestrator of this version: {error.details()}")
+            return Refused(f"the program at {address} {errors.OTHER_VERSION}: {error.details()}")
         case _:
             return errors.ProtocolError(f"{address}: {error.code().name}: {error.details()}")

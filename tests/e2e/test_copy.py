@@ -1,0 +1,156 @@
+"""``dcnr invite --copy``, and the copy of the store beside a PNode, with real processes on one machine."""
+
+import asyncio
+import json
+import stat
+
+import psutil
+import pytest
+
+import dcnr
+from dcnr.cli.identity import open_identity
+from dcnr.huggingface import read_pretrained
+from dcnr.protocol import messages as m
+from dcnr.roles.state import copy_home
+from dcnr.session.release import WEIGHTS
+from dcnr.store.folder import FolderStore
+from dcnr.store.mirror import markers
+from dcnr.store.mirror.checking import check
+from dcnr.system.home import community_of
+from dcnr.system.home_lock import named_user
+from dcnr.system.totals import Totals
+from tests import small_qwen3
+from tests.e2e import test_standby_commands
+from tests.e2e.asking import ask_every_replica
+from tests.e2e.test_standby_commands import Club, call, run
+from tests.metrics.scraping import free_address
+from tests.released import python_path
+from tests.waiting import until
+
+pytestmark = pytest.mark.trial
+processes = test_standby_commands.processes
+
+
+def found(processes):
+    run("charter", "new", "--name", "club")
+    return processes.start("orchestrator", "orchestrator", "--charter", "charter.json", "--listen", "127.0.0.1:0")
+
+
+def join(processes, invite):
+    return processes.start("laptop", "pnode", "--bootstrap", invite, "--threads", "1", "--listen", "127.0.0.1:0")
+
+
+def findings(copy):
+    return asyncio.run(check(FolderStore(copy / "store"), None))
+
+
+def await_copy(founder):
+    """Waits until a copy has all that the store has now, and returns its state."""
+
+    def complete(part):
+        states = call(founder, m.GetStatus(mirrored=part)).standbys
+        copies = [state for state in states if state.copy_only and state.confirmed]
+        return [state for state in copies if min(state.age_s, state.behind_s) >= 0]
+
+    for part in ("community", "people", "current", "work"):
+        until(lambda: complete(part))  # noqa: B023
+    return call(founder, m.GetStatus()).standbys[-1]
+
+
+def inodes(folder):
+    return {file.name: file.stat().st_ino for file in folder.glob("*.safetensors")}
+
+
+def test_a_member_keeps_a_copy_from_its_invite_until_the_charter_drops_it(processes, tmp_path):
+    founder, home = found(processes), processes.folder / "laptop"
+    network, copy = ("--network", founder.address), copy_home(home)
+    with dcnr.connect(founder.address) as client:
+        release = client.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
+        client.promote("base")
+    first = join(processes, run("invite", "--trusted", *network).stdout.strip())
+    until(lambda: community_of(home))
+    first.kill()
+
+    invited = run("invite", "--copy", *network)
+    [invite] = invited.stdout.splitlines()
+    assert "Version 2 of the charter applies" in invited.stderr
+    assert "warning: no standby" not in invited.stderr + run("people", "add", "Ana", *network).stderr
+    run("pause", "--home", home)
+    laptop = join(processes, invite)
+    state = await_copy(founder)
+    assert (state.copy_only, state.addresses) == (True, ())
+    assert not inodes(home / "serving"), "a paused PNode loads no model"
+    assert findings(copy) == []
+    assert stat.S_IMODE(copy.stat().st_mode) == 0o700
+    process = psutil.Process(named_user(copy))
+    assert (process.ppid(), process.nice() > psutil.Process(laptop.pid).nice()) == (laptop.pid, True)
+    assert psutil.CONN_LISTEN not in [connection.status for connection in process.net_connections()]
+
+    run("pause", "--undo", "--home", home)
+    until(lambda: [node for node in call(founder, m.ListNodes()).nodes if node.operator and not node.leaving])
+    assert ask_every_replica("base", 1, founder.address)
+    assert inodes(home / "serving") == inodes(copy / "store" / WEIGHTS) != {}
+
+    removal = f"dcnr charter propose --remove-standby {state.peer[:12]}"
+    assert removal in run("nodes", "block", laptop.peer, *network).stderr
+    run("nodes", "block", laptop.peer, "--undo", *network)
+    assert removal in run("invite", "revoke", invite, *network).stderr
+    run("charter", "propose", "--name", "renamed", *network)
+    until(lambda: len(community_of(copy).charters) == 3)
+    run(*removal.split()[1:], *network)
+    until(lambda: not named_user(copy))
+    assert removal not in run("invite", "revoke", invite, *network).stderr
+    assert str(copy) in run("leave", "--home", home).stdout
+    assert findings(copy) == []
+    size_bytes = release.release.size_bytes
+    assert size_bytes < Totals.load(home).received_bytes < 2 * size_bytes
+
+
+def test_a_copy_begins_with_the_last_signature(processes, tmp_path):
+    def sign_and_publish(file):
+        with pytest.MonkeyPatch.context() as others_machine:
+            others_machine.setenv("XDG_STATE_HOME", str(tmp_path / "other"))
+            run("charter", "sign", file)
+        run("charter", "publish", file, "--network", founder.address)
+
+    other = open_identity(tmp_path / "other" / "dcnr" / "client" / "key")
+    founder = found(processes)
+    run("charter", "propose", "--add-governor", other.key.hex(), "--threshold", 2, "--network", founder.address)
+    sign_and_publish("charter-2.json")
+    invited = run("invite", "--copy", "--json", "--network", founder.address)
+    assert not call(founder, m.GetStatus()).standbys
+    laptop = join(processes, json.loads(invited.stdout)["invite"])
+    assert not (copy_home(laptop.home) / "store").exists()
+    [file] = tmp_path.glob("charter-3-*.json")
+    assert f"dcnr charter sign {file.name}" in invited.stderr
+    sign_and_publish(file)
+    assert await_copy(founder).peer == json.loads(invited.stdout)["standby"]
+    laptop.kill()
+    until(lambda: not named_user(copy_home(laptop.home)))
+
+
+def test_a_copy_follows_a_takeover(processes):
+    club = Club(processes, "standby")
+    standby = processes.start("standby", "standby", club.invite, "--listen", free_address(), "--http", "127.0.0.1:0")
+    laptop = join(processes, run("invite", "--copy", "--network", club.founder.address).stdout.strip())
+    copy = copy_home(laptop.home)
+    club.copied(standby)
+    await_copy(club.founder)
+    club.founder.kill()
+    until(lambda: call(standby, m.GetStatus()).waits_for)
+    run("store", "take-over", "--home", standby.home)
+    run("people", "add", "Ana", "--network", standby.address)
+    await_copy(standby)
+    mirror, store = FolderStore(copy / "store"), FolderStore(standby.home / "store")
+    assert asyncio.run(markers.source_of(mirror)).stores == asyncio.run(markers.stores_of(store))
+    assert mirror.list_now("people/directory/") == store.list_now("people/directory/") != []
+    assert standby.listen in community_of(copy).addresses
+
+
+def test_an_older_orchestrator_refuses_and_nothing_changes(processes, monkeypatch):
+    with monkeypatch.context() as released:
+        released.setenv("PYTHONPATH", python_path("f53f83f5"))
+        founder = found(processes)
+    assert "too old for --copy" in run("invite", "--copy", "--network", founder.address, code=1).output
+    assert not call(founder, m.ListInvites()).invites
+    assert not call(founder, m.GetStatus()).standbys
