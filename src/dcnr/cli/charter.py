@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import datetime
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.cli import takeover_files
 from dcnr.cli.connection import open_client
 from dcnr.cli.flags import headings
 from dcnr.cli.identity import open_identity
@@ -20,7 +22,7 @@ from dcnr.cli.show.charter import charter_values, print_changes, print_charter, 
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import print_json, say, warn
 from dcnr.cli.show.standbys import FOUNDER_ADVICE
-from dcnr.errors import Refused, Unavailable, UsageError
+from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
 from dcnr.platform.durable import replace_durably
 from dcnr.roles.state import state_folder
@@ -297,20 +299,28 @@ def propose(
 
 @app.command("sign")
 def sign(file: Annotated[Path, typer.Argument(help="The charter file that somebody has sent you.")]) -> None:
-    """Sign the newest version in a charter file, and show its changes."""
+    """Sign the newest version in a charter file, and show its changes.
+
+    A takeover that has missed versions which this machine knows is written anew, so that it follows them.
+    """
     from dcnr.system.charter_drafts import countersigned
     from dcnr.system.charter_files import to_file
 
-    draft = _read([file])
+    draft, signer = _read([file]), open_identity()
+    if (newer := takeover_files.rebased(draft, signer)) is not None:
+        warn("The takeover had missed versions of the charter. It follows them now, and needs all signatures anew.")
+        takeover_files.save(file, draft := newer)
     print_changes(draft)
-    signer = open_identity()
     if signer.key.hex() in draft.newest.signers:
-        say("You have signed it already.")
+        say(f"Your signature is in {file}." if newer else "You have signed it already.")
     elif draft.proposal is None:
         say("Your signature is not needed.")
     else:
         draft = countersigned(draft, signer)
-        replace_durably(file, to_file(draft.envelopes))
+        if draft.newest.charter.takeover:
+            takeover_files.save(file, draft)
+        else:
+            replace_durably(file, to_file(draft.envelopes))
         say(f"Your signature is in {file}.")
     say_next(draft, file)
 
@@ -397,6 +407,9 @@ def _publish(draft: Draft, network: str | None) -> None:
         version = net.publish_charter(draft.charters.envelopes)
         say(f"Version {version} of the charter applies.")
         tell_mirrored(net, "community")
+    # A new connection leaves the version on this machine, where a later takeover must know it.
+    with suppress(DCNRError), open_client(network) as net:
+        net.charters()
 
 
 def write_new(path: Path, draft: Draft) -> Path:

@@ -16,6 +16,7 @@ import typer
 import typer.main
 
 from dcnr.cli import (
+    backup,
     charter,
     chat,
     completion,
@@ -93,6 +94,7 @@ COMMANDS: dict[str, dict[str, Callable[..., None] | typer.Typer]] = {
         "orchestrator": orchestrator.orchestrator,
         "standby": standby.standby,
         "store": store.app,
+        "backup": backup.backup,
     },
     "Govern a community": {
         "people": people.app,

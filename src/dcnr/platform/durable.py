@@ -8,6 +8,7 @@ import logging
 import os
 import re
 import secrets
+import sys
 from collections.abc import (
     Iterator,
 )
@@ -62,6 +63,20 @@ def sync_folder(folder: Path) -> None:
         warn_unsupported(folder, "does not promise that new files survive a power failure")
 
 
+def sync_tree(folder: Path) -> None:
+    """Make all files below a folder durable. Raises ``OSError``."""
+    if (
+        sys.platform == "linux"
+    ):  # Only there it waits for the disk. It takes a fraction of the time of an fsync per file.
+        os.sync()
+    else:
+        for parent, _, names in os.walk(folder):
+            for name in names:
+                with open_file(Path(parent, name), "r+b") as file:
+                    files.sync_file(file.fileno())
+            sync_folder(Path(parent))
+
+
 def lock(descriptor: int, path: Path, *, wait: bool = False) -> bool:
     """Take an exclusive lock until the file is closed or this process ends. Returns False if the file system has no locks.
 
@@ -97,7 +112,7 @@ def replacing(path: Path, *, durable: bool = False, private: bool = False, same:
     """Yield a temporary file that atomically replaces ``path`` if the block succeeds. ``same``: by :func:`replace_same`."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
-        with open_file(temporary, "xb", private=private) as file:
+        with open_file(temporary, "x+b", private=private) as file:
             yield file
             file.flush()
             if durable:

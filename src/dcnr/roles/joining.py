@@ -22,7 +22,7 @@ from dcnr.orchestrator.community.charter_log import VERSION_FENCE, charter_key
 from dcnr.platform import files
 from dcnr.platform.durable import read_file, remove, replace_durably, replace_whole, replacing, sync_folder
 from dcnr.protocol.messages import Descriptor, Join, Joined, Signed
-from dcnr.roles.state import client_key, copy_home, state_folder
+from dcnr.roles.state import client_key, copy_home, joined_home, standby_home, state_folder
 from dcnr.runtime.keys import PrivateKey, open_key, verify
 from dcnr.runtime.ports import Store
 from dcnr.system.charter_files import open_envelope, seal
@@ -72,6 +72,17 @@ def client_security(invite: Invite, key: Path, joined: Path) -> Security:
     security = Security(signer=signer, peer=peer_of(signer.key), community=community, learned=keep)
     security.machine = _machine(joined, security)
     return security
+
+
+def known_charters(charters: Charters) -> Charters:
+    """Returns ``charters`` merged with the versions that this user's commands, PNode, copy and standby have seen, which come first."""
+    homes = joined_home(), copy_home(joined_home()), standby_home()
+    merged = Charters(charters.community, open_envelope)
+    for file in (*(home / COMMUNITY for home in homes), client_key().with_name(f"{charters.community}.json")):
+        with contextlib.suppress(OSError, DCNRError):  # It may be missing, or of another community.
+            merged.offer(recall(read_file(file)).charters)
+    merged.offer(charters.envelopes)
+    return merged
 
 
 def local_key(orchestrator: PeerId) -> Path:
@@ -157,6 +168,13 @@ async def has_charter(store: Store) -> bool:
     except NotFound:
         return False
     return True
+
+
+async def stored_charters(store: Store) -> Charters:
+    """Reads and verifies the charters in a store. Raises :class:`NotFound` without any, and the errors of :meth:`Charters.offer`."""
+    if not await has_charter(store):
+        raise NotFound(f"{store.url} has no charter")
+    return (await stored_community(store)).charters
 
 
 def _community_of(envelopes: Sequence[bytes]) -> Community:

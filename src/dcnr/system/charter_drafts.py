@@ -25,11 +25,11 @@ def read_files(files: Sequence[Path]) -> Draft:
     return read_draft(*copies)
 
 
-def signed_draft(charter: Charter, before: Sequence[bytes], signer: Signer) -> Draft:
+def signed_draft(charter: Charter, before: Sequence[bytes], signer: Signer | None) -> Draft:
     """Appends ``charter`` to the versions ``before``, with the signature of ``signer`` if it counts. Raises :class:`UsageError`."""
     check_usable(charter)
     unsigned = read_draft((*before, seal(charter.to_bytes())))
-    return countersigned(unsigned, signer) if _needs(unsigned.newest, signer) else unsigned
+    return countersigned(unsigned, signer) if signer and _needs(unsigned.newest, signer) else unsigned
 
 
 def amended(draft: Draft, amendment: Amendment, signer: Signer) -> Draft | None:

@@ -7,35 +7,40 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dcnr.cli import domain as https
 from dcnr.cli.documents_encoder import ENCODER_SIZE
 from dcnr.cli.domain import AcceptTermsOption, AcmeDirectoryOption, DomainOption
-from dcnr.cli.flags import headings
+from dcnr.cli.flags import headings, spelled
 from dcnr.cli.founding import questions
+from dcnr.cli.founding.place import ask_place, free_http_port
 from dcnr.cli.founding.questions import NONE, Interview
-from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file, folder
-from dcnr.cli.gateway import open_keys
+from dcnr.cli.founding.record import ORCHESTRATOR_PORT, RESTORED, Record, charter_file, folder
+from dcnr.cli.gateway import KEYS
 from dcnr.cli.show.output import say, warn
 from dcnr.cli.up import is_free
 from dcnr.errors import AddressInUse, Refused, Unavailable, UsageError
 from dcnr.platform import files
+from dcnr.platform.durable import open_file
 from dcnr.roles.state import joined_home, state_folder
 from dcnr.system.home_lock import lock_home, user_of
 
 if TYPE_CHECKING:
+    from dcnr.cli.founding.restoring import Restore
     from dcnr.cli.founding.steps import Plan
 
-_HTTP_PORTS = range(8000, 8100)
+_PLACE_OPTIONS = ("people", "domain", "acme_directory")
+"""The options that also apply to a community that exists."""
 _NEXT = """\
   dcnr status                  shows its state
   dcnr people link             prints a link for members
   dcnr people renew NAME       replaces a lost personal link
   dcnr invite                  prints an invite for machines; with --trusted, for your own
   dcnr documents add FOLDER    adds documents
+  dcnr backup FILE             writes the community into one file
 To give it a new domain name:  dcnr service install --system gateway --domain NAME"""
 
 
@@ -44,6 +49,7 @@ To give it a new domain name:  dcnr service install --system gateway --domain NA
         "Community": "name founder documents",
         "Where people are": "people domain accept_terms acme_directory",
         "Two servers": "store second_server as_server",
+        "From a backup": "restore key incomplete",
         "Model": "model compute pnode_memory pnode_cores",
     }
 )
@@ -90,6 +96,17 @@ def init(
     as_server: Annotated[
         str, typer.Option(metavar="NAME", help="Found nothing, but serve the community in --store under this name.")
     ] = "",
+    restore: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Found nothing, but take over the community in a file of `dcnr backup`."),
+    ] = None,
+    key: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="A governor's key, if the takeover is not signed. It is not stored."),
+    ] = None,
+    incomplete: Annotated[
+        bool, typer.Option("--incomplete", help="Go on if weights that the backup has left out cannot be downloaded.")
+    ] = False,
     yes: Annotated[
         bool, typer.Option("--yes", help="Ask nothing: take the defaults, and download the model and the encoder.")
     ] = False,
@@ -97,7 +114,7 @@ def init(
     """Found a community with a model, documents and links.
 
     Asks for what the options do not say, and shows each command that it runs. After an interruption, it continues where it has stopped.
-    It never changes a community that exists.
+    It never changes a community that exists, but installs its missing services, as for a home that was copied to this machine.
     """
     from dcnr.cli.founding.second_server import serve_here
     from dcnr.cli.founding.steps import Founding
@@ -119,6 +136,13 @@ def init(
     }
     if domain and people.lower() == "lan":
         raise UsageError("--domain is for people on the internet: leave out --people lan")
+    given = {option: value for option, value in given.items() if value}
+    if restore is not None:
+        from dcnr.cli.founding.restoring import Restore
+
+        _restore(Restore(file=restore, key=key, incomplete=incomplete, yes=yes), given, accept_terms)
+    elif key is not None or incomplete:
+        raise UsageError("--key and --incomplete apply to a backup: add --restore FILE")
     with _locked():
         record = Record.load()
         if record.done and store not in ("", record.answers.get("store", "")):
@@ -126,7 +150,7 @@ def init(
         if as_server or "as_server" in record.answers:
             if not record.done:
                 _check_unused()
-            record.answers |= {option: value for option, value in given.items() if value}
+            record.answers |= given
             serve_here(record, context.find_root(), accept_terms)
             return
         if "charter" in record.done:
@@ -135,22 +159,84 @@ def init(
                 raise Refused(
                     f"this machine has the community {founded!r}, which is never overwritten. `dcnr charter propose --name` renames it"
                 )
-            if record.finished:
-                say(f"{founded} is founded already, so nothing was changed.\n{_NEXT}")
+            if record.finished or RESTORED in record.answers:
+                record.answers |= {option: given[option] for option in _PLACE_OPTIONS if option in given}
+                _start_services(founded, record, context.find_root(), accept_terms)
                 return
             warn(f"Continuing to found {founded} with the earlier answers. Options replace them.")
         else:
             _check_unused()
-        record.answers |= {option: value for option, value in given.items() if value}
+        record.answers |= given
         plan = _plan(Interview(answers=record.answers, yes=yes), record, accept_terms)
         if not record.done and not yes:
-            _confirm(plan)
+            if plan.documents != NONE:
+                warn(f"Search by meaning also needs an encoder, a download of {ENCODER_SIZE}.")
+            _confirm(f"Found {plan.name}, and install its services?", "a founding", "founded")
         record.save()
         try:
             Founding(plan, record, context.find_root()).run()
         finally:
             if not record.finished:
                 warn("\nThe founding is not complete. To continue:  dcnr init")
+
+
+def _restore(restore: Restore, given: dict[str, str], accept_terms: bool) -> None:
+    """Makes this machine's home from a backup, unless an earlier run has. Nothing is written to it before all is checked."""
+    import asyncio
+
+    from dcnr.cli.founding.restoring import answers_in
+    from dcnr.cli.show.progress import progress_bar
+    from dcnr.roles.backup import verify
+
+    if others := [option for option in given if option not in ("name", *_PLACE_OPTIONS)]:
+        raise UsageError(f"{spelled(others[0])} is for a new community: leave it out with --restore")
+    record = Record.load()
+    try:
+        if record.answers.get(RESTORED) != str(restore.file.resolve()):
+            if record.done:
+                raise Refused(
+                    f"this machine has a community, which is never overwritten: restore {restore.file} elsewhere"
+                )
+            _check_unused()
+            with open_file(restore.file) as file:
+                with progress_bar() as progress:
+                    backup = asyncio.run(verify(file, str(restore.file), progress))
+                record = Record(answers=asyncio.run(answers_in(backup, given)))
+                takeover = restore.takeover(backup)
+                ask_place(Interview(answers=record.answers, yes=restore.yes), accept_terms)
+                if not restore.yes:
+                    _confirm(
+                        "Take over on this machine? The old server is never written again.", "a restore", "restored"
+                    )
+                with _locked():
+                    _check_unused()
+                    asyncio.run(restore.make_home(backup, takeover, record))
+        restore.dispose_of_key(record)
+    finally:
+        if restore.key is not None and restore.key.is_file():
+            warn(f"warning: {restore.key} is still on this machine. A server must not keep a governor's key")
+
+
+def _start_services(name: str, record: Record, root: Any, accept_terms: bool) -> None:
+    """Completes a restore, or gives a founded community the services that this machine lacks."""
+    from dcnr.cli.founding import restoring, services
+
+    if record.finished and not services.lacking(record):
+        say(f"{name} is founded already, so nothing was changed.\n{_NEXT}")
+    elif record.finished:
+        warn(f"{name} is founded already. If its home is a copy, keep the original's services stopped for good.")
+        url = services.Services(record, root, accept_terms).run()
+        say(f"\n{name} runs again, with its pages at {url}.\n{_NEXT}")
+    else:
+        try:
+            restoring.place_store()
+            url = services.Services(record, root, accept_terms).run()
+            restoring.print_advice(record, url, state_folder() / "gateway" / KEYS)
+            record.finished = True
+            record.save()
+        finally:
+            if not record.finished:
+                warn("\nThe restore is not complete. To continue:  dcnr init")
 
 
 @contextmanager
@@ -197,18 +283,9 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
     from dcnr.cli.founding.steps import Plan
 
     ask, answers = interview.answer, interview.answers
-    open_keys("", None)  # Names the gateway's missing packages.
     # This comes first, because an account or a DNS record may need work, after which all is asked again.
-    place = ask(
-        "people", "Are the members in this local network (lan), or anywhere (internet)?", questions.parse_place, "lan"
-    )
-    domain, system, directory = "", False, answers.get("acme_directory", "")
-    if place == "internet":
-        system = https.needs_system_service()
-        domain = ask("domain", "Which domain name points to this machine?", https.parse_domain)
-        https.check_domain(domain)
-        https.agree_to_terms(directory, accept_terms or answers.get("terms_of") == directory)
-        answers["terms_of"] = directory
+    place = ask_place(interview, accept_terms)
+    domain = place.domain
     store, second = answers.get("store", ""), ""
     if store:
         if "charter" not in record.done:
@@ -227,16 +304,16 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
         _check_not_joined(record)
     pnode = choose_pnode(interview, compute)
     if "gateway" not in record.done:
-        answers["http_port"] = str(next(filter(is_free, _HTTP_PORTS), _HTTP_PORTS[0]))
+        answers["http_port"] = str(free_http_port())
     return Plan(
         name=name,
         founder=founder,
         documents=documents,
         model=answers["model"] if "model" in record.done else choose_model(interview, pnode, compute),
         domain=domain,
-        acme_directory=directory,
+        acme_directory=place.acme_directory,
         http_port=int(answers["http_port"]),
-        system=system,
+        system=place.system,
         compute=compute,
         store=store,
         second_server=second,
@@ -262,11 +339,9 @@ def _check_not_joined(record: Record) -> None:
         raise Refused("this machine's PNode belongs to another community: run `dcnr leave` first, or add --no-compute")
 
 
-def _confirm(plan: Plan) -> None:
-    if plan.documents != NONE:
-        warn(f"Search by meaning also needs an encoder, a download of {ENCODER_SIZE}.")
+def _confirm(question: str, action: str, done: str) -> None:
     if not sys.stdin.isatty():
-        raise UsageError("a founding needs --yes where nobody can be asked")
-    _, agreed = questions.prompt(f"\nFound {plan.name}, and install its services?", questions.parse_yes, "yes")
+        raise UsageError(f"{action} needs --yes where nobody can be asked")
+    _, agreed = questions.prompt(f"\n{question}", questions.parse_yes, "yes")
     if not agreed:
-        raise Refused("nothing was founded")
+        raise Refused(f"nothing was {done}")

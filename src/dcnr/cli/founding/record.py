@@ -11,6 +11,8 @@ from dcnr.platform.durable import read_file, replace_durably
 from dcnr.roles.state import state_folder
 
 ORCHESTRATOR_PORT = 50050
+RESTORED = "restore"
+"""The answer with the path of the backup, if the community was restored on this machine."""
 
 
 def folder() -> Path:

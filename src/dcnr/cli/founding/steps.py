@@ -84,6 +84,7 @@ class Founding(StepRunner):
         if not has_all_documents:
             say(f"Not all documents were added. To see why, or to retry:  dcnr documents add {quote(plan.documents)}")
         say("\nBack up your key now, off this machine. Nobody can govern without it:\n  dcnr identity backup FILE")
+        say("From time to time, back up the community too, on a machine that has this key:\n  dcnr backup FILE")
 
     # --- steps ----------------------------------------------------------------------------------------------
 

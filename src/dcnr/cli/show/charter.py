@@ -78,6 +78,9 @@ def print_changes(draft: Draft) -> None:
         return
     known = {version.id: version for version in draft.charters.versions}
     say(f"{str(newest).capitalize()} of the charter of {newest.charter.name!r}, community {draft.charters.community}")
+    if newest.charter.takeover:
+        copy = "a restored server takes over: its backup" if _restores(draft) else "a standby takes over: its copy"
+        say(f"  {copy} becomes the store, and the present store is never written again")
     if len(newest.charter.previous) > 1:
         say("It ends a fork: it replaces the versions that compete, and what followed them.")
     for previous in newest.charter.previous:
@@ -90,8 +93,6 @@ def _differences(old: Charter, new: Charter) -> Iterator[str]:
     """Yields a description of each difference between two charter versions."""
     from dcnr.trust.amendments import LISTS
 
-    if new.takeover:
-        yield "a standby takes over: its copy becomes the store, and the present store is never written again"
     for field, word in LISTS.items():
         before: tuple[str, ...] | None = getattr(old, field)
         after: tuple[str, ...] | None = getattr(new, field)
@@ -113,6 +114,12 @@ def _differences(old: Charter, new: Charter) -> Iterator[str]:
             yield f"{name}: {text}, before: {settings[name]}"
 
 
+def _restores(draft: Draft) -> bool:
+    from dcnr.trust.takeover import is_restore
+
+    return is_restore(draft.charters, draft.newest.charter)
+
+
 def say_next(draft: Draft, path: Path) -> None:
     """Prints the user's next step with a charter file: collect signatures, found the community, or publish."""
     file = quote(str(path))
@@ -126,6 +133,9 @@ def say_next(draft: Draft, path: Path) -> None:
         warn(
             f"Found the community, on the machine of the orchestrator:  dcnr orchestrator --listen 0.0.0.0:50050 --charter {file}"
         )
+    elif charter.takeover and _restores(draft):
+        warn("It has all signatures. Copy it beside the backup on the new server, and run `dcnr init --restore` there.")
+        warn(f"If that has been done with an earlier form of this file:  dcnr charter publish {quote(path.name)}")
     elif charter.takeover:
         warn(f"It has all signatures. On the standby's machine:  dcnr store take-over {file}")
     else:

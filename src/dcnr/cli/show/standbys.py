@@ -14,7 +14,7 @@ FOUNDER_ADVICE = """\
 You govern with your key. Keep a copy on another machine or a USB stick:  dcnr identity backup FILE
 If this machine is lost, a standby can only take over with a governor's key.
 A standby keeps the model answering while this machine is off. On another member's machine:  dcnr standby INVITE"""
-_ADVISED = "founder-advised"
+ADVISED = "founder-advised"
 """The file in a home that records that its user has been given :data:`FOUNDER_ADVICE`."""
 _SILENT_S = 15.0
 """Time without a report after which a standby is shown as silent. It spans several reporting intervals."""
@@ -22,10 +22,10 @@ _SILENT_S = 15.0
 
 def advise_founder(home: Path) -> None:
     """Prints :data:`FOUNDER_ADVICE`, once for the home of a community's orchestrator or ``dcnr up``."""
-    if not (home / _ADVISED).exists():
+    if not (home / ADVISED).exists():
         warn(FOUNDER_ADVICE)
         home.mkdir(parents=True, exist_ok=True)
-        (home / _ADVISED).touch()
+        (home / ADVISED).touch()
 
 
 def described(state: StandbyState) -> str:

@@ -1,0 +1,121 @@
+"""``dcnr backup``: a community in one file, from which ``dcnr init --restore`` makes a new server."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dcnr.cli import takeover_files
+from dcnr.cli.connection import find_network, standby_address
+from dcnr.cli.identity import open_identity, own_key
+from dcnr.cli.options import NetworkOption
+from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, printable, say, size, warn
+from dcnr.cli.show.progress import progress_bar
+from dcnr.errors import Unreachable, UsageError
+from dcnr.membership.invite import Invite
+from dcnr.platform.durable import open_file
+from dcnr.platform.shell import quote
+from dcnr.roles.state import standby_home
+
+if TYPE_CHECKING:
+    from dcnr.roles.backup import Written
+    from dcnr.trust.charter import Charters
+
+_FINDINGS_SHOWN = 5
+
+
+def backup(
+    file: Annotated[Path, typer.Argument(help="The file to write. An existing one is never replaced.")],
+    hub_weights: Annotated[
+        bool, typer.Option(help="Include the weights that a restore could download from the Hugging Face Hub.")
+    ] = True,
+    takeover: Annotated[
+        bool,
+        typer.Option(
+            "--takeover", help="Sign the takeover by a new server, even if the old one answers. FILE may exist."
+        ),
+    ] = False,
+    network: NetworkOption = None,
+) -> None:
+    """Write a community into one file, while it runs. It needs a governor's key.
+
+    If the server does not answer, the file is made from this machine's copy, and the takeover by a new server is signed beside it.
+    `dcnr init --restore FILE` then makes that server.
+    """
+    import asyncio
+
+    from dcnr.roles.backup import verify
+
+    if file.is_dir() or not file.parent.is_dir():
+        raise UsageError(f"{file}: expected the name of a file in a folder that exists, such as club.tar")
+    if file.exists():
+        if not takeover:
+            raise UsageError(f"{file} exists, and a backup never replaces a file: choose another name")
+        with open_file(file) as opened, progress_bar() as progress:
+            charters = asyncio.run(verify(opened, str(file), progress)).charters
+        _sign(file, charters)
+        return
+    written, server_answers = asyncio.run(_write(file, _network(network), hub_weights))
+    without = ", without the weights of the Hub" if written.description.omitted else ""
+    name = written.charters.current.name
+    say(f"{file} has the community {name} ({size(file.stat().st_size)}{without}), and is verified.")
+    warn("It has all submissions, documents and ballots, so keep it private.")
+    if takeover or not server_answers:
+        _sign(file, written.charters)
+    if written.findings:
+        for finding in written.findings[:_FINDINGS_SHOWN]:
+            warn(printable(f"{finding.key} is {finding.problem}"))
+        advice = (
+            "`dcnr store check` on the server examines them" if server_answers else "A restore goes on without them"
+        )
+        warn(f"warning: the backup lacks objects that its source lacks too, {len(written.findings):,} in all. {advice}")
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def _network(given: str | None) -> str:
+    """Returns the address of the community's servers, and not that of this machine's standby; '' = none is known."""
+    from dcnr.system.home import community_of
+
+    with suppress(Unreachable):
+        if (network := find_network(given)) != standby_address(standby_home()):
+            return network
+    known = community_of(standby_home())
+    return str(Invite(community=known.community, addresses=known.addresses)) if known and known.addresses else ""
+
+
+async def _write(file: Path, network: str, hub_weights: bool) -> tuple[Written, bool]:
+    """Returns the backup, and whether it is from a server that answers."""
+    from dcnr.roles.backup import open_source, write
+
+    async with open_source(network, warn) as source:
+        if source.folder is not None:
+            warn(f"The server does not answer, so the backup is made from {source.folder}.")
+            warn(f"That copy {completeness(source.complete_unix_s)}.")
+        with progress_bar() as progress:
+            return await write(source, file, hub_weights=hub_weights, tell=warn, progress=progress), not source.folder
+
+
+def completeness(complete_unix_s: int) -> str:
+    """Returns the rest of a sentence about the age of a copy or a backup."""
+    if not complete_unix_s:
+        return "was never complete, so anything may be missing"
+    return f"has everything up to {moment(complete_unix_s)}, {duration(max(time.time() - complete_unix_s, 0))} ago"
+
+
+def _sign(file: Path, charters: Charters) -> None:
+    """Writes the files of a takeover beside a backup, and prints what to do with them."""
+    draft = takeover_files.propose(file, charters, open_identity() if own_key() else None)
+    key, charter = takeover_files.key_file(file), takeover_files.charter_file(file)
+    say(f"\n{key} has the key of a new server, and {charter} its takeover.")
+    if draft.proposal is not None:
+        say(f"The takeover needs {draft.proposal.lacks}. Send it to these governors, who each run:")
+        say(f"  dcnr charter sign {quote(charter.name)}")
+    say("With all signatures, whoever has these two files can replace the community's server, but cannot govern.")
+    say("Use them for one server only. Delete them afterwards, or if the old server stays.")
+    say("\nInstall DCNR on the new server, and let the community's domain name point to it. Then type here:")
+    say(f"  scp {' '.join(quote(str(path)) for path in (file, key, charter))} USER@SERVER:")
+    say(f"and there:\n  dcnr init --restore {quote(file.name)}")

@@ -1,0 +1,199 @@
+"""``dcnr init --restore``: makes the orchestrator's home of a new server from a backup and its takeover.
+
+The store is prepared in a folder beside its place. Saving the record commits the restore, so every later ``dcnr init`` completes it.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from dcnr.cli import takeover_files
+from dcnr.cli.backup import completeness
+from dcnr.cli.founding import questions
+from dcnr.cli.founding.record import RESTORED, Record, charter_file, folder
+from dcnr.cli.identity import open_identity, own_key
+from dcnr.cli.show.output import printable, say, warn
+from dcnr.cli.show.progress import progress_bar
+from dcnr.cli.show.standbys import ADVISED
+from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
+from dcnr.membership.identity import peer_of
+from dcnr.membership.reachability import has_domain
+from dcnr.platform.durable import remove, sync_folder
+from dcnr.platform.shell import quote
+from dcnr.roles.backup import Verified, gateway_url
+from dcnr.roles.joining import known_charters
+from dcnr.roles.state import client_key, joined_home
+from dcnr.runtime.keys import copy_key
+from dcnr.store.backup.copying import unpack
+from dcnr.store.mirror.continuing import lineage_of
+from dcnr.store.standby.takeover import prepare
+from dcnr.system.charter_drafts import countersigned, read_files
+from dcnr.system.home import community_of
+
+if TYPE_CHECKING:
+    from dcnr.system.charter_files import Draft
+
+_SET_AGAIN = """\
+A backup has no secrets and no options. Set these again, if the old server had them:
+  - API keys of programs, in {keys}. Personal keys and links work as before
+  - a mirror or a bucket, metrics, and other options of the services, with `dcnr service install`
+  - firewall rules for TCP port 50050 and the pages
+Changes after the backup are missing unless a copy delivers them: `dcnr status` says so. Repeat removals of people and machines.
+A machine that has joined after the backup needs an invite again."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restore:
+    """The options of a restore. ``key``: the file of a governor's key. ``incomplete``: it goes on without weights that cannot be had."""
+
+    file: Path
+    key: Path | None
+    incomplete: bool
+    yes: bool
+
+    def takeover(self, backup: Verified) -> Draft:
+        """Returns the takeover beside the backup with all signatures, after writing or signing it if necessary. Raises :class:`DCNRError`."""
+        joined, community = community_of(joined_home()), backup.charters.community
+        if joined is not None and joined.community != community:
+            raise Refused(f"{self.file} is of another community than this machine's PNode: run `dcnr leave` first")
+        if self.key is not None and not self.key.is_file():
+            raise UsageError(f"--key: file not found: {self.key}")
+        signer = open_identity(self.key) if self.key or own_key() else None
+        path = takeover_files.charter_file(self.file)
+        if path.exists() or takeover_files.key_file(self.file).exists():
+            draft = self._read_takeover(backup)
+            if signer and draft.proposal and any(signer.key.hex() in needed.keys for needed in draft.proposal.missing):
+                takeover_files.save(path, draft := countersigned(draft, signer))
+        else:
+            draft = takeover_files.propose(self.file, backup.charters, signer)
+        if draft.proposal is not None:
+            raise Refused(
+                f"nothing was restored: the takeover needs {draft.proposal.lacks}.\n"
+                f"Copy {path} to these governors, who each run:  dcnr charter sign {quote(path.name)}\n"
+                "Then copy it back, and repeat this command. Or add --key with a file of `dcnr identity backup`"
+            )
+        return draft
+
+    def _read_takeover(self, backup: Verified) -> Draft:
+        path, key = takeover_files.charter_file(self.file), takeover_files.key_file(self.file)
+        for needed, other in ((path, key), (key, path)):
+            if not needed.is_file():
+                raise UsageError(f"file not found: {needed}. Copy it too, or delete {other} to begin a new takeover")
+        try:
+            draft = read_files([path])
+            if draft.charters.community != backup.charters.community:
+                raise Refused(f"it is of another community, {draft.newest.charter.name!r}")
+            if not draft.newest.charter.takeover or draft.newest.charter.orchestrators != (self._server_key(),):
+                raise Refused(f"it is no takeover by the key in {key}")
+            if draft.proposal is None:
+                known_charters(backup.charters).following(draft.envelopes)
+        except DCNRError as error:
+            raise Refused(
+                f"{path} does not fit {self.file}: {error}. A governor signs a new one with `dcnr backup FILE --takeover`"
+            ) from error
+        return draft
+
+    def _server_key(self) -> str:
+        return open_identity(takeover_files.key_file(self.file)).key.hex()
+
+    async def make_home(self, backup: Verified, takeover: Draft, record: Record) -> None:
+        """Writes the store, the key and the record. A failure before the record leaves none of them. Raises :class:`DCNRError`."""
+        home, staged = folder().parent, _staged_store()
+        shutil.rmtree(staged, ignore_errors=True)
+        try:
+            with progress_bar() as progress:
+                store = await unpack(backup.archive, backup.description, staged, progress)
+                if backup.description.omitted:
+                    from dcnr.roles.hub_weights import download
+
+                    async for problem in download(store, backup.description, progress):
+                        if not self.incomplete:
+                            raise Unavailable(f"nothing was restored: {problem}. --incomplete goes on without it")
+                        warn(f"warning: {problem}")
+            await prepare(store, takeover.envelopes)
+            warn("Checking the store, and continuing its sessions.")
+            peer = peer_of(bytes.fromhex(self._server_key()))
+            await lineage_of(store, peer, _tell_continued)
+            remove(home / "key")
+            copy_key(takeover_files.key_file(self.file), home / "key")
+            takeover_files.save(charter_file(), takeover)
+            (home / ADVISED).touch()  # That advice is about the governor's key, which is elsewhere.
+        except BaseException:
+            shutil.rmtree(staged, ignore_errors=True)
+            raise
+        record.answers[RESTORED], record.done["charter"] = str(self.file.resolve()), []
+        record.save()
+        remove(takeover_files.key_file(self.file))
+
+    def dispose_of_key(self, record: Record) -> None:
+        """Offers to delete the file of ``--key``. Without a question, only a copy on the disk of a server on the internet is deleted."""
+        if self.key is None or not self.key.is_file() or self.key.resolve() == client_key().resolve():
+            return
+        agreed = record.answers["people"].lower() == "internet" and self.key.stat().st_dev == folder().stat().st_dev
+        if not self.yes and sys.stdin.isatty():
+            question = f"This server does not need your key. If you have another copy, delete {self.key}?"
+            _, agreed = questions.prompt(question, questions.parse_yes, "yes" if agreed else "no")
+        if agreed:
+            self.key.resolve().unlink()
+            warn(f"{self.key} is deleted: a server needs no governor's key.")
+
+
+def _tell_continued(line: str) -> None:
+    if not line.startswith("continuing store"):  # The user has been told the backup's age.
+        warn(printable(line))
+
+
+def _staged_store() -> Path:
+    return folder() / "store"
+
+
+def place_store() -> None:
+    """Moves the store of a committed restore into its place, unless it is there."""
+    if _staged_store().exists():
+        _staged_store().rename(folder().parent / "store")
+        sync_folder(folder().parent)
+
+
+async def answers_in(backup: Verified, given: dict[str, str]) -> dict[str, str]:
+    """Completes the options of ``dcnr init`` from a backup, and adds the old address of its pages as ``url``. Raises :class:`Refused`."""
+    name, url = backup.charters.current.name, await gateway_url(backup.archive)
+    if questions.parse_community_name(given.get("name", name)) != name:
+        raise Refused(f"{backup.archive.url} has the community {name!r}, expected {given['name']!r}")
+    warn(printable(f"{backup.archive.url} has the community {name}, with its pages at {url or 'no address'}."))
+    warn(f"It {completeness(backup.description.complete_unix_s)}.")
+    place, answers = urlsplit(url), {"name": name, "url": url, "people": "lan"}
+    if place.scheme == "https" and not place.port and has_domain(f"{place.hostname}:443"):
+        answers |= {"people": "internet", "domain": str(place.hostname)}
+    elif place.scheme == "http" and place.port:
+        answers["http_port"] = str(place.port)
+    return answers | given
+
+
+def print_advice(record: Record, url: str, api_keys: Path) -> None:
+    """Says what a restore has left to do. ``url``: the address of the pages on this server."""
+    charters, old_url = read_files([charter_file()]).charters, record.answers["url"]
+    say(f"\n{charters.current.name} is restored, with its pages at {url}.")
+    if url == old_url:
+        say("Members' links and conversations, invites, PNodes and standbys go on by themselves.")
+    else:
+        say(f"Links lead to {old_url or 'another address'}, so members replace that part of theirs.")
+        say("Their conversations stay there. PNodes and standbys that cannot find this server need a new invite.")
+    say(_SET_AGAIN.format(keys=api_keys))
+    name = quote(takeover_files.charter_file(Path(record.answers[RESTORED])).name)
+    say(
+        f"If the charter had a version after {charters.current.version - 1}, machines refuse this server. Then a governor runs"
+    )
+    say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
+    say("For 30 days, the old server may still deliver what only it has. If it is in the wrong hands, forbid that:")
+    replaced = (version.charter for version in charters.versions if version.id in charters.current.previous)
+    for key in sorted(
+        {key for charter in replaced for key in charter.orchestrators} - {*charters.current.orchestrators}
+    ):
+        say(f"  dcnr nodes block {peer_of(bytes.fromhex(key))}")
+    if own_key() in charters.current.keys:
+        warn(f"warning: {client_key()} is a governor's key. On a server, delete it once you have a copy elsewhere")

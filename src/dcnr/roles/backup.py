@@ -1,0 +1,222 @@
+"""Makes a backup: finds the community's store, or else this machine's copy of it, and writes and verifies the file."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from dcnr.client.connect import AsyncClient
+from dcnr.config import LIMITS
+from dcnr.dataservice.pacer import Pacer
+from dcnr.errors import CorruptObject, DCNRError, Refused, StoreUnavailable, Unreachable, UsageError
+from dcnr.membership.invite import is_invite, parse_invite
+from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.people.directory import Directory
+from dcnr.platform.durable import replacing
+from dcnr.protocol.messages import Message
+from dcnr.roles.client import connect_async
+from dcnr.roles.joining import known_charters, stored_charters
+from dcnr.roles.state import copy_home, joined_home, standby_home, state_folder
+from dcnr.runtime.ports import Store
+from dcnr.session.lineage import SUPERSEDED
+from dcnr.session.release import WEIGHTS
+from dcnr.store.backup.archive import Archive, Description, Progress
+from dcnr.store.backup.copying import WithLocalFiles, fill
+from dcnr.store.folder import FolderStore
+from dcnr.store.mirror import checking, markers
+from dcnr.store.mirror.objects import exists, read
+from dcnr.store.standby import takeover
+from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.served import ServedMirror
+from dcnr.system import clock
+from dcnr.trust.charter import Charters
+
+_ATTEMPTS, _RETRY_S = 3, 1.0
+"""Attempts to reach a server, and the pause between them, before it counts as gone."""
+_STATUS_S = 4 * LIMITS.dial_timeout_s
+"""Deadline of all attempts at one address."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """A store from which a backup is made."""
+
+    store: Store
+    stores: tuple[str, ...]
+    """Ids of the community's store and its predecessors."""
+    folder: Path | None = None
+    """The folder on this machine; ``None`` = it is the store of a server that answers."""
+    complete_unix_s: int
+    """Time up to which it has everything; 0 = it was never complete."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verified:
+    """An open backup file that is complete and undamaged."""
+
+    archive: Archive
+    description: Description
+    charters: Charters
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Written:
+    """A new backup."""
+
+    description: Description
+    charters: Charters
+    findings: list[checking.Finding]
+    """The objects that the backup lacks, because its source lacks them."""
+
+
+@asynccontextmanager
+async def open_source(network: str, tell: Callable[[str], None]) -> AsyncIterator[Source]:
+    """Yields the store at ``network``, or if that is '' or does not answer, this machine's freshest copy. ``tell`` gets the reasons.
+    Raises :class:`Unreachable` if there is neither, and :class:`Refused` if the user is no governor."""
+    invite = parse_invite(network) if is_invite(network) else None
+    addresses = [str(replace(invite.place, addresses=(address,))) for address in invite.addresses] if invite else []
+    async with AsyncExitStack() as stack:
+        clients = [connect_async(address) for address in addresses or filter(None, network.split(","))]
+        for client in clients:
+            await stack.enter_async_context(client)
+        problems = await asyncio.gather(*map(_why_no_store, clients))
+        if "" in problems:
+            yield await _remote(clients[problems.index("")])
+            return
+    for problem in problems:
+        tell(problem)
+    copies = [copy for folder in _store_folders() if (copy := await _local(folder, invite.community if invite else ""))]
+    if not copies:
+        raise Unreachable(
+            "no server answers, and this machine has no copy of the community. To restore an earlier backup, sign its takeover: "
+            " dcnr backup FILE --takeover"
+        )
+    yield max(copies, key=lambda copy: copy.complete_unix_s)
+
+
+async def _why_no_store(client: AsyncClient) -> str:
+    """Returns why the store's orchestrator does not answer a client; '' = it does. Raises :class:`UsageError` and :class:`Refused`."""
+    problem = f"{client.address.rpartition('@')[2]} does not answer"
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_STATUS_S):
+            for attempt in range(_ATTEMPTS):
+                await asyncio.sleep(_RETRY_S if attempt else 0)
+                try:
+                    await (
+                        client.charters()
+                    )  # Everybody may ask for them, so a refusal of the user is not taken for a loss.
+                except UsageError as error:
+                    raise UsageError(f"{client.address} is no community: name one with --network") from error
+                except DCNRError as error:
+                    problem = str(error)
+                    continue
+                status = await client.status()
+                return f"{client.address.rpartition('@')[2]} is a standby" if status.is_standby else ""
+    return problem
+
+
+async def _remote(client: AsyncClient) -> Source:
+    calls = Pacer(LIMITS.calls_per_s / 2)  # The user's other commands share the rate limit.
+    nothing = Archive(io.BytesIO(), "")
+    remote = partial(RemoteStore, partial(client.expect, kind=Message), mirror=nothing, pacer=Pacer())
+    try:
+        stores = await markers.stores_of(remote(""))
+    except (Refused, StoreUnavailable) as error:
+        raise Refused(f"a backup needs a governor's key, and a server with this version of DCNR: {error}") from error
+    store = remote(stores[-1], turn=partial(calls.take, 1))
+    return Source(store=store, stores=stores, complete_unix_s=int(clock.unix_s()))
+
+
+def _store_folders() -> list[Path]:
+    """Returns the folders of this machine's copies, and of its stopped server."""
+    homes = copy_home(joined_home()), standby_home(), state_folder() / "orchestrator"
+    return [home.absolute() / "store" for home in homes if (home / "store" / charter_key(1)).is_file()]
+
+
+async def _local(folder: Path, community: str) -> Source | None:
+    """Opens a folder, unless it is of another community than this one ('' = any), or has been replaced."""
+    store = FolderStore(folder)
+    if community not in ("", (await stored_charters(store)).community) or await exists(store, SUPERSEDED):
+        return None
+    if folder.parent.name == "orchestrator" or await exists(store, markers.CONTINUED):
+        stores, stamp = await markers.stores_of(store), str(int(clock.unix_s())).encode()
+    elif (source := await markers.source_of(store)) is not None:
+        stores, stamp = source.stores, await read(store, markers.COPIED) or b""
+    else:
+        return None
+    return Source(store=store, stores=stores, folder=folder, complete_unix_s=int(stamp) if stamp.isdigit() else 0)
+
+
+async def write(
+    source: Source, path: Path, *, hub_weights: bool, tell: Callable[[str], None], progress: Progress | None = None
+) -> Written:
+    """Writes a backup under a temporary name, verifies it, and renames it. ``hub_weights``: whether it includes those of the Hub."""
+    with replacing(path, durable=True, private=True) as file:
+        archive = Archive(file, str(path), progress)
+        await archive.begin()
+        revision = "" if hub_weights else await _omit(source.store, archive, tell, progress)
+        await _copy(source, archive)
+        if archive.omitted:
+            from dcnr.roles.hub_weights import model_keys
+
+            # A release that was deleted meanwhile cannot bring back the weights that others share with it.
+            archive.omitted -= {key for key in archive.omitted - await model_keys(archive) if key.startswith(WEIGHTS)}
+        omitted = tuple(sorted(archive.omitted))
+        await archive.finish(
+            Description(
+                stores=source.stores, complete_unix_s=source.complete_unix_s, omitted=omitted, encoder_revision=revision
+            )
+        )
+        description = await archive.verify()
+        findings = await checking.check(archive, None, hashes=False)
+        return Written(description=description, charters=await stored_charters(archive), findings=findings)
+
+
+async def _omit(store: Store, archive: Archive, tell: Callable[[str], None], progress: Progress | None) -> str:
+    """Leaves the weights of the Hub out of a backup. Returns the revision of the encoder."""
+    from dcnr.roles import hub_weights
+
+    revision, pieces = "", set[str]()
+    try:
+        revision, pieces = await hub_weights.encoder_keys(store, progress)
+    except DCNRError as error:
+        tell(f"the encoder stays in the backup, because it cannot be compared with the Hub's: {error}")
+    archive.omitted = pieces | await hub_weights.model_keys(store)
+    return revision
+
+
+async def _copy(source: Source, archive: Archive) -> None:
+    if source.folder is not None:
+        served = ServedMirror(source.store)
+        await served.open()
+        for key, entry in served.release_log.items():  # The copy's own release log may be behind what it serves.
+            await archive.create(key, entry)
+    others = [folder for folder in _store_folders() if folder != source.folder]
+    await fill(WithLocalFiles(source.store, others, joined_home() / "serving"), archive)
+    if source.folder is not None:
+        await takeover.prepare(archive, known_charters(await stored_charters(archive)).envelopes)
+
+
+async def verify(file: BinaryIO, name: str, progress: Progress | None = None) -> Verified:
+    """Reads a whole backup. Raises :class:`CorruptObject` with the file's ``name``, and ``OSError``."""
+    archive = Archive(file, name, progress)
+    description = await archive.verify()
+    try:
+        charters = await stored_charters(archive)
+    except DCNRError as error:
+        raise CorruptObject(f"{name} has no valid charter ({error}): take another backup") from error
+    return Verified(archive=archive, description=description, charters=charters)
+
+
+async def gateway_url(store: Store) -> str:
+    """Returns the address at which members open the pages of a store's community; '' = no gateway has announced one."""
+    directory = Directory()
+    while (entry := await read(store, directory.key(directory.position + 1))) is not None:
+        directory.take(entry)
+    return directory.url
