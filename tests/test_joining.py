@@ -3,8 +3,10 @@
 import asyncio
 import json
 from collections.abc import Iterator
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NoReturn
 
 import pytest
@@ -13,12 +15,14 @@ import dcnr
 from dcnr.errors import NotAdmitted, Refused, Unreachable, UsageError
 from dcnr.membership.community import Community, admit
 from dcnr.membership.discovery import REMEMBERED
-from dcnr.membership.invite import Invite
+from dcnr.membership.identity import peer_of
+from dcnr.membership.invite import Invite, copy_seed
 from dcnr.orchestrator.community.admissions import decision_key
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.protocol.messages import Join, Joined
 from dcnr.roles.joining import Membership, found_or_find
 from dcnr.roles.pnode import run_pnode
+from dcnr.roles.state import copy_home
 from dcnr.runtime.keys import PrivateKey, open_key
 from dcnr.store.folder import FolderStore
 from dcnr.system.charter_files import seal
@@ -195,3 +199,31 @@ def test_a_refusal_comes_before_anything_that_takes_long(tmp_path: Path, monkeyp
     with pytest.raises(NotAdmitted, match="revoked"):
         run_pnode(bootstrap=(), invite=invite, home=tmp_path)
     assert asked == ["dead:1", "here:1"]
+
+
+async def test_a_copy_gets_the_key_of_its_newest_invite_and_is_not_mixed_with_another_communitys(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def call(message: Join, _timeout_s: float) -> Joined:
+        return Joined(admission=admit(home.key, "", home.peer, home.key.key, ""), copy_secret="secret")
+
+    def member(community: str, join_key: str = "") -> Membership:
+        return Membership(home, Invite(community=community * 64, addresses=("server",), join_key=join_key))
+
+    monkeypatch.setattr(
+        "dcnr.roles.joining.OrchestratorClient", lambda *_, **__: nullcontext(SimpleNamespace(call=call))
+    )
+    copy = copy_home(tmp_path)
+    with closing(HomeFolder(tmp_path)) as home:
+        for join_key in ("first", "second"):
+            await member("a", join_key).join("server")
+            assert member("a").copy_peer == peer_of(PrivateKey(copy_seed(join_key, "secret")).key)
+        (copy / "store").mkdir()
+        (copy / "key").write_bytes(b"damaged")
+        assert member("a").copy_peer == ""
+        await member("a", "second").join("server")
+        assert (member("a").copy_peer != "", member("b").copy_peer) == (True, "")
+        await member("b", "third").join("server")
+        assert member("b").copy_peer
+    [kept] = copy.parent.glob("*/store")
+    assert kept.parent.name.startswith("copy-aaaa")

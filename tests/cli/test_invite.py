@@ -99,3 +99,8 @@ def test_the_machines_that_joined_by_an_invite_are_shown_with_their_state(monkey
     assert json.loads(dcnr("invite", "show", "i", "--json").stdout.splitlines()[1])["state"] == "not connected"
     machines.clear()
     assert "No machine has joined" in dcnr("invite", "show", "i").stderr
+
+
+def test_an_invite_for_a_copy_is_for_one_machine():
+    done = dcnr("invite", "--copy", "--uses", "2")
+    assert (done.exit_code, "--copy is for one machine" in done.output) == (2, True)

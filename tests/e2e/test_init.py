@@ -42,6 +42,7 @@ def test_an_interrupted_founding_continues_and_a_finished_one_stays(world, lapto
     assert "service install orchestrator" not in last.screen
     for text in ("#key=", "#join=", "dcnr://", "Not all documents were added", "dcnr identity backup"):
         assert text in last.output
+    assert ("also keeps a copy" if compute == "--no-compute" else "on this machine only") in last.output
     del laptop.variables["DCNR_NETWORK"]
 
     def state():

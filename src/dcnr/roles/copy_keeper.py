@@ -41,10 +41,9 @@ class CopyKeeper:
             peer = self.member.copy_peer
             if self._is_wanted(peer):
                 await self._run_process(peer)
-            elif peer:
+            elif peer and self.member.community.operator is not None:  # Until then, the charter may be an old one.
                 self._tell_once(
-                    f"the charter does not name standby {peer[:12]}, so this machine does not copy the store. What it has copied "
-                    f"stays in {copy_home(self.home)}"
+                    f"the charter does not name standby {peer[:12]}, so the copy in {copy_home(self.home)} is not updated"
                 )
             await asyncio.sleep(_WATCH_S)
 

@@ -419,7 +419,11 @@ class PNodeProcess:
             yield warn_of_expiry(machine.peer, self.security.community, options.tell)
         if self.member is not None:
             yield CopyKeeper(
-                member=self.member, home=options.home, http_proxy=options.http_proxy, pacer=self.pace.down, tell=tell
+                member=self.member,
+                home=self.folder.path,
+                http_proxy=options.http_proxy,
+                pacer=self.pace.down,
+                tell=tell,
             ).run()
         if options.page is not None:
             yield VolunteerDashboard(
