@@ -136,9 +136,15 @@ async def test_people_and_operators_are_told_what_waits(local, run, metrics, tmp
             for child in (local.gateways[0], local.orchestrators[0]):
                 child.kill()
             await page.goto(page.url.replace("examples", "chat"))
+            async with page.expect_response(f"http://{first.http}/v1/chat/completions"):
+                await page.get_by_label("Your message").fill("Who?")
+                await page.keyboard.press("Enter")
+            await page.get_by_role("button", name="Write a better one").wait_for()
+            await page.route(f"http://{first.http}/**", lambda route: route.abort())  # As if it were too old for CORS.
             await shows(page, "This address does not answer.", "Your conversations stay with this address.")
             await pictured(page, "gone")
             link = await page.get_by_role("link", name=first.http).get_attribute("href")
+            await page.unroute_all()
             assert link == ana["standby_links"][0]
             there = ana | {"link": link, "base_url": f"http://{first.http}/v1"}
 

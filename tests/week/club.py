@@ -119,7 +119,7 @@ class Club:
         self.ana.run(line.replace(f"ssh {REMOTE}", f"cd {self.server.folder} &&").replace("scp ", "cp "))
 
     @asynccontextmanager
-    async def browser(self):
+    async def browser(self, hosts=DOMAIN):
         """A tab on the phone, with the authority's root in its certificate database."""
         database = self.phone.folder / ".pki" / "nssdb"
         database.mkdir(parents=True, exist_ok=True)
@@ -129,5 +129,5 @@ class Club:
         def launcher(chromium):
             return self.phone.launcher(chromium, HOME=self.phone.folder)
 
-        async with browser(DOMAIN, launcher, viewport=PHONE) as tab:
+        async with browser(hosts, launcher, viewport=PHONE) as tab:
             yield tab

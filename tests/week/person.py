@@ -15,7 +15,9 @@ class RequestFailed(Exception):
 
 
 class Person:
-    def __init__(self, club, key, patience_s):
+    def __init__(self, club, key, patience_s, server=None):
+        """``server``: the domain name and the address of another server than the club's."""
+        self._server = server
         self._club, self._key, self._patience_s = club, key, patience_s
         self._tls = ssl.create_default_context(cafile=club.root_certificate)
 
@@ -42,10 +44,11 @@ class Person:
         headers = {"Content-Type": "application/json"}
         if self._key:
             headers["Authorization"] = f"Bearer {self._key}"
-        with closing(http.client.HTTPSConnection(DOMAIN, context=self._tls)) as connection:
+        name, address = self._server or (DOMAIN, self._club.public.ipv4)
+        with closing(http.client.HTTPSConnection(name, context=self._tls)) as connection:
             with self._club.phone.host.entered():
-                plain = socket.create_connection((self._club.public.ipv4, 443), self._patience_s)
-            connection.sock = self._tls.wrap_socket(plain, server_hostname=DOMAIN)
+                plain = socket.create_connection((address, 443), self._patience_s)
+            connection.sock = self._tls.wrap_socket(plain, server_hostname=name)
             connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, headers)
             with connection.getresponse() as response:
                 if response.status != http.HTTPStatus.OK:

@@ -14,9 +14,11 @@ from dcnr.cli.founding.runner import StepRunner
 from dcnr.cli.gateway import open_keys
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.output import say
+from dcnr.cli.show.standbys import ADVISED
 from dcnr.errors import Refused, UsageError
 from dcnr.platform.durable import replace_durably
 from dcnr.platform.shell import quote
+from dcnr.roles.state import state_folder
 from dcnr.system.charter_files import to_file
 
 _LAN_PORT = 8000
@@ -86,6 +88,7 @@ class _SecondServer(StepRunner):
     """Installs a further server's services."""
 
     def run(self, store: str, name: str, lan: bool, acme_directory: str) -> None:
+        (state_folder() / "orchestrator" / ADVISED).touch()  # Nobody governs from here.
         self._install_orchestrator(store)
         if lan:
             listen, url = f"0.0.0.0:{_LAN_PORT}", url_of(name, lan=True)
