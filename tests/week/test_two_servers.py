@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from dcnr.roles.state import copy_home
 from tests import reciting_model
 from tests.e2e import test_tutorials
 from tests.s3_server import keys
@@ -74,10 +75,12 @@ async def vote(tab, question, left):
     await tab.evaluate("location.hash = '#/chat'")
 
 
-def step_times(events):
-    """Returns the Unix times of the steps that a running `dcnr events --follow --json` has shown."""
+def step_times(events, begun):
+    """Returns the Unix times of the steps that a running `dcnr events --follow --json` has shown since ``begun``."""
     *lines, _ = events.output.split("\n")
-    return [event["unix_s"] for event in map(json.loads, lines) if event["kind"] == "step_done"]
+    return [
+        event["unix_s"] for event in map(json.loads, lines) if event["kind"] == "step_done" and event["unix_s"] > begun
+    ]
 
 
 def check_that_both_are_named(club):
@@ -106,21 +109,21 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         await tab.reload()
         await vote(tab, "Who may join?", left=19)
 
-        community = printed["own"].split("'")[1].partition("@")[0]
+        community, begun = printed["own"].split("'")[1].partition("@")[0], time.time()
         events = laptop.start(f"dcnr events --follow --json --network {community}@{left}:50050")
         train = laptop.start(
             f"{TRAIN} --name week2 --steps 100000 --lr 0.00001 --json --network {community}@{lost}:50050"
         )
         train.shows('"step"')
         submitted = submit(person(club, printed["founder"], lost), "Before?")
-        assert not step_times(events), "the session's owner is the server that stays"
+        assert not step_times(events, begun), "the session's owner is the server that stays"
 
         club.kill(lost)
         died = time.time()
         await ask(tab, "And now?")
         answered_s = time.time() - died
-        until(lambda: step_times(events))
-        step_s = step_times(events)[0] - died
+        until(lambda: step_times(events, begun))
+        step_s = step_times(events, begun)[0] - died
         print(f"\nwithout {lost}: answer after {answered_s:.1f} s, next step after {step_s:.1f} s")  # noqa: T201
         shown = train.output.count("\n")
         until(lambda: train.output.count("\n") > shown or train.process.poll())
@@ -135,6 +138,8 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
             reviewed.append(reply["next"]["id"])
             reply = reviewer.call("review", submission=reviewed[-1], approve=True)
         assert sorted(reviewed) == sorted(submitted)
+        copy = copy_home(laptop.state / "dcnr" / "joined") / "store"
+        until(lambda: all(any(copy.glob(f"people/*/{id}.json")) for id in submitted))
         assert len(json.loads(laptop.run("dcnr vote show --json").output)["ballots"]) == 2
         check_that_both_are_named(club)
         assert laptop.run("dcnr session verify week2").output.endswith("equal\n")
