@@ -31,6 +31,25 @@ groups:
           summary: The community of {{ $labels.instance }} has no standby.
           description: "`dcnr standby INVITE` on another member's machine keeps the model answering without the store."
 
+      # The value is a Unix time. A mirror counts as a second copy.
+      - alert: DcnrEverythingOnOneMachine
+        expr: dcnr_single_copy_since_timestamp_seconds{what="everything"} > 0 unless on (instance) dcnr_mirror_lag_seconds
+        for: 1h
+        labels:
+          severity: critical
+        annotations:
+          summary: Everything of {{ $labels.instance }} is on one machine only, since {{ $value | humanizeTimestamp }}.
+          description: "`dcnr status` prints the command for a second copy."
+
+      - alert: DcnrChangesOnOneMachine
+        expr: dcnr_single_copy_since_timestamp_seconds{what="changes"} > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The changes at {{ $labels.instance }} since {{ $value | humanizeTimestamp }} are on one machine only.
+          description: "Turn a standby on. `dcnr status` counts the changes."
+
       # The smallest value is the newest: only the store hears from every standby.
       - alert: DcnrStandbyLagging
         expr: min by (standby) (dcnr_standby_lag_seconds) > 900

@@ -84,6 +84,30 @@ tests:
             exp_annotations:
               summary: Standby stopped has not copied the store for two days. By default, it stops serving after three.
 
+  - name: what is on one machine only is reported with its time, unless a mirror has it
+    interval: 1m
+    input_series:
+      - {series: 'dcnr_single_copy_since_timestamp_seconds{instance="alone",what="everything"}', values: 86400x61}
+      - {series: 'dcnr_single_copy_since_timestamp_seconds{instance="alone",what="changes"}', values: 0x61}
+      - {series: 'dcnr_single_copy_since_timestamp_seconds{instance="mirrored",what="everything"}', values: 86400x61}
+      - {series: 'dcnr_mirror_lag_seconds{instance="mirrored"}', values: 2x61}
+      - {series: 'dcnr_single_copy_since_timestamp_seconds{instance="asleep",what="changes"}', values: 60x61}
+    alert_rule_test:
+      - alertname: DcnrEverythingOnOneMachine
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: alone, what: everything}
+            exp_annotations:
+              summary: Everything of alone is on one machine only, since 1970-01-02 00:00:00 +0000 UTC.
+              description: "`dcnr status` prints the command for a second copy."
+      - alertname: DcnrChangesOnOneMachine
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: asleep, what: changes}
+            exp_annotations:
+              summary: The changes at asleep since 1970-01-01 00:01:00 +0000 UTC are on one machine only.
+              description: "Turn a standby on. `dcnr status` counts the changes."
+
   - name: a community without a standby is reported
     interval: 1m
     input_series:

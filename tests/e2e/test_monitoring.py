@@ -110,7 +110,9 @@ def test_prometheus_scrapes_every_role_and_the_dashboard_has_data(tmp_path):
             timed = re.sub(r"dcnr_session_\w+", rf"\g<0> {during}", expression).replace("$__rate_interval", "5m")
             assert any(math.isfinite(float(series["value"][1])) for series in query(timed)), expression
         for name in set(
-            re.findall(r"dcnr_(?!standby|certificate|trust|charter)\w+", (EXAMPLES / "alerts.yml").read_text())
+            re.findall(
+                r"dcnr_(?!standby|single_copy|certificate|trust|charter)\w+", (EXAMPLES / "alerts.yml").read_text()
+            )
         ):
             assert query(f"last_over_time({name}[5m])"), name
         served = re.findall(r"# TYPE (dcnr_\w+)", get(orchestrator) + get(pnode))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import sys
 import threading
 import time
 from pathlib import Path
@@ -19,6 +20,7 @@ from dcnr.cli.domain import (
     DomainOption,
 )
 from dcnr.cli.flags import headings
+from dcnr.cli.founding.questions import parse_yes, prompt
 from dcnr.cli.gateway import (
     KEYS,
     STANDBY_LISTEN,
@@ -37,6 +39,7 @@ from dcnr.cli.options import SplitForSpeedOption
 from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import duration, printable, say, warn
+from dcnr.cli.show.standbys import advise_on_replaced
 from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.roles.https.domain import domain_of
 from dcnr.roles.state import joined_home, standby_home
@@ -167,11 +170,12 @@ def take_over(
         Path | None, typer.Option(metavar="FILE", help="A governor's key, from `dcnr identity backup`. Default: yours.")
     ] = None,
     catch_up: Annotated[bool, typer.Option("--catch-up", help="First copy from a standby that is fresher.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before going on without silent standbys.")] = False,
     home: HomeOption = None,
 ) -> None:
     """Make this machine's standby the store, for good. It is for a store that will not come back, and needs the governors' signatures.
 
-    Changes that the standby has not copied are lost. The command refuses while the store answers, or if a standby that answers is fresher.
+    Changes that it has not copied only return with another standby or the old store. The command refuses while the store answers, or if a standby that answers is fresher.
     """
     from dcnr.protocol import messages as m
     from dcnr.system.charter_drafts import read_files, signed_draft, standby_key
@@ -188,7 +192,8 @@ def take_over(
     copy: m.StandbyCopy = _call(address, m.TakeOver(catch_up=catch_up))
     warn(
         f"This standby's copy of the charter, members, people and current model is {duration(copy.state.age_s)} old. Later changes "
-        "are missing: repeat removals of people and machines, key renewals, withdrawals and rollbacks."
+        "are missing. Unless another standby or the old store delivers them, repeat removals of people and machines, key renewals, "
+        "withdrawals and rollbacks."
     )
     if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + _NOTABLE_LAG_S:
         warn("Its sessions, datasets and other releases may be older.")
@@ -209,9 +214,14 @@ def take_over(
         file = file or write_new(_free_charter_file(draft.newest.charter.version), draft)
         say_next(draft, file)
         raise Refused(f"nothing has changed yet: give a governor's --key FILE, or {file} with all signatures")
+    if copy.unanswered and not yes and sys.stdin.isatty():
+        warn("What only a silent standby has is missing until it returns. To avoid that, start it, and add --catch-up.")
+        if not prompt("Take over without the silent standbys?", parse_yes, "no")[1]:
+            raise Refused("nothing has changed")
     _call(address, m.TakeOver(charters=draft.charters.envelopes, catch_up=catch_up))
     _await_store(folder, address)
     say("This machine has the community's store. PNodes and the other standbys follow it; `dcnr status` shows them.")
+    advise_on_replaced(read_draft(copy.charters).charters.current.orchestrators)
     warn(
         "Give people the address of this gateway, and new members a new invite: older ones may only name the former store."
     )

@@ -64,6 +64,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             {name: value for name, value in asdict(one).items() if name != "confirmed"} | {"direct": one.direct}
             for one in now.standbys
         ],
+        "single_copy": None if now.single_copy is None else asdict(now.single_copy),
+        "set_aside": now.set_aside,
         "domains": [asdict(domain) for domain in domains],
         "auditors": auditors,
         "unaudited": [asdict(model) for model in now.unaudited],

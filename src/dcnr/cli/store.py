@@ -12,6 +12,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.set_aside import accept
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, printable, say, warn
 from dcnr.cli.standby import take_over
 from dcnr.errors import DCNRError, StoreError, Unreachable, UsageError
@@ -28,6 +29,7 @@ app = typer.Typer(
 )
 
 app.command("take-over")(take_over)
+app.command("accept")(accept)
 
 _QUIET_S = 10.0
 """``dcnr store check --repair`` stops waiting for PNodes to upload missing VNode states after this long without one."""

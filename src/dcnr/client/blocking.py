@@ -230,6 +230,9 @@ class Client(Blocking[AsyncClient]):
 
     status = waits(AsyncClient.status)
     memory_fit = waits(AsyncClient.memory_fit)
+    set_aside = waits(AsyncClient.set_aside)
+    accept_set_aside = waits(AsyncClient.accept_set_aside)
+    upload_release_files = waits(AsyncClient.upload_release_files)
     mirrored = waits(AsyncClient.mirrored)
     recall = waits(AsyncClient.recall)
     events = iterates(AsyncClient.events)

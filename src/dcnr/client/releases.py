@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
@@ -26,6 +26,7 @@ from dcnr.people.provenance import describe_unchecked
 from dcnr.platform.durable import Content
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
+from dcnr.session.log import definition_key
 from dcnr.session.record import Record
 from dcnr.session.release import (
     CURRENT,
@@ -161,6 +162,20 @@ class ReleaseRequests(Requests):
             origin=pretrained.origin,
         )
         return await self._await_release(m.CreateRelease(description=release.to_bytes()), "checking", on_progress)
+
+    async def upload_release_files(self, release: Release, read: Callable[[str], bytes]) -> None:
+        """Uploads the model, tokenizer and weights of a release of a replaced store, without those of its base. ``read`` returns an
+        object of that store by its key."""
+        await self.expect(m.CreateNetwork(definition=read(definition_key(release.network))), m.NetworkCreated)
+        if release.tokenizer is not None:
+            key = tokenizer_key(release.tokenizer.sha256)
+            await self.data.put_dataset_object(key, read(key))
+        for vnode in release.adapters if release.base_id else release.weights:
+            key = weights_key(release.weights[vnode].sha256)
+            prepared = await self.expect(
+                m.PrepareRelease(name=release.name, network=release.network), m.ReleasePrepared
+            )
+            await self.data.put_dataset_object(key, await asyncio.to_thread(read, key), prepared.token)
 
     async def promote(self, source: str, name: str = "", on_progress: Progress | None = None) -> ReleaseInfo:
         """Make a release of a session's checkpoint, and the current one of its model.

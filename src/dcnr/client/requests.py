@@ -40,6 +40,8 @@ from dcnr.trust.ledger import check_command
 ENDED_STATES = frozenset({"finished", "failed", "stopped", "suspended"})
 PREFIX_LEAST = 4
 """Shortest prefix that is accepted in place of an id: shorter ones are probably typing errors."""
+_ACCEPTED_AT_ONCE = 25
+"""Decisions that one request accepts, so that it meets its deadline on a bucket."""
 
 
 class Requests:
@@ -152,6 +154,18 @@ class Requests:
         """The orchestrator's state. With ``mirrored``, it first waits a few seconds until the mirror and the standbys have that part of the
         store: ``community``, ``people``, ``current`` or ``work``. Those of its ``standbys`` that have it are then ``confirmed``."""
         return await self.expect(m.GetStatus(mirrored=mirrored), m.Status)
+
+    async def set_aside(self) -> tuple[m.SetAsideDecision, ...]:
+        """The decisions that a takeover or restore has missed, and that wait for a governor."""
+        return (await self.expect(m.ListSetAside(), m.SetAsideList)).decisions
+
+    async def accept_set_aside(self, numbers: Sequence[int], discard: bool = False) -> list[m.SetAsideDecision]:
+        """Applies or discards decisions of :meth:`set_aside`. Returns those that cannot be applied, with their obstacles."""
+        failed: list[m.SetAsideDecision] = []
+        for start in range(0, len(numbers), _ACCEPTED_AT_ONCE):
+            request = m.AcceptSetAside(numbers=tuple(numbers[start : start + _ACCEPTED_AT_ONCE]), discard=discard)
+            failed += (await self.expect(request, m.SetAsideList)).decisions
+        return failed
 
     async def memory_fit(self, *, model: str = "", session: str = "") -> m.Fit:
         """Whether the PNodes have the memory to serve ``model``, or to train ``session`` beside ``current``. The answer is empty for an

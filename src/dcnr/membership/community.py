@@ -27,11 +27,14 @@ from dcnr.membership.identity import (
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.trust.charter import Charter, Charters
+from dcnr.trust.takeover import replaced_at
 
 ADMISSION = "admission"
 PROOF = "proof"
 ORCHESTRATOR, PRODUCER, GOVERNOR, OPERATOR, MEMBER = "orchestrator", "producer", "governor", "operator", "member"
 STANDBY = "standby"
+REPLACED = "replaced"
+"""The role of an orchestrator whose store a takeover has replaced. It is no member, and may only deliver what the successor lacks."""
 LOCAL = frozenset({PRODUCER, GOVERNOR, MEMBER, STANDBY})
 """The roles of a command that runs on the orchestrator's own machine."""
 
@@ -179,6 +182,8 @@ class Community:
             roles |= {role for role, keys in (*people, (STANDBY, charter.standbys)) if name in keys}
         if roles or any(self._admits(signed, peer, name) for signed in admissions):
             roles.add(MEMBER)
+        if replaced_at(self.charters, name):
+            roles.add(REPLACED)
         return frozenset(roles)
 
     def _admits(self, signed: m.Signed, peer: PeerId, key: str) -> bool:
@@ -241,6 +246,14 @@ class Community:
             allowed, missing = {MEMBER}, "is for members of the community"
         elif call in _GOVERNORS:
             allowed, missing = {PRODUCER, GOVERNOR}, "is for producers and governors of the community"
+        elif call in ("CompareStore", "DeliverSetAside"):
+            allowed, missing = {STANDBY, REPLACED}, "is for standbys and replaced stores"
+        elif call in ("ListSetAside", "AcceptSetAside"):
+            if GOVERNOR in caller.roles:
+                return
+            raise Refused(
+                f"only governors decide about what was set aside, and your key is not one: {caller.key.hex()}"
+            )
         elif call in _STANDBYS:
             if STANDBY in caller.roles or (call in _BACKUP_CALLS and GOVERNOR in caller.roles):
                 return

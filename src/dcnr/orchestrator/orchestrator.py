@@ -231,6 +231,9 @@ class OrchestratorMachine:
             admissions=self._admissions,
             operators=self._operators,
         )
+        self._set_aside: StoredSetAside | None = None
+        if self._admissions is not None and self._operators is not None:
+            self._set_aside = StoredSetAside(self._effects, self._clients, self._admissions, self._operators)
         self._tracker = WeightTracker(self._effects, self._clients.releases)
         self.relays = self._pnodes.relays
         self._started_at: Instant | None = None
@@ -243,6 +246,7 @@ class OrchestratorMachine:
             effects=self._effects,
             pnodes=self._pnodes,
             clients=self._clients,
+            set_aside=self._set_aside,
             sessions=self._sessions,
             leases=self._leases,
             models=self._models,
@@ -476,6 +480,10 @@ class OrchestratorMachine:
                 return await self._govern(message)
             case m.DeliverQueue() | m.PublishAuditCharter() | m.CreateCopyInvite():
                 return await self._govern(message)
+            case m.DeliverSetAside() | m.ListSetAside() | m.AcceptSetAside():
+                if self._set_aside is None:
+                    raise UsageError(NO_COMMUNITY)
+                return await self._set_aside.answer(request, message)
             case _:
                 return await self._clients.answer(request, message)
 
@@ -545,6 +553,7 @@ class OrchestratorMachine:
             replica_warnings=self._models.replica_warnings(),
             domains=self.domains(),
             unconfirmed_people=self._clients.people.unconfirmed,
+            set_aside=0 if self._set_aside is None else self._set_aside.waiting,
             # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
             expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),
             training_warnings=()

@@ -51,6 +51,8 @@ class PrimaryRole:
             parts.draws.begin()
         if parts.operators is not None:
             parts.operators.begin()
+        if parts.set_aside is not None:
+            parts.set_aside.begin()
 
     def handle(self, event: Event) -> bool:
         return False

@@ -29,6 +29,7 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.pnodes import HostingReports, PNodes
 from dcnr.orchestrator.requests.clients import Clients
+from dcnr.orchestrator.requests.set_aside import StoredSetAside
 from dcnr.protocol import messages as m
 
 DefaultAnswer = Callable[[], Flow[m.Message | None]]
@@ -50,6 +51,7 @@ class Parts:
     ledger: StoredLedger | None
     admissions: Admissions | None
     operators: Operators | None
+    set_aside: StoredSetAside | None
     response_audits: ResponseAudits | None
     gossip: Gossip | None
 

@@ -18,6 +18,7 @@ TEXT_PREFIXES = TEXTS, DOCUMENTS, UNCONFIRMED_TEXTS
 DOCUMENT = "document-"
 """Prefix of the id of a submission that is a document."""
 TOMBSTONES = f"{PREFIX}withdrawn/"
+TOMBSTONE = b"{}"
 SNAPSHOTS = "snapshots/"
 SNAPSHOT_FORMAT = 6
 """Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""

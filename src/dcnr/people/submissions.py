@@ -233,10 +233,10 @@ class Submissions(LogState):
             return (entry or {"do": "withdraw", "ids": []}) | {"queued": renamed}
         return entry
 
-    def retract(self, person: str, queued: str) -> Entry | None:
-        """Logs a withdrawal from a standby's queue. If the submission has not arrived, it never will."""
+    def retract(self, person: str | None, queued: str) -> Entry | None:
+        """Logs a withdrawal from a standby's queue; ``None`` = whoever the author is. If the submission has not arrived, it never will."""
         if (submission := self.by_id.get(self.queued.get(queued) or queued)) is not None:
-            return self.withdraw([submission.id] if submission.author == person else [])
+            return self.withdraw([submission.id] if person in (None, submission.author) else [])
         return None if queued in self.queued else {"do": "withdraw", "ids": [queued], "queued": {queued: ""}}
 
     def review(self, person: str, id: str, approve: bool, reason: str = "", unix_s: float = 0.0) -> Entry | None:

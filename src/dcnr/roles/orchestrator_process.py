@@ -16,19 +16,21 @@ from dcnr.config import LIMITS
 from dcnr.data.remote.opening import open_sources
 from dcnr.data.remote.tables import RemoteTables
 from dcnr.dataservice.service import DataService
-from dcnr.errors import NotFound, Unavailable
+from dcnr.errors import NotFound, Refused, Unavailable
 from dcnr.membership.reachability import is_private, join_address
 from dcnr.orchestrator.ownership.leases import last_start, lease_key
 from dcnr.orchestrator.phase import ENDED
 from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.primary import PrimaryRole
+from dcnr.platform import processes
 from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
 from dcnr.roles import last_store, succession
 from dcnr.roles.joining import found_or_find, has_charter, record_of
 from dcnr.roles.orchestrator_options import OrchestratorOptions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring, default_commands_address
-from dcnr.roles.process import supervised
+from dcnr.roles.process import end_process, supervised
 from dcnr.roles.state import client_key
+from dcnr.roles.succession import hand_over_if_replaced
 from dcnr.runtime.ports import ClientCalls, EventSink, Store
 from dcnr.runtime.shared_store import SharedStore
 from dcnr.runtime.store_space import SpaceWatch
@@ -79,8 +81,27 @@ class OrchestratorProcess:
 
     async def run(self, listens: Callable[[str], None] = lambda commands: None) -> int:
         """Runs until shutdown, and returns the exit code. ``listens`` is called with the actual address for commands."""
+        options = self._options
+        store_url = options.store or str(options.home / "store")
+        mirror = None if options.mirror is None else mirror_url(options.mirror, store_url)
+        plain = await open_store(store_url, os.environ)
+        try:
+            store = await self._prepare_store(plain, mirror)
+        except Refused:
+            await self._hand_over(plain)
+            raise
+        code = await self._serve(store, listens)
+        if code:
+            await self._hand_over(plain)
+        return code
+
+    async def _hand_over(self, store: Store) -> None:
+        processes.on_stop_in(asyncio.get_running_loop(), lambda number: end_process(1))
+        port = self._options.listen.rpartition(":")[2]
+        await hand_over_if_replaced(store, self._folder, port, partial(logger.warning, "store: %s"))
+
+    async def _serve(self, store: _OpenedStore, listens: Callable[[str], None]) -> int:
         options, wiring = self._options, self._wiring
-        store = await self._open_store()
         calls: ClientCalls = self._driver.clients
         if store.mirror is not None:
             calls = _WithMirror(calls, store.mirror)
@@ -101,12 +122,9 @@ class OrchestratorProcess:
 
     # --- the store ------------------------------------------------------------------------------------------
 
-    async def _open_store(self) -> _OpenedStore:
-        """Opens the store with its community and its mirror. Raises :class:`~dcnr.errors.Refused` if another store has replaced it."""
-        options, folder = self._options, self._folder
-        store_url = options.store or str(options.home / "store")
-        target = None if options.mirror is None else mirror_url(options.mirror, store_url)
-        plain = await open_store(store_url, os.environ)
+    async def _prepare_store(self, plain: Store, target: str | None) -> _OpenedStore:
+        """Opens the store's community, and its mirror at ``target``. Raises :class:`Refused` if another store has replaced it."""
+        folder = self._folder
         open_mirror = partial(open_other, os.environ)
         sure = await starting.refuse_if_continued(plain, open_mirror, LIMITS)
         if target is None:

@@ -1,16 +1,27 @@
-"""An orchestrator's tasks around takeovers: it applies the queue that its store had as a copy, and looks for a server that has replaced it."""
+"""An orchestrator's tasks around takeovers: it applies the queue that its store had as a copy, looks for a server that has replaced it, and
+hands over to that."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from urllib.parse import urlsplit
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError
+from dcnr.membership.reachability import has_domain
+from dcnr.people.directory import Directory
 from dcnr.protocol.messages import DomainState, Message
+from dcnr.roles.joining import stored_community
 from dcnr.runtime.ports import Store
+from dcnr.session.lineage import HANDED_OVER, SUPERSEDED, takeover_reason
+from dcnr.session.standby import KNOWN
+from dcnr.store.mirror.objects import exists, first, read
 from dcnr.store.standby import queue
+from dcnr.store.standby.hand_over import hand_over
+from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 
@@ -45,3 +56,44 @@ async def watch_domains(security: Security, domains: Callable[[], Sequence[Domai
                 with suppress(DCNRError, UnicodeError):  # Every server shows the charter before a call.
                     await (await security.open_channel(address, LIMITS.control_bytes)).close()
         await asyncio.sleep(_RETRY_S)
+
+
+async def hand_over_if_replaced(store: Store, folder: HomeFolder, port: str, tell: Callable[[str], None]) -> None:
+    """If a takeover has replaced this store, delivers what only it has to the successor, unless an earlier start has done that."""
+    try:
+        async with asyncio.timeout(LIMITS.store_open_s):
+            if not takeover_reason(await read(store, SUPERSEDED) or b"") or await exists(store, HANDED_OVER):
+                return
+        security = Security(signer=folder.key, peer=folder.peer, community=await stored_community(store))
+        addresses = await _successors(store, port)
+    except (DCNRError, TimeoutError):
+        return  # The store does not work, which the orchestrator has reported.
+    problem = "its address is unknown"
+    for address in addresses:
+        try:
+            async with OrchestratorClient(address, LIMITS, security=security) as client:
+                count = await hand_over(store, client.call)
+            await first(store, HANDED_OVER, b"{}")
+        except DCNRError as error:
+            problem = str(error)
+        else:
+            lacks = f"lacked {count} changes. They are delivered; `dcnr status` there shows if any need a governor"
+            tell(f"the new store at {address} {lacks if count else 'has all decisions and submissions of this one'}")
+            return
+    tell(
+        f"keep this store: the new one may lack its last changes, which each start tries to deliver. That has failed: {problem}"
+    )
+
+
+async def _successors(store: Store, port: str) -> list[str]:
+    """Returns the addresses at which a store may find its successor: those of its standbys, and its gateway's name."""
+    addresses: list[str] = []
+    for key in await store.list(KNOWN):
+        with suppress(ValueError, TypeError, KeyError):
+            addresses += [address for address in json.loads(await store.get(key))["addresses"] if "/" not in address]
+    directory = Directory()
+    for key in await store.list(Directory.prefix()):
+        directory.take(await store.get(key))
+    if has_domain(address := f"{urlsplit(directory.url).hostname}:{port}"):
+        addresses.append(address)
+    return addresses

@@ -14,6 +14,8 @@ IDENTITY_KEY = "store.json"
 """Key of the object with the format version and the id of a store."""
 SUPERSEDED = "lineage/superseded.json"
 """Key of the marker that a store was replaced by its mirror, and must not be written again."""
+HANDED_OVER = "lineage/handed-over.json"
+"""Key of the marker that a replaced store has delivered what its successor lacked."""
 STATEMENT = "continued store"
 """Domain separator of the signature under :meth:`Lineage.statement`."""
 

@@ -2,11 +2,14 @@
 
 ::
 
+    standby/aside/<time>/<key>     an object that the store's successor lacked at that time
+    standby/queue/aside/<time>-<n> what delivers such objects: a ``submit``, a ``document``, the ``erase`` of a withdrawn one, a key to
+                                   ``refuse``, or a ``decision`` for a governor (:mod:`dcnr.store.standby.set_aside`)
     standby/queue/finding/<id>.<peer>
                                    an audit that has contradicted an untrusted PNode: release, precision, ballot, receipts
     standby/queue/retract/<id>     a withdrawal: person, id
     standby/queue/submit/<id>      a submission: person, id, example, unix_s
-    standby/blocked/<sha256>       a personal key that the standby's operator has blocked
+    standby/blocked/<sha256>       a personal key that the standby's operator has blocked, or whose removal was set aside
     standby/distrusted/<name>      a PNode that the standby's own audit has contradicted
     standby/releases/<20 digits>   the store's release log up to this entry, whose ``current`` the mirror has
     standby/known/<peer>           the addresses of a standby; a store has these too
@@ -31,6 +34,9 @@ DISTRUSTED = f"{PREFIX}distrusted/"
 KNOWN = f"{PREFIX}known/"
 SINGLE_COPY = f"{PREFIX}single-copy"
 FINDING, RETRACT, SUBMIT = "finding", "retract", "submit"
+ASIDE = f"{PREFIX}aside/"
+ASIDE_QUEUE = "aside"
+DECISION, DOCUMENT, ERASE, REFUSE = "decision", "document", "erase", "refuse"
 
 
 def queue_key(kind: str, id: str) -> str:

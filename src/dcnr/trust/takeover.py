@@ -7,6 +7,9 @@ from dataclasses import replace
 from dcnr.trust.amendments import as_next_version
 from dcnr.trust.charter import Charter, Charters, Version
 
+DELIVERY_DAYS = 30
+"""Time after a takeover in which the replaced store may deliver what only it has. A rented disk may be in other hands later."""
+
 
 def takeover_charter(charters: Charters, key: str, unix_s: float) -> Charter:
     """Returns the next charter version, whose only orchestrator has this key. It also ends a fork."""
@@ -48,3 +51,13 @@ def replacement_of(charters: Charters, key: str) -> Version | None:
         return None
     winner = min(fork, key=lambda one: (not one.charter.takeover, one.charter.takeover, one.id))
     return None if winner is fork[0] else winner
+
+
+def replaced_at(charters: Charters, key: str) -> int:
+    """Returns the Unix time of the takeover that has replaced the orchestrator with this key, or of its own that has lost; 0 = none."""
+    by_id, times = {version.id: version.charter for version in charters.versions}, [0]
+    for version in charters.versions:
+        if version.charter.takeover and version.follows and key not in charters.current.orchestrators:
+            named = *by_id[version.follows].orchestrators, *version.charter.orchestrators
+            times.append(version.charter.takeover if key in named else 0)
+    return max(times)

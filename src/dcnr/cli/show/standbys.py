@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dcnr.cli.show.output import duration, printable, warn
+from dcnr.cli.show.output import duration, moment, printable, warn
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import StandbyState, Status
+    from dcnr.protocol.messages import SingleCopy, StandbyState, Status
 
 FOUNDER_ADVICE = """\
 You govern with your key. Keep a copy on another machine or a USB stick:  dcnr identity backup FILE
@@ -32,9 +33,13 @@ def described(state: StandbyState) -> str:
     """One line about a standby's lag, the age of its copy, its queue and its reachability."""
     if state.silent_s < 0:
         return "has not reported since the orchestrator started" if state.addresses else "has not reported yet"
+    silence = f"silent for {duration(state.silent_s)}" if state.silent_s > _SILENT_S else ""
+    lag = "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind"
+    if state.copy_only:
+        return printable(", ".join(filter(None, ("a copy", silence, lag, state.problem))))
     parts = (
-        f"silent for {duration(state.silent_s)}" if state.silent_s > _SILENT_S else "",
-        "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind",
+        silence,
+        lag,
         "no copy to serve from" if state.age_s < 0 else f"serving copy {duration(max(state.age_s, 1))} old",
         f"{state.waiting} queued",
         f"at {state.direct[0]}" if state.direct else "not directly reachable",
@@ -59,13 +64,60 @@ def reachability_warnings(status: Status) -> list[str]:
 
 
 def warnings(status: Status) -> list[str]:
-    """All warnings about the standbys of a network."""
-    if status.community and not status.standbys:
-        return [
+    """All warnings about the standbys of a network, and about what they lack."""
+    found = []
+    if status.single_copy is not None and not (status.single_copy.everything and status.mirror):
+        found.append(_single_copy_warning(status, status.single_copy))
+    elif status.community and not status.standbys:
+        found.append(
             "this community has no standby, so its model stops answering while the store's machine is off. On another member's "
             "machine:  dcnr standby INVITE"
-        ]
-    return reachability_warnings(status)
+        )
+    if status.set_aside:
+        subject = "1 decision" if status.set_aside == 1 else f"{status.set_aside} decisions"
+        found.append(
+            f"a takeover or restore has missed {subject}. A governor sees and accepts them with:  dcnr store accept"
+        )
+    return found + reachability_warnings(status)
+
+
+def _single_copy_warning(status: Status, single: SingleCopy) -> str:
+    place = "in the bucket only" if status.store.startswith("s3:") else "on one machine only"
+    since = f"since {moment(single.since_unix_s)}"
+    reporting = [state.peer[:12] for state in status.standbys if 0 <= state.silent_s <= _SILENT_S]
+    if single.everything:
+        lack = f"everything is {place}, {since}: this community has no standby with a copy"
+        return f"{lack}. Standby {reporting[0]} is making its first" if reporting else f"{lack}. {_how_to_copy(status)}"
+    lack = f"{'1 change is' if single.changes == 1 else f'{single.changes} changes are'} {place}, {since}"
+    if reporting:
+        return f"{lack}, until standby {reporting[0]} has caught up"
+    return f"{lack}, because no standby is on. Turn one on, or add another. {_how_to_copy(status)}"
+
+
+def _how_to_copy(status: Status) -> str:
+    """Returns the command for a second copy. A machine that has joined the community can keep it, unless it has the store."""
+    from dcnr.cli.connection import running_networks
+    from dcnr.roles.state import copy_home, joined_home
+    from dcnr.system.home import community_of
+
+    joined = community_of(joined_home())
+    is_member = joined is not None and joined.community == status.community
+    if is_member and not running_networks() and not copy_home(joined_home()).exists():
+        return 'To keep a copy on this machine, a governor types:  dcnr service install join "$(dcnr invite --copy)"'
+    return "For a copy on another machine, a governor types:  dcnr invite --copy"
+
+
+def advise_on_replaced(orchestrators: Iterable[str]) -> None:
+    """After a takeover or restore, says what the orchestrators with these keys may still do."""
+    from dcnr.membership.identity import peer_of
+    from dcnr.trust.takeover import DELIVERY_DAYS
+
+    warn(
+        f"If the old server starts again within {DELIVERY_DAYS} days, it delivers what only it has, including withdrawals. If it is in "
+        "the wrong hands, forbid that now:"
+    )
+    for key in orchestrators:
+        warn(f"  dcnr nodes block {peer_of(bytes.fromhex(key))}")
 
 
 def warn_of(problems: list[str]) -> None:

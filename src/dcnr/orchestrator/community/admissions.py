@@ -255,7 +255,7 @@ class Admissions:
             self._effects.emit("community_changed", None, value)
             self.tell(self._effects.nodes)
 
-    async def _append(self, value: dict[str, Any]) -> None:
+    async def append(self, value: dict[str, Any]) -> None:
         """Appends a decision to the exclusion log, retrying after lost races."""
         while not await self._decisions.append(json_bytes(value)):
             pass
@@ -276,7 +276,7 @@ class Admissions:
                 raise Refused(
                     f"PNode {peer[:12]} was excluded with all that had joined by invite {invite}: invite it again with `dcnr invite`"
                 )
-        await self._append({"peer": peer, "invite": "", "undo": message.undo})
+        await self.append({"peer": peer, "invite": "", "undo": message.undo})
         return m.PeerBlocked(peer=peer, undo=message.undo)
 
     # --- invites --------------------------------------------------------------------------------------------
@@ -314,7 +314,7 @@ class Admissions:
             )
         if await self._effects.read(invite_key(invite)) is None:
             raise UnknownName(f"unknown invite {invite!r}: `dcnr invite list` shows the ids")
-        await self._append({"peer": "*" if message.members else "", "invite": invite, "undo": False})
+        await self.append({"peer": "*" if message.members else "", "invite": invite, "undo": False})
         return m.InviteRevoked(invite=invite)
 
     async def list_invites(self, beginning: str = "") -> m.InviteList:

@@ -11,7 +11,7 @@ Every orchestrator reads all of them, and keeps :attr:`~dcnr.membership.roster.N
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.ids import PeerId
@@ -30,6 +30,12 @@ from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate,
 
 def certificate_key(number: int) -> str:
     return f"community/certificates/{number:020d}"
+
+
+def parse_certificate(value: Mapping[str, str]) -> m.Signed:
+    """Converts the JSON of a stored certificate, without checking its signature."""
+    key, signature = bytes.fromhex(value["key"]), bytes.fromhex(value["signature"])
+    return m.Signed(body=value["certificate"].encode(), key=key, signature=signature)
 
 
 class Operators:
@@ -67,12 +73,7 @@ class Operators:
     def _take(self, data: bytes) -> None:
         """Applies the next certificate in the store. A damaged or forged one is skipped."""
         try:
-            value = json.loads(data)
-            signed = m.Signed(
-                body=value["certificate"].encode(),
-                key=bytes.fromhex(value["key"]),
-                signature=bytes.fromhex(value["signature"]),
-            )
+            signed = parse_certificate(json.loads(data))
             certificate = self._verified(signed)
         except (ValueError, TypeError, KeyError, AttributeError, RecursionError, DCNRError):
             return

@@ -22,7 +22,7 @@ from dcnr.people.log import Entry
 from dcnr.people.submissions import APPROVED, Submission, Submissions, approvals_needed, authored
 from dcnr.protocol import messages as m
 
-_PRODUCER = Person(id="", name="")
+PRODUCER = Person(id="", name="")
 """The author of the documents that producers add."""
 _PAGE = 2000
 """Documents in one reply: at most 3 MB."""
@@ -39,9 +39,17 @@ class StoredDocuments:
         self._moderation = moderating
 
     async def add(
-        self, serialized: bytes, date: str, *, author: Person = _PRODUCER, by: str = "", reader: int = 0
+        self,
+        serialized: bytes,
+        date: str,
+        *,
+        author: Person = PRODUCER,
+        by: str = "",
+        reader: int = 0,
+        delivered: tuple[str, float] | None = None,
     ) -> dict[str, Any]:
-        """Stores an ``author``'s document for review, or else that of the producer with the key ``by``. Raises :class:`InvalidData`."""
+        """Stores an ``author``'s document for review, or else that of the producer with the key ``by``. Raises :class:`InvalidData`.
+        ``delivered``: the id and the Unix time that the document had in a replaced store."""
         check_size(len(serialized))
         check_date(date)
         document, effects, submissions = DocumentText.from_bytes(serialized), self._effects, self._submissions
@@ -54,6 +62,7 @@ class StoredDocuments:
         if new := id not in state.by_id:
             if author.id:
                 moderation.check_new(state, document.source_sha256)
+            if author.id and delivered is None:
                 submissions.count(author, math.ceil(len(data) / EXAMPLE_BYTES))
             await submissions.write_texts(author, {id: data})
         summary = {
@@ -62,7 +71,8 @@ class StoredDocuments:
             "passages": len(document.passages),
             "size_bytes": len(data),
         }
-        who = {"by": by, "unix_s": effects.unix_s()}
+        former_id, unix_s = delivered or (id, effects.unix_s())
+        who: Entry = {"by": by, "unix_s": unix_s} | ({} if former_id == id else {"queued": {former_id: id}})
         details = {"reader": reader, "found_date": date}
 
         def decide(state: Submissions) -> Entry | None:

@@ -18,7 +18,7 @@ from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.corrections import list_corrections
-from dcnr.orchestrator.people.documents import StoredDocuments
+from dcnr.orchestrator.people.documents import PRODUCER, StoredDocuments
 from dcnr.orchestrator.people.encoder import StoredEncoder
 from dcnr.orchestrator.people.gateways import announcement, link_url, server_urls
 from dcnr.orchestrator.people.join_links import JoinLinks
@@ -32,6 +32,8 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people import joining
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
+from dcnr.people.documents import DocumentText
+from dcnr.people.set_aside import is_superseded
 from dcnr.people.submissions import approvals_needed
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
@@ -57,24 +59,24 @@ class People:
         self._ledger = ledger
         self._releases = releases
         self._votes = rule.votes
-        self._directory = StoredLog(effects, Directory())
-        self._submissions = submissions
-        self._moderation = Moderation(effects, self._submissions, self._directory, older)
-        self._documents = StoredDocuments(effects, self._submissions, self._moderation)
-        self._encoder = StoredEncoder(effects, self._submissions)
-        self._links = JoinLinks(effects, self._directory, self._submissions, without_join_links)
-        self.voting = Voting(effects, rule.votes, self._directory, self._submissions, releases)
+        self.directory = StoredLog(effects, Directory())
+        self.submissions = submissions
+        self._moderation = Moderation(effects, self.submissions, self.directory, older)
+        self._documents = StoredDocuments(effects, self.submissions, self._moderation)
+        self._encoder = StoredEncoder(effects, self.submissions)
+        self._links = JoinLinks(effects, self.directory, self.submissions, without_join_links)
+        self.voting = Voting(effects, rule.votes, self.directory, self.submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
 
     @property
     def unconfirmed(self) -> int:
         """Number of unconfirmed people at the last request about people. It needs no store, which a status must not wait for."""
-        return sum(one.unconfirmed for one in self._directory.state.people.values())
+        return sum(one.unconfirmed for one in self.directory.state.people.values())
 
     async def follow(self) -> None:
         """Replays the logs as they grow, so that a standby has its states and their snapshots before anybody asks it."""
-        logs: tuple[StoredLog[Any], ...] = self._directory, self._votes, self._submissions.log
+        logs: tuple[StoredLog[Any], ...] = self.directory, self._votes, self.submissions.log
         for log in cycle(logs):
             with suppress(Unavailable):
                 await log.fresh()
@@ -82,7 +84,7 @@ class People:
 
     async def answer(self, message: m.Message) -> m.Message:
         """Answers a request. Raises :class:`~dcnr.errors.DCNRError` to refuse it."""
-        self._submissions.start_sweeping()
+        self.submissions.start_sweeping()
         reply = await self._answer(message)
         return reply if isinstance(reply, m.Message) else m.Document(json=json.dumps(reply).encode())
 
@@ -91,7 +93,7 @@ class People:
             case m.ChangePerson():
                 return await self._list([await self._change(message)])
             case m.ListPeople() | m.ListPersonalKeys():
-                people = list((await self._directory.fresh()).people.values())
+                people = list((await self.directory.fresh()).people.values())
                 return await self._list(people, names=isinstance(message, m.ListPeople))
             case m.CreateJoinLink():
                 return await self._links.create(message)
@@ -102,27 +104,27 @@ class People:
             case m.JoinByLink():
                 return await self._links.join(message)
             case m.AnnounceGateway():
-                await self._directory.commit(lambda directory: announcement(self._effects, directory, message))
+                await self.directory.commit(lambda directory: announcement(self._effects, directory, message))
                 return await self._list([])
             case m.GetProfile(key=key):
                 return self._profile(await self._person(key))
             case m.SetConsent(key=key, named=named):
                 person = await self._person(key)
-                await self._directory.commit(lambda directory: directory.consent(person, named))
+                await self.directory.commit(lambda directory: directory.consent(person, named))
                 return self._profile(person)
             case m.SubmitExamples(key=key, examples=examples):
-                return await self._submissions.submit(await self._author(key), examples)
+                return await self.submissions.submit(await self._author(key), examples)
             case m.SubmitQuestion(key=key, question=question):
-                return await self._submissions.submit(await self._author(key), [unanswered(question).to_bytes()])
+                return await self.submissions.submit(await self._author(key), [unanswered(question).to_bytes()])
             case m.ListCorrections(known=known):
-                directory = await self._directory.fresh()
-                return await list_corrections(self._effects, self._submissions, directory, frozenset(known))
+                directory = await self.directory.fresh()
+                return await list_corrections(self._effects, self.submissions, directory, frozenset(known))
             case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
-                return await self._submissions.withdraw((await self._person(key)).id, None if everything else ids)
+                return await self.submissions.withdraw((await self._person(key)).id, None if everything else ids)
             case m.ListSubmissions(key=key, before=before, documents=documents):
-                return await self._submissions.own((await self._person(key)).id, before, documents=documents)
+                return await self.submissions.own((await self._person(key)).id, before, documents=documents)
             case m.ReviewSubmission(key=key):
-                return await self._submissions.review((await self._confirmed(key)).id, message)
+                return await self.submissions.review((await self._confirmed(key)).id, message)
             case m.UndoReview(key=key, submission=id):
                 return await self._moderation.undo((await self._confirmed(key)).id, id)
             case m.ListToCorrect(key=key, before=before):
@@ -151,9 +153,9 @@ class People:
             case m.ReadEncoderPiece(sha256=sha256):
                 return m.EncoderPiece(data=await self._encoder.read(sha256))
             case m.ListApproved():
-                return await self._submissions.approved(message)
+                return await self.submissions.approved(message)
             case m.RecordDataset():
-                return await self._submissions.record(message)
+                return await self.submissions.record(message)
             case m.OpenVote():
                 return await self.voting.open(message)
             case m.CloseVote():
@@ -173,10 +175,10 @@ class People:
 
     async def deliver(self, entries: Sequence[Mapping[str, Any]]) -> None:
         """Applies the withdrawals and submissions of a standby's queue. The submissions of removed people are dropped."""
-        self._submissions.start_sweeping()
+        self.submissions.start_sweeping()
         for entry in entries:
             if entry["do"] == RETRACT:
-                await self._submissions.retract(entry["person"], entry["id"])
+                await self.submissions.retract(entry["person"], entry["id"])
 
         def request(entry: Mapping[str, Any]) -> tuple[float, str]:
             return entry["unix_s"], entry["person"]
@@ -185,13 +187,35 @@ class People:
             sorted((one for one in entries if one["do"] == SUBMIT), key=request), request
         ):
             queued = {entry["id"]: entry["example"] for entry in batch}
-            if author := (await self._directory.fresh()).people.get(person):
-                await self._submissions.deliver(replace(author), queued, min(unix_s, self._effects.unix_s()))
+            if author := await self._delivered_author(person):
+                await self.submissions.deliver(author, queued, min(unix_s, self._effects.unix_s()))
+            else:
+                await self.submissions.drop(list(queued))
+
+    async def deliver_document(self, entry: Mapping[str, Any]) -> None:
+        """Applies a document that was set aside, unless it has arrived, or is not wanted any more."""
+        id, text = str(entry["id"]), entry["text"].encode()
+        unix_s, state = min(float(entry["unix_s"]), self._effects.unix_s()), await self.submissions.fresh()
+        author = await self._delivered_author(entry["person"]) if entry["person"] else PRODUCER
+        if author is PRODUCER and is_superseded(state, DocumentText.from_bytes(text).name, unix_s, entry["replaces"]):
+            author = None
+        if author is not None and state.awaits(id):
+            date, by, reader = str(entry["date"]), str(entry["by"]), int(entry["reader"])
+            with suppress(Refused):  # The community has this file already.
+                await self._documents.add(text, date, author=author, by=by, reader=reader, delivered=(id, unix_s))
+        await self.submissions.drop([id])
+
+    async def _delivered_author(self, person: str) -> Person | None:
+        """Returns the author of a delivered submission; ``None`` = a removed person. One whom a takeover has missed counts as unconfirmed."""
+        directory = await self.directory.fresh()
+        if person in directory.removed or not person:
+            return None
+        return replace(directory.people.get(person) or Person(id=person, name="", unconfirmed=True))
 
     # --- the directory --------------------------------------------------------------------------------------
 
     async def _person(self, key: str) -> Person:
-        return (await self._directory.fresh()).authenticate(key, community=self._effects.community is not None)
+        return (await self.directory.fresh()).authenticate(key, community=self._effects.community is not None)
 
     async def _author(self, key: str) -> Person:
         """Returns a copy of the person, so that a confirmation cannot come between the storing of a text and its log entry."""
@@ -209,7 +233,7 @@ class People:
     def _profile(self, person: Person) -> dict[str, Any]:
         community = self._effects.community
         by_charter = 0 if community is None else community.charter.approvals
-        urls = server_urls(self._effects, self._directory.state) or (self._directory.state.url,)
+        urls = server_urls(self._effects, self.directory.state) or (self.directory.state.url,)
         return {
             "person": person.id,
             "name": person.name,
@@ -225,7 +249,7 @@ class People:
         return tuple(dict.fromkeys(standby.url for standby in self._effects.standbys if standby.url))
 
     async def _change(self, message: m.ChangePerson) -> Person:
-        log, name, digest = self._directory, message.name, message.key_sha256
+        log, name, digest = self.directory, message.name, message.key_sha256
         match message.action:
             case "add":
                 await log.commit(lambda directory: directory.add(name, digest, self._effects.unix_s()))
@@ -239,7 +263,7 @@ class People:
                 people = (await log.fresh()).find_removable(name)
                 await log.commit(lambda directory: directory.remove(people[0].id))
                 for person in people if message.action == "purge" else ():
-                    await self._submissions.withdraw(person.id, None)
+                    await self.submissions.withdraw(person.id, None)
                 return people[0]
             case action:
                 raise UsageError(f"unknown action {action!r}: expected add, renew, tie, confirm, remove or purge")
@@ -270,19 +294,19 @@ class People:
         voting = bool(people) and (await self._votes.fresh()).running is not None
         return m.PersonList(
             people=infos,
-            url=link_url(self._effects, self._directory.state),
-            server_urls=server_urls(self._effects, self._directory.state),
+            url=link_url(self._effects, self.directory.state),
+            server_urls=server_urls(self._effects, self.directory.state),
             voting=voting,
             standby_urls=self._standby_urls,
             preempts=True,
-            links=tuple(self._directory.state.links),
+            links=tuple(self.directory.state.links),
         )
 
     async def _owners(self, peers: Iterable[str]) -> dict[str, str]:
         """Returns the id of the person to whom each PNode belongs, as far as it belongs to one."""
         if (admissions := self._admissions) is None:
             return dict.fromkeys(peers, OWNER)
-        owners = {invite: one.id for one in self._directory.state.people.values() for invite in one.invites}
+        owners = {invite: one.id for one in self.directory.state.people.values() for invite in one.invites}
         peers = list(peers) if owners else []
         revoked = self._revoked
         unknown = [peer for peer in peers if peer not in self._invites or self._invites[peer] in revoked]
@@ -325,10 +349,10 @@ class People:
         # The ledger settles the last steps some time after they are done.
         audited = newest if record["final"] and newest.get("steps") else record["audits"]
         machines = dict.fromkeys(audited.get("steps", ()), "") | record["machines"]
-        directory = await self._directory.fresh()
+        directory = await self.directory.fresh()
         owners = await self._owners(machines)
         agreed = {peer for peer, id in owners.items() if (owner := directory.get(id)) is not None and owner.named}
-        version = (await self._submissions.log.fresh()).datasets.get(release.dataset)
+        version = (await self.submissions.log.fresh()).datasets.get(release.dataset)
         steps = audited.get("steps", {}).values()
         return {
             "dataset_version": None if version is None else version.number,
@@ -352,6 +376,6 @@ class People:
 
     def _credits(self, counts: Mapping[str, int]) -> dict[str, Any]:
         """Returns the names of the confirmed people who agree to be named, the most active first, and the number of the others."""
-        people = (self._directory.state.get(id) for id in sorted(counts, key=lambda id: -counts[id]))
+        people = (self.directory.state.get(id) for id in sorted(counts, key=lambda id: -counts[id]))
         named = [one.name for one in people if one is not None and one.named and not one.unconfirmed]
         return {"named": named, "others": len(counts) - len(named)}

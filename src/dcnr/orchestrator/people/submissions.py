@@ -23,7 +23,7 @@ from dcnr.people.corrections import kind_of
 from dcnr.people.directory import Person
 from dcnr.people.documents import DocumentText
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
-from dcnr.people.log import DOCUMENT, TEXT_PREFIXES, Entry, submission_of, text_key, text_keys, tombstone_key
+from dcnr.people.log import DOCUMENT, TEXT_PREFIXES, TOMBSTONE, Entry, submission_of, text_key, text_keys, tombstone_key
 from dcnr.people.submissions import (
     DATASET,
     PENDING,
@@ -144,6 +144,16 @@ class StoredSubmissions:
             is_own = id in state.by_id and state.by_id[id].author == person
             await self.withdraw(person, [id] if is_own else [])
 
+    async def erase(self, queued: str) -> None:
+        """Withdraws a submission of any author by its id in a replaced store, whether or not it has arrived, and deletes its text."""
+        state = await self.log.commit(lambda state: state.retract(None, queued))
+        await self.delete_texts(list(dict.fromkeys((queued, state.queued.get(queued) or queued))))
+
+    async def drop(self, queued: Sequence[str]) -> None:
+        """Withdraws the delivered submissions that were not logged, so that their senders delete their texts too."""
+        for id in filter((await self.fresh()).awaits, queued):
+            await self.erase(id)
+
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
         """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""
         state = await self.fresh()
@@ -175,7 +185,7 @@ class StoredSubmissions:
 
     async def _delete(self, id: str) -> bool:
         """Deletes a withdrawn text, after a tombstone for the mirror. Returns whether it is gone."""
-        await self._effects.write(tombstone_key(id), b"{}")
+        await self._effects.write(tombstone_key(id), TOMBSTONE)
         return all(await concurrently(self._effects, self.delete_object, text_keys(id)))
 
     async def delete_object(self, key: str) -> bool:

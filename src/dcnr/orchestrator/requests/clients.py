@@ -79,7 +79,7 @@ class Clients:
         self._followers = followers
         rule = PromotionRule(effects, admissions)
         self.releases = StoredReleases(effects, sessions)
-        self._release_requests = ReleaseRequests(
+        self.release_requests = ReleaseRequests(
             effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
         )
         self.people = People(
@@ -179,7 +179,7 @@ class Clients:
             pending = False
 
     async def _answer(self, request: int, message: Any) -> m.Message | None:
-        sessions, releases = self._sessions, self._release_requests
+        sessions, releases = self._sessions, self.release_requests
         if sessions.reading:
             raise Unavailable("the orchestrator has just started and is still reading its store")
         match message:

@@ -29,7 +29,7 @@ async def deliver(
     entries = []
     for data in message.entries:
         try:
-            entry = _parse(data)
+            entry = parse_entry(data)
             entries.append(entry)
             if entry["do"] == FINDING:
                 await clients.releases.fresh()
@@ -46,7 +46,7 @@ async def deliver(
     return m.QueueDelivered()
 
 
-def _parse(data: bytes) -> dict[str, Any]:
+def parse_entry(data: bytes) -> dict[str, Any]:
     """Parses an entry of a queue, and converts its fields. Raises :class:`ProtocolError`."""
     try:
         entry = json.loads(data)

@@ -80,7 +80,7 @@ async def _continue_session(store: Store, old: Record, new: Record, peer: PeerId
         while (data := await read(store, log.next_key)) is not None:
             manifests.append(log.take(data))
             entries.append(data)
-    closing_key = f"lineage/closing/{old.id}"
+    closing_key = markers.closing_key(old.id)
     data = await read(store, closing_key)
     if data is None:
         data = await first(store, closing_key, _closing(log, await _commits(store, log, new.id), peer).to_bytes())

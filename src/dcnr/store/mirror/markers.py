@@ -64,6 +64,10 @@ async def _mirrors(store: Store) -> list[str]:
     return mirrors
 
 
+def closing_key(session: str) -> str:
+    return f"lineage/closing/{session}"
+
+
 def _mirror_key(number: int) -> str:
     return f"lineage/mirrors/{number:020d}"
 

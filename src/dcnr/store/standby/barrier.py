@@ -14,7 +14,7 @@ from dcnr.store.standby.reports import Standbys
 
 _DECISIONS = (
     *(m.PublishCharter, m.PublishVoteCharter, m.PublishAuditCharter, m.Certify, m.BlockPeer),
-    *(m.CreateInvite, m.RevokeInvite, m.Join, m.ChangePerson, m.SetConsent),
+    *(m.CreateInvite, m.CreateCopyInvite, m.RevokeInvite, m.Join, m.ChangePerson, m.SetConsent),
     *(m.CreateJoinLink, m.RevokeJoinLink, m.JoinByLink),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ReviewSubmission, m.UndoReview, m.ModerateSubmission),
     *(m.AddDocument, m.UploadDocument, m.SetDocumentDate, m.KeepAddressing, m.SetEncoder, m.RecordDataset),

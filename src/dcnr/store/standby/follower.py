@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
@@ -18,6 +18,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import QUEUE, MirrorCompleted, StoreSeen
 from dcnr.store.mirror import markers
+from dcnr.store.mirror.objects import listed
 from dcnr.store.standby import history, queue
 from dcnr.store.standby.feeds import Feeds
 from dcnr.store.standby.remote import RemoteStore
@@ -66,7 +67,7 @@ class Host(Protocol):
     def tell(self, sentence: str) -> None: ...
 
     def restart(self) -> None:
-        """Ends the state machine and the follower, and starts new ones, because the mirror must be copied anew."""
+        """Ends the state machine and the follower, and starts new ones, because the mirror has another history now."""
 
 
 @dataclass(slots=True, eq=False)
@@ -77,6 +78,11 @@ class StoreLink:
     lost: asyncio.Event = field(default_factory=asyncio.Event)
     feeds: asyncio.Future[object] | None = None
     """The task that follows the orchestrator's change feeds, unless its link at another address has one."""
+
+    def end(self) -> None:
+        self.lost.set()
+        if self.feeds is not None:
+            self.feeds.cancel()
 
     async def during(self, work: Coroutine[Any, Any, T]) -> T:
         """Runs ``work``. Raises :class:`Unreachable` when the link is lost first: a frozen process keeps its connections open."""
@@ -107,15 +113,17 @@ class Follower:
     pacer: Pacer
     unix_s: Callable[[], float]
     diverged: str = ""
-    """Why the store that answers is not followed: it lacks history that this standby has."""
+    """Why the store that answers is not followed: it is unrelated to the one that this standby has copied."""
     foreign: str = ""
-    """Why the store that answers is not followed: this standby's charter names another, as after two takeovers."""
+    """Why the store that answers is not followed: this standby's charter names another, as after two takeovers, or the mirror
+    cannot be rebased on it."""
 
     def __post_init__(self) -> None:
         self._links: dict[str, StoreLink] = {}
         self._linked, self._claimed = asyncio.Event(), asyncio.Event()
         self._replication: Replication | None = None
         self._feeds: Feeds | None = None
+        self._adopting, self._restarting = asyncio.Lock(), False
         self._copying: dict[str, m.HeldCheckpoint] = {}
         self._served_at: float | None = None
         self._seen: StoreSeen | None = None
@@ -159,7 +167,8 @@ class Follower:
         """Runs until it is canceled."""
         self._publish()
         async with asyncio.TaskGroup() as tasks:
-            for work in (self._replicate(), self._deliver(), self.standbys.run()):
+            self._replicator = tasks.create_task(self._replicate())
+            for work in (self._deliver(), self.standbys.run()):
                 tasks.create_task(work)
             following: dict[str, asyncio.Task[None]] = {}
             while True:
@@ -183,9 +192,7 @@ class Follower:
                         await self._report(address, reports, link)
                 finally:
                     self._links.pop(address, None)
-                    link.lost.set()
-                    if link.feeds is not None:
-                        link.feeds.cancel()
+                    link.end()
                     self._publish()
             await asyncio.sleep(_ROUND_S)
 
@@ -231,29 +238,50 @@ class Follower:
             )
             self.foreign = "" if self._links else reason
             raise Refused(reason)
-        if self.source is None:
-            self.source = await history.claim(self.mirror, address, reply.stores)
-            self._claimed.set()
-        elif history.has_replaced(reply.stores, self.source.stores):
-            self.host.tell(f"the store is now at {address}, and is copied anew")
-            self._move_to(address)
-            await history.disown(self.mirror)
-            self.host.restart()
-            raise Refused("the mirror is of the former store")
         remote = RemoteStore(link.connection.call, reply.stores[-1], self.mirror, self.pacer)
-        if lacks := await history.lacking(remote, reply.stores, self.mirror, self.source.stores):
-            reason = (
-                f"the store at {address} {lacks}. `dcnr store take-over` continues from this standby's copy instead"
-            )
-            if reason != self.diverged:
-                self.host.tell(f"{reason}. To copy that store, end this standby and delete {self.mirror.url}")
-            self.diverged = reason
-            raise Refused(reason)
+        async with self._adopting:  # The store may answer at several addresses.
+            if self._restarting:
+                raise Refused("the standby restarts")
+            copied = None if self.source is None else self.source.stores
+            if copied is None and not await listed(self.mirror):
+                self.source = await history.claim(self.mirror, address, reply.stores)
+                self._claimed.set()
+            elif copied is None or history.has_replaced(reply.stores, copied):
+                await self._rebase(address, reply.stores, remote, f"the store is now at {address}")
+            elif reply.stores != copied:
+                self._refuse_unrelated(address)
+            elif self._replicator.done() or await history.is_rolled_back(remote, self.mirror):
+                await self._rebase(address, reply.stores, remote, f"the store at {address} was restored from a backup")
         self._links[address], self.diverged, self.foreign = link, "", ""
 
-    def _move_to(self, *addresses: str) -> None:
-        """Replaces the store's addresses, except those with a domain name, which lead to a restored server too."""
-        self.addresses = tuple(dict.fromkeys((*addresses, *filter(has_domain, self.addresses))))
+    def _refuse_unrelated(self, address: str) -> NoReturn:
+        reason = (
+            f"the store at {address} is not the one that this standby has copied. `dcnr store take-over` continues from this standby's "
+            "copy instead"
+        )
+        if reason != self.diverged:
+            self.host.tell(f"{reason}. To copy that store, end this standby and delete {self.mirror.url}")
+        self.diverged = reason
+        raise Refused(reason)
+
+    async def _rebase(self, address: str, stores: tuple[str, ...], remote: RemoteStore, cause: str) -> NoReturn:
+        """Stops copying, sets aside what the store at an address lacks, and restarts to follow it. Raises :class:`DCNRError`."""
+        self._replicator.cancel()
+        self._replication = self._feeds = None
+        while self._links:
+            self._links.popitem()[1].end()
+        try:
+            count = await history.rebase(self.mirror, remote, f"{int(self.unix_s())}")
+            await history.claim(self.mirror, address, stores)
+        except DCNRError as error:
+            self.foreign = f"{cause}, and what it lacks cannot be set aside: {error}"
+            raise
+        lacks = f"It lacks {count} changes that this copy has. They are set aside and delivered; `dcnr status` shows if any need a governor"
+        self.host.tell(f"{cause}. {lacks if count else 'It has everything that this copy has'}")
+        self.addresses = tuple(dict.fromkeys((address, *filter(has_domain, self.addresses))))
+        self._restarting = True
+        self.host.restart()
+        raise Refused("the standby restarts")
 
     def _publish(self) -> None:
         """Tells the waiting tasks and the state machine whether the store answers."""

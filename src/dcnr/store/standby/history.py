@@ -1,18 +1,28 @@
-"""Decides whether a store continues the history of a standby's mirror, and clears a mirror whose store was replaced."""
+"""Decides whether a store continues the history of a standby's mirror, and makes the mirror that of a store which does not."""
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from dcnr.errors import NotFound, ProtocolError
+from dcnr.ids import SessionId
 from dcnr.model.graph import json_bytes
-from dcnr.people.log import SNAPSHOTS
+from dcnr.people.log import SNAPSHOTS, Entry
+from dcnr.people.set_aside import SetAside
 from dcnr.runtime.ports import Store
-from dcnr.session import release, standby
+from dcnr.session import log as session_log
+from dcnr.session import standby
+from dcnr.session.record import Record
 from dcnr.store.mirror import layout, markers
-from dcnr.store.mirror.objects import first, listed, read
+from dcnr.store.mirror.objects import copy, first, listed, read
+from dcnr.store.standby import set_aside
+from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.served import ServedMirror
 
 LOGS = ("community/excluded/", "people/directory/", "people/submissions/", "people/votes/", "releases/log/")
 """Key prefixes of the logs with a community's decisions."""
-_REUSED = (release.WEIGHTS, "datasets/shards/")
-"""Key prefixes of the large objects that every store has under the same keys."""
+_OTHER_LOGS = ("charter/", "community/certificates/", SetAside.prefix())
 
 
 def has_replaced(stores: tuple[str, ...], copied: tuple[str, ...]) -> bool:
@@ -20,37 +30,82 @@ def has_replaced(stores: tuple[str, ...], copied: tuple[str, ...]) -> bool:
     return stores[0] == copied[0] and stores != copied[: len(stores)]
 
 
-async def lacking(store: Store, stores: tuple[str, ...], mirror: Store, copied: tuple[str, ...]) -> str:
-    """Returns how a store has diverged from the mirror, as a phrase that follows "the store"; '' = it has not. A diverged store reuses the
-    numbers of log entries that the mirror has, so a standby that followed it would miss the new entries."""
-    if stores != copied:
-        return "is not the one that this standby has copied"
-    for prefix in LOGS:
+async def is_rolled_back(store: Store, mirror: Store) -> bool:
+    """Whether a store lacks the newest entry of one of its mirror's logs, as after a restore of its files. It then reuses the numbers of
+    entries that the mirror has, so a standby that just followed it would miss the new ones."""
+    for prefix in (*LOGS, *_OTHER_LOGS):
         keys = await mirror.list(prefix)
-        if not keys:
-            continue
-        newest = keys[-1]
-        if await read(store, newest) != await mirror.get(newest):
-            return f"lacks {newest}, which this standby has copied, as after a restore from a backup"
-    return ""
+        if keys and await read(store, keys[-1]) != await mirror.get(keys[-1]):
+            return True
+    return False
+
+
+async def open_mirror(mirror: Store) -> markers.PrimaryStore | None:
+    """Returns the store that the mirror copies; ``None`` = none yet."""
+    return await markers.source_of(mirror)
 
 
 async def claim(mirror: Store, url: str, stores: tuple[str, ...]) -> markers.PrimaryStore:
-    """Makes a cleared mirror the copy of the store with this lineage."""
+    """Makes a mirror the copy of the store with this lineage. It must have nothing that contradicts that store."""
+    await mirror.delete(markers.SOURCE)
     await first(mirror, markers.SOURCE, json_bytes({"url": url, "stores": list(stores)}))
     return markers.PrimaryStore(url=url, stores=stores)
 
 
-async def disown(mirror: Store) -> None:
-    """Marks the mirror as the copy of no store, so that :func:`open_mirror` clears it, also after a crash."""
-    await mirror.delete(markers.SOURCE)
+async def rebase(mirror: Store, successor: RemoteStore, stamp: str) -> int:
+    """Sets aside what the successor lacks, so that the mirror can follow it: the objects go to a folder named ``stamp``, and the entries
+    that deliver them to the queue. What both have stays, and so do texts and weights. It may be repeated after a crash.
+
+    Returns the number of queued entries. Raises :class:`~dcnr.errors.DCNRError`.
+    """
+
+    async def compare(hashes: Mapping[str, str]) -> Collection[str]:
+        successor.expect(hashes)
+        return await set_aside.differing(successor, hashes)
+
+    served, folder = ServedMirror(mirror), f"{standby.ASIDE}{stamp}/"
+    await served.open()
+    for key, data in served.release_log.items():
+        await first(mirror, key, data)
+    keys = await listed(mirror)
+    lacked = await set_aside.lacking(mirror, list(filter(set_aside.is_compared, keys)), compare)
+    entries, obsolete = await set_aside.entries_for(mirror, lacked), list[str]()
+    for session, own in sorted(layout.sessions_in(keys).items()):
+        # The log goes last, by which a repetition recognizes the session.
+        ordered = sorted(own, key=lambda key: (not key.startswith(session_log.log_prefix(session)), key))
+        newest = max((key for key in own if key.startswith(session_log.log_prefix(session))), default="")
+        if not newest:  # Nothing of it was computed, or its copy has only begun.
+            obsolete += ordered
+            continue
+        if not await compare({newest: await mirror.sha256(newest)}):
+            continue
+        if await _continues(successor, session, newest):
+            obsolete += ordered
+        else:
+            lacked += ordered
+            entries.append(await _kept_session(mirror, session, folder))
+    for number, entry in enumerate(entries):
+        await first(mirror, standby.queue_key(standby.ASIDE_QUEUE, f"{stamp}-{number:09d}"), json_bytes(entry))
+        if entry["do"] == standby.REFUSE:
+            await first(mirror, f"{standby.BLOCKED}{entry['key_sha256']}", b"")
+    for key in (*await listed(mirror, (SNAPSHOTS, standby.RELEASE_LOG)), markers.COPIED, *reversed(obsolete)):
+        await mirror.delete(key)
+    for key in reversed(lacked):  # Each log stays a prefix of itself.
+        await copy(mirror, key, mirror, folder + key)
+        await mirror.delete(key)
+    return len(entries)
 
 
-async def open_mirror(mirror: Store) -> markers.PrimaryStore | None:
-    """Returns the store that the mirror copies. If there is none, deletes what a former one has left, except the queue and large objects:
-    its successor numbers its log entries anew."""
-    if (source := await markers.source_of(mirror)) is None:
-        for key in sorted(await listed(mirror, (*layout.LASTING, SNAPSHOTS, standby.RELEASE_LOG, markers.COPIED))):
-            if not key.startswith(_REUSED):
-                await mirror.delete(key)
-    return source
+async def _continues(successor: Store, session: SessionId, newest: str) -> bool:
+    """Whether the successor has continued a session under a new id, after the log entry with the key ``newest``."""
+    with suppress(NotFound, ProtocolError):
+        closing = session_log.Entry.from_bytes(await successor.get(markers.closing_key(session)))
+        return newest < session_log.log_key(session, closing.index)
+    return False
+
+
+async def _kept_session(mirror: Store, session: SessionId, folder: str) -> Entry:
+    name: str = session[:12]
+    with suppress(NotFound, ProtocolError):
+        name = Record.from_bytes(await mirror.get(session_log.record_key(session))).name or name
+    return set_aside.as_decision({"log": "sessions", "do": "keep", "name": name, "folder": f"store/{folder}"})

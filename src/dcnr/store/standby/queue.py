@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 
+from dcnr.errors import NoCapacity, Refused
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
-from dcnr.session.standby import FINDING, QUEUE, queue_key
+from dcnr.session.standby import ASIDE_QUEUE, FINDING, QUEUE, queue_key
 from dcnr.store.mirror.objects import read
 from dcnr.store.standby.remote import Call
 
@@ -16,25 +17,45 @@ _BATCH_BYTES = 256 << 10
 """Size from which a call to the store takes no further queue entry: two seconds at 1 Mbit/s."""
 
 
+def in_batches(entries: Iterable[bytes]) -> Iterator[tuple[bytes, ...]]:
+    batch: list[bytes] = []
+    for entry in entries:
+        batch.append(entry)
+        if len(batch) >= _BATCH_ENTRIES or sum(map(len, batch)) >= _BATCH_BYTES:
+            yield tuple(batch)
+            batch.clear()
+    if batch:
+        yield tuple(batch)
+
+
 async def of_people(mirror: Store) -> list[str]:
     """Returns the keys of the queued withdrawals and submissions, in the order of their delivery."""
-    return [key for key in await mirror.list(QUEUE) if not key.startswith(queue_key(FINDING, ""))]
+    others = queue_key(ASIDE_QUEUE, ""), queue_key(FINDING, "")
+    return [key for key in await mirror.list(QUEUE) if not key.startswith(others)]
 
 
 async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[object]] | None = None) -> None:
     """Delivers the entries that wait now. People's are only deleted after ``copied``, which waits until the mirror has their outcome, so
     they survive the loss of the store too. Findings come last, as the store may refuse one for long. Raises :class:`~dcnr.errors.DCNRError`."""
-    keys, batch = await of_people(mirror), list[bytes]()
-    for key in keys:
-        if entry := await read(mirror, key):
-            batch.append(entry)
-        if key == keys[-1] or len(batch) >= _BATCH_ENTRIES or sum(map(len, batch)) >= _BATCH_BYTES:
-            await call(m.DeliverQueue(entries=tuple(batch)))
-            batch.clear()
-    if keys and copied is not None:
-        await copied()
-    for key in keys:
-        await mirror.delete(key)
+
+    async def send(keys: list[str], request: type[m.DeliverQueue | m.DeliverSetAside]) -> None:
+        for start in range(0, len(keys), _BATCH_ENTRIES):
+            entries = [await read(mirror, key) for key in keys[start : start + _BATCH_ENTRIES]]
+            for batch in in_batches(filter(None, entries)):
+                await call(request(entries=batch))
+        if keys and copied is not None:
+            await copied()
+        for key in keys:
+            await mirror.delete(key)
+
+    refusal = None
+    try:
+        await send(await mirror.list(queue_key(ASIDE_QUEUE, "")), m.DeliverSetAside)
+    except (Refused, NoCapacity) as error:  # The orchestrator is older, or too many decisions wait there.
+        refusal = error
+    await send(await of_people(mirror), m.DeliverQueue)
     for key in await mirror.list(queue_key(FINDING, "")):
         await call(m.DeliverQueue(entries=(await mirror.get(key),)))
         await mirror.delete(key)
+    if refusal is not None:
+        raise refusal

@@ -35,13 +35,13 @@ class Standbys:
     """The standbys that the charter names, as an orchestrator or a standby knows them. ``store`` keeps their addresses across restarts."""
 
     def __init__(self, store: Store, community: Community, limits: Limits, post: Callable[[Event], None]) -> None:
-        self._store, self._community, self._limits, self._post = store, community, limits, post
+        self._store, self.community, self._limits, self._post = store, community, limits, post
         self._known: dict[PeerId, _Standby] = {}
         self._posted = StandbysSeen(standbys=(), living=())
 
     def states(self) -> tuple[m.StandbyState, ...]:
         now, states = asyncio.get_running_loop().time(), []
-        for peer in self._community.standbys:
+        for peer in self.community.standbys:
             known = self._known.get(peer) or _Standby(state=m.StandbyState(peer=peer))
             state, silent_s = known.state, -1.0 if known.heard_at is None else now - known.heard_at
             # The times have grown since the report, except those that are negative, which means unknown.
@@ -50,7 +50,7 @@ class Standbys:
         return tuple(states)
 
     def _orchestrators(self) -> list[PeerId]:
-        return [peer_of(bytes.fromhex(key)) for key in self._community.charter.orchestrators]
+        return [peer_of(bytes.fromhex(key)) for key in self.community.charter.orchestrators]
 
     def promoted(self) -> list[str]:
         """Returns the direct addresses of the former standbys that the charter now names as orchestrators."""
@@ -63,7 +63,7 @@ class Standbys:
 
     def heard(self, state: m.StandbyState) -> None:
         """Records the state of a standby, as it was ``state.silent_s`` ago, unless a newer one is known."""
-        if state.peer not in (*self._community.standbys, *self._orchestrators()):
+        if state.peer not in (*self.community.standbys, *self._orchestrators()):
             return
         at = None if state.silent_s < 0 else asyncio.get_running_loop().time() - state.silent_s
         known = self._known.setdefault(state.peer, _Standby(state=state))

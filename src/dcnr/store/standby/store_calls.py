@@ -9,19 +9,22 @@ from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 
 from dcnr.config import Limits
-from dcnr.errors import Unavailable
+from dcnr.errors import ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls, Store
 from dcnr.session.lineage import IDENTITY_KEY
+from dcnr.store.standby import set_aside
 from dcnr.store.standby.barrier import Barrier, feed_for
-from dcnr.store.standby.changes import Changes
+from dcnr.store.standby.changes import DECISIONS, Changes, feed_of
 from dcnr.store.standby.reports import Standbys
 from dcnr.store.standby.single_copy import SingleCopyCount
 from dcnr.store.standby.source import Source
+from dcnr.trust.takeover import DELIVERY_DAYS, replaced_at
 
 _PART_CHARACTERS = 20
 """Length to which the id of a confirmation cuts the name of a part of the store, which a client has chosen."""
+_DAY_S = 86400
 _BUCKET_PROBE_S = 10.0
 """Least time between two reads with which reports test a bucket, because each is billed."""
 
@@ -72,6 +75,12 @@ class WithStandbys:
                 return await self._report(message)
             case m.FollowChanges():
                 return await self._barrier.follow(message)
+            case m.CompareStore():
+                self._check_sender(message.by)
+                return await self._compare(message)
+            case m.DeliverSetAside():
+                self._check_sender(message.by)
+                return await self._barrier.acknowledge(DECISIONS, await self.calls.call(message))
             case m.InspectStandby():
                 await self.store.size(IDENTITY_KEY)
                 return m.StandbyCopy(state=m.StandbyState(peer=PeerId("")), store_answers=True)
@@ -115,6 +124,21 @@ class WithStandbys:
             epoch=self.changes.epoch,
             own_addresses=status.descriptor.addresses,
         )
+
+    def _check_sender(self, key: str) -> None:
+        """Raises :class:`Refused` if the key is that of a store which was replaced too long ago."""
+        community = self.standbys.community
+        if not key or key in community.charter.standbys:
+            return
+        if self.changes.unix_s() > replaced_at(community.charters, key) + DELIVERY_DAYS * _DAY_S:
+            raise Refused(f"a replaced store may only deliver for {DELIVERY_DAYS} days after the takeover")
+
+    async def _compare(self, message: m.CompareStore) -> m.StoreDifferences:
+        keys = message.keys
+        if not len(message.sha256s) == len(keys) <= set_aside.COMPARED_KEYS or not all(map(feed_of, keys)):
+            raise ProtocolError(f"expected at most {set_aside.COMPARED_KEYS} keys of decisions, each with a hash")
+        hashes = dict(zip(keys, message.sha256s, strict=True))
+        return m.StoreDifferences(keys=tuple(await set_aside.differing(self.store, hashes)))
 
     async def _probe(self) -> None:
         """Raises :class:`~dcnr.errors.StoreError` if the store does not work."""

@@ -29,6 +29,8 @@ from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
 from dcnr.protocol.messages import (
     AddDocument,
+    CompareStore,
+    DeliverSetAside,
     FollowChanges,
     KeepAddressing,
     ModerateSubmission,
@@ -58,6 +60,10 @@ _MEMBERSHIP = services_pb2.DESCRIPTOR.services_by_name["Membership"]
 _ORCHESTRATOR = services_pb2.DESCRIPTOR.services_by_name["Orchestrator"]
 _DATA = services_pb2.DESCRIPTOR.services_by_name["Data"]
 _SERVING = services_pb2.DESCRIPTOR.services_by_name["Serving"]
+_WITH_CALLERS_KEY = (
+    AddDocument | KeepAddressing | ModerateSubmission | SetDocumentDate | SetEncoder | CompareStore | DeliverSetAside
+)
+"""The requests whose field ``by`` is set to the key that the caller has proven."""
 _CONNECTIONS_MOST = 1 << 30
 """Bound on incoming connections where descriptors have no limit. gRPC takes a 32-bit integer."""
 
@@ -378,8 +384,7 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
             caller = security.caller(context)
             if not (message.reporter and STANDBY in caller.roles):
                 message = replace(message, reporter=caller.peer)
-        # The log names whose key the caller has proven.
-        if isinstance(message, AddDocument | KeepAddressing | ModerateSubmission | SetDocumentDate | SetEncoder):
+        if isinstance(message, _WITH_CALLERS_KEY):
             message = replace(message, by="" if security is None else security.caller(context).key.hex())
         return _reply(await calls.call(message))
 

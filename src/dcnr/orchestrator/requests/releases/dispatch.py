@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dcnr.errors import Refused
+from dcnr.flow import Flow
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
@@ -15,9 +17,7 @@ from dcnr.orchestrator.requests.releases.creation import ReleaseCreation
 from dcnr.orchestrator.requests.releases.deletion import ReleaseDeletion
 from dcnr.orchestrator.requests.releases.promotion import Promotion
 from dcnr.protocol import messages as m
-from dcnr.session.release import (
-    UPLOAD,
-)
+from dcnr.session.release import UPLOAD, Release, weights_key
 
 
 class ReleaseRequests:
@@ -63,6 +63,20 @@ class ReleaseRequests:
                 return await self._deletion.delete(id)
             case _:
                 raise AssertionError(f"not a request about releases: {type(message).__name__}")
+
+    async def restore(self, release: Release, audited: Callable[[], Flow[None]]) -> None:
+        """Adds a release of a replaced store, whose files were uploaded. ``audited`` logs its unchecked steps. Raises :class:`DCNRError`."""
+        keys = [weights_key(stored.sha256) for stored in release.weights.values()]
+        if release.base_id:  # Reading the base's weights again would take minutes.
+            base = {weights_key(stored.sha256) for stored in self._releases.find(release.base_id).weights.values()}
+            keys = [key for key in keys if key not in base]
+        if await self._effects.damaged(tuple(keys)):
+            raise Refused(
+                "the store lacks its weights: run this on the sender's machine, or give a copy of its store with --from"
+            )
+        await self._creation.check_new(release.name, release.network, release.dataset)
+        await audited()
+        await self._creation.add(release)
 
     async def release(self, request: int, step: int, name: str, owner: Owner, *, promote: bool) -> m.ReleaseProgress:
         """Make a release of a session's checkpoint and, with ``promote``, the current one of its model."""

@@ -1,0 +1,215 @@
+"""Answers the requests about what a standby or a replaced store has set aside (:mod:`dcnr.store.standby.set_aside`): applies submissions,
+documents, withdrawals and refused keys at once, and keeps the other decisions until a governor accepts or discards them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
+
+from dcnr.errors import DCNRError, InvalidData, NoCapacity, ProtocolError, Refused, Unavailable, UnknownName
+from dcnr.ids import PeerId
+from dcnr.membership.identity import peer_of
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.operators import Operators, parse_certificate
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.orchestrator.requests.clients import Clients
+from dcnr.orchestrator.requests.delivery import parse_entry
+from dcnr.orchestrator.requests.set_aside_descriptions import describe
+from dcnr.people import set_aside
+from dcnr.people.log import Entry
+from dcnr.people.set_aside import Offer, SetAside
+from dcnr.people.votes import Ballot
+from dcnr.protocol import messages as m
+from dcnr.session.release import CopiedCheckpoint, Release
+from dcnr.session.standby import DECISION, DOCUMENT, ERASE, REFUSE, RETRACT, SUBMIT
+
+_MALFORMED = InvalidData, ProtocolError, ValueError, TypeError, LookupError, AttributeError, RecursionError
+"""What the fields of a sender's entry can cause."""
+
+
+class StoredSetAside:
+    def __init__(self, effects: Effects, clients: Clients, admissions: Admissions, operators: Operators) -> None:
+        self._effects, self._admissions, self._operators = effects, admissions, operators
+        self._clients, self._people = clients, clients.people
+        self._log = StoredLog(effects, SetAside())
+
+    @property
+    def waiting(self) -> int:
+        """Number of the decisions that waited at the last read. It needs no store, which a status must not wait for."""
+        return len(self._log.state.waiting)
+
+    def begin(self) -> None:
+        """Reads the waiting decisions, if the community has ever had a machine that could deliver some."""
+        assert self._effects.community is not None
+        charters = [version.charter for version in self._effects.community.charters.versions]
+        if any(charter.standbys or charter.takeover for charter in charters):
+            self._effects.flows.start(self._read())
+
+    async def _read(self) -> None:
+        with suppress(Unavailable):
+            await self._log.fresh()
+
+    async def answer(self, request: int, message: m.DeliverSetAside | m.ListSetAside | m.AcceptSetAside) -> m.Message:
+        if isinstance(message, m.DeliverSetAside):
+            return await self._deliver(message)
+        return await (self._listed() if isinstance(message, m.ListSetAside) else self._settle(request, message))
+
+    # --- delivery -------------------------------------------------------------------------------------------
+
+    async def _deliver(self, message: m.DeliverSetAside) -> m.QueueDelivered:
+        """Applies the entries in their order, each at most once. An invalid one is reported and dropped, or it would block the others."""
+        entries = []
+        for data in message.entries:
+            try:
+                entry = json.loads(data)
+                entries.append(parse_entry(data) if entry["do"] in (SUBMIT, RETRACT) else entry)
+            except _MALFORMED as error:
+                self._refused(error)
+        for kind, run in groupby(entries, lambda entry: entry["do"]):
+            if kind in (SUBMIT, RETRACT):
+                await self._people.deliver(list(run))
+            elif kind == DECISION:
+                await self._offer(list(run), peer_of(bytes.fromhex(message.by)) if message.by else "")
+            else:
+                for entry in run:
+                    await self._apply(entry)
+        return m.QueueDelivered()
+
+    def _refused(self, error: Exception) -> None:
+        self._effects.emit("queued_entry_refused", None, {"reason": f"malformed entry that was set aside: {error!r}"})
+
+    async def _apply(self, entry: Entry) -> None:
+        try:
+            if entry["do"] == REFUSE:
+                key_sha256 = str(entry["key_sha256"])
+                await self._log.commit(lambda state: state.refuse(key_sha256))
+                await self._people.directory.commit(lambda directory: set_aside.lock_out(directory, key_sha256))
+            elif entry["do"] == ERASE:
+                await self._people.submissions.erase(str(entry["id"]))
+            elif entry["do"] == DOCUMENT:
+                await self._people.deliver_document(entry)
+        except _MALFORMED as error:
+            self._refused(error)
+
+    async def _offer(self, entries: list[Entry], sender: str) -> None:
+        decisions = []
+        for entry in entries:
+            try:
+                describe(entry["decision"], {}, self._people.submissions.log.state, {})
+                decisions.append(entry["decision"])
+            except _MALFORMED as error:
+                self._refused(error)
+        if len((await self._log.fresh()).waiting) + len(decisions) > self._effects.limits.standby_queue:
+            raise NoCapacity(f"{self.waiting:,} decisions wait for a governor already: run `dcnr store accept`")
+        await self._log.commit(lambda state: state.offer(decisions, sender))
+
+    # --- governors ------------------------------------------------------------------------------------------
+
+    async def _listed(self, obstacles: Mapping[int, str] | None = None) -> m.SetAsideList:
+        """Lists the waiting decisions, or only those with ``obstacles``."""
+        offers = list((await self._log.fresh()).waiting.values())
+        directory, submissions = await self._people.directory.fresh(), await self._people.submissions.fresh()
+        await self._clients.releases.fresh()
+        people = {id: person.name for id, person in (directory.people | directory.removed).items()}
+        releases = {id: release.name for id, release in self._clients.releases.described.items()}
+        decisions = []
+        for offer in offers:
+            decision, description = offer.decision, b""
+            if decision["log"] == "directory" and "name" in decision:
+                people.setdefault(decision["person"], decision["name"])
+            if decision["log"] == "releases" and decision["do"] == "add":
+                release = Release.from_bytes(description := decision["description"].encode())
+                releases[release.id] = release.name
+            if obstacles is None or offer.number in obstacles:
+                decisions.append(
+                    m.SetAsideDecision(
+                        number=offer.number,
+                        description=describe(decision, people, submissions, releases),
+                        sender=PeerId(offer.sender),
+                        release=description,
+                        obstacle=(obstacles or {}).get(offer.number, ""),
+                    )
+                )
+        return m.SetAsideList(decisions=tuple(decisions))
+
+    async def _settle(self, request: int, message: m.AcceptSetAside) -> m.SetAsideList:
+        """Applies or discards decisions in the order of their numbers, and returns those that cannot be applied."""
+        waiting, obstacles = (await self._log.fresh()).waiting, {}
+        offers = [waiting[number] for number in sorted(set(message.numbers)) if number in waiting]
+        for offer in () if message.discard else offers:
+            try:
+                await self._accept(request, offer)
+            except DCNRError as error:
+                obstacles[offer.number] = str(error)
+            except _MALFORMED as error:
+                obstacles[offer.number] = f"it is malformed: {error!r}"
+        settled = [offer.number for offer in offers if offer.number not in obstacles]
+        await self._log.commit(lambda state: state.settle(settled, accepted=not message.discard))
+        return await self._listed(obstacles)
+
+    async def _accept(self, request: int, offer: Offer) -> None:
+        decision, people = offer.decision, self._people
+        directory, refused = await people.directory.fresh(), self._log.state.refused
+        match decision["log"]:
+            case "directory":
+                await people.directory.commit(lambda state: set_aside.decide_in_directory(state, decision, refused))
+            case "submissions" if decision["do"] == "encoder":
+                await people.answer(m.SetEncoder(encoder=str(decision["id"]), by=str(decision["by"])))
+            case "submissions":
+                await people.submissions.fresh()
+                await people.submissions.log.commit(
+                    lambda state: set_aside.decide_in_submissions(state, directory, decision)
+                )
+            case "votes":
+                await self._accept_in_votes(decision)
+            case "releases":
+                await self._accept_in_releases(request, decision)
+            case "excluded":
+                await self._admissions.append({name: decision[name] for name in ("peer", "invite", "undo")})
+            case "certificates":
+                await self._operators.certify(m.Certify(certificate=parse_certificate(decision)))
+            case "members" | "invites":
+                await self._effects.write(f"community/{decision['log']}/{decision['name']}", decision["text"].encode())
+            case _:
+                raise Refused("a session cannot be accepted. Train again, and discard this")
+
+    async def _accept_in_votes(self, decision: Entry) -> None:
+        log, releases = self._people.voting.votes, self._clients.releases
+        vote = (await log.fresh()).about(decision["candidate"])
+        if decision["do"] == "open":
+            if vote is None:
+                await releases.fresh()
+                candidate, current = releases.find(decision["candidate"]), releases.find(decision["current"])
+                await releases.unchecked.check_release(candidate)
+                rules = list(map(str, decision["electorate"])), int(decision["quota"]), float(decision["unix_s"])
+                await log.commit(lambda votes: votes.open(candidate, current, *rules))
+        elif vote is None:
+            raise UnknownName("its vote is unknown: accept that first")
+        elif decision["do"] == "ballot":
+            ballot = Ballot(**{name: str(value) for name, value in decision["ballot"].items()})
+            await log.commit(lambda votes: votes.cast(vote.number, ballot))
+        else:
+            await log.commit(lambda votes: votes.close() if votes.running is vote else None)
+
+    async def _accept_in_releases(self, request: int, decision: Entry) -> None:
+        releases, requests = self._clients.releases, self._clients.release_requests
+        await releases.fresh()
+        match decision["do"]:
+            case "promote":
+                await requests.answer(request, m.PromoteSession(session="", step=0, release=decision["release"]))
+            case "rollback":
+                rollback = m.RollBackModel(model=decision["model"], release=decision["release"], across_models=True)
+                await requests.answer(request, rollback)
+            case "add":
+                release = Release.from_bytes(decision["description"].encode())
+                if release.id not in releases.state.known:
+                    await requests.restore(release, partial(self._record_audits, release, decision.get("audited")))
+
+    async def _record_audits(self, release: Release, audited: Entry | None) -> None:
+        if audited is not None:
+            steps = [m.UncheckedSteps(**part) for part in audited["unchecked"]]
+            await self._clients.releases.unchecked.record(release.id, CopiedCheckpoint(**audited["checkpoint"]), steps)

@@ -1,0 +1,162 @@
+"""The decisions that a takeover or restore has missed, and that wait for a governor, because the logs from which they come are unsigned.
+
+A decision is an entry of the log that its field ``log`` names, or an object of the community. It is decided anew when it is accepted.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from dcnr.errors import Refused, UnknownName
+from dcnr.model.graph import json_bytes
+from dcnr.people import joining, moderation
+from dcnr.people.directory import Directory, Person
+from dcnr.people.editions import Details
+from dcnr.people.log import Entry, LogState
+from dcnr.people.submissions import Submissions
+
+_ID_DIGITS = 24
+_SHA256_DIGITS = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Offer:
+    number: int
+    decision: Entry
+    sender: str
+
+
+class SetAside(LogState):
+    folder = "set-aside"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.numbers: dict[str, int] = {}
+        """The number of each decision that was ever offered, by its hash."""
+        self.waiting: dict[int, Offer] = {}
+        self.refused: set[str] = set()
+        """Hashes of the personal keys that were removed or replaced in a lost history. No accepted decision brings them back."""
+
+    def offer(self, decisions: Sequence[Entry], sender: str) -> Entry | None:
+        new = [decision for decision in decisions if _id_of(decision) not in self.numbers]
+        return {"do": "offer", "decisions": new, "sender": sender} if new else None
+
+    def refuse(self, key_sha256: str) -> Entry | None:
+        return None if key_sha256 in self.refused else {"do": "refuse", "keys": [key_sha256]}
+
+    def settle(self, numbers: Sequence[int], *, accepted: bool) -> Entry | None:
+        due = [number for number in numbers if number in self.waiting]
+        return {"do": "settle", "numbers": due, "accepted": accepted} if due else None
+
+    def rows(self) -> Iterator[Entry]:
+        yield {"do": "refuse", "keys": sorted(self.refused)}
+        for id, number in self.numbers.items():
+            if offer := self.waiting.get(number):
+                yield {"do": "offer", "decisions": [offer.decision], "sender": offer.sender}
+            else:
+                yield {"do": "settled", "id": id}
+
+    def _apply(self, entry: Entry) -> None:
+        match entry["do"]:
+            case "offer":
+                for decision in entry["decisions"]:
+                    number = self.numbers.setdefault(_id_of(decision), len(self.numbers) + 1)
+                    self.waiting[number] = Offer(number=number, decision=decision, sender=str(entry["sender"]))
+            case "refuse":
+                self.refused.update(entry["keys"])
+            case "settle":
+                for number in entry["numbers"]:
+                    self.waiting.pop(number, None)
+            case "settled":  # Only in a snapshot.
+                self.numbers[entry["id"]] = len(self.numbers) + 1
+
+
+def _id_of(decision: Entry) -> str:
+    return hashlib.sha256(json_bytes(decision)).hexdigest()[:_ID_DIGITS]
+
+
+# --- the directory ------------------------------------------------------------------------------------------
+
+
+def _no_key(person: str) -> str:
+    """Returns the value that stands for the hash of a person who has no valid key. No key has this hash."""
+    return person.rjust(_SHA256_DIGITS, "0")
+
+
+def lock_out(directory: Directory, key_sha256: str) -> Entry | None:
+    """Invalidates a key. Its person stays, and needs a renewal."""
+    for person in directory.people.values():
+        if person.key_sha256 == key_sha256 != _no_key(person.id):
+            return {"do": "renew", "person": person.id, "key_sha256": _no_key(person.id)}
+    return None
+
+
+def decide_in_directory(directory: Directory, decision: Entry, refused: Collection[str]) -> Entry | None:
+    """Returns the entry that applies a decision about people or join links. Raises :class:`~dcnr.errors.DCNRError` if it does not fit."""
+    match decision["do"]:
+        case "link":
+            rules = decision["secret_sha256"], decision["uses"]
+            entry = joining.create(directory, *rules, joining.DAY_S, 0.0)
+            return entry and entry | {"until_unix_s": float(decision["until_unix_s"])}
+        case "revoke":
+            link = joining.find(directory, decision["link"])
+            removed = [id for id in decision["people"] if id in directory.people]
+            return {"do": "revoke", "link": link.id, "people": removed} if removed or not link.revoked else None
+        case "remove":
+            return directory.remove(decision["person"])
+    id = str(decision["person"])
+    if id in directory.removed:
+        return None
+    key_sha256 = _no_key(id) if decision.get("key_sha256") in refused else decision.get("key_sha256", "")
+    if decision["do"] in ("add", "join") and id not in directory.people:
+        entry = directory.add(decision["name"], key_sha256, float(decision["unix_s"]))
+        return entry and entry | {"do": decision["do"], "person": id, "link": str(decision.get("link", ""))}
+    person = _known(directory.people, id)
+    match decision["do"]:
+        case "add":
+            return joining.confirm(directory, person.name)
+        case "renew" if person.key_sha256 == _no_key(id):
+            return directory.renew(person.name, key_sha256)
+        case "renew" if key_sha256 not in (person.key_sha256, _no_key(id)):
+            raise Refused("the person has got another key since")
+        case "tie":
+            return directory.tie(person.name, str(decision["invite"]))
+        case "consent":
+            return directory.consent(person, bool(decision["named"]))
+    return None
+
+
+def _known(people: Mapping[str, Person], id: str) -> Person:
+    if id not in people:
+        raise UnknownName("its person is unknown: accept that person first")
+    return people[id]
+
+
+# --- submissions --------------------------------------------------------------------------------------------
+
+
+def decide_in_submissions(state: Submissions, directory: Directory, decision: Entry) -> Entry | None:
+    """Returns the entry that applies a review or a producer's decision about a submission. Raises :class:`~dcnr.errors.DCNRError`."""
+    id, unix_s = state.queued.get(decision["id"]) or decision["id"], float(decision["unix_s"])
+    if id in state.withdrawn:
+        return None
+    submission, reason = moderation.find(state, id), moderation.checked_reason(decision.get("reason", ""))
+    who = {"by": str(decision.get("by", "")), "unix_s": unix_s}
+    if decision["do"] == "details":
+        details = {name: decision[name] for name in Details.__slots__ if name in decision}
+        return moderation.change_details(state, id, details, who)
+    if decision["do"] in ("remove", "reopen"):
+        return moderation.moderate(submission, decision["do"], who | {"reason": reason})
+    reviewer = _known(directory.people | directory.removed, decision["person"])
+    if decision["do"] == "undo":
+        return moderation.undo(state, reviewer.id, id, unix_s)
+    return state.review(reviewer.id, id, bool(decision["approve"]), reason, unix_s)
+
+
+def is_superseded(state: Submissions, name: str, unix_s: float, replaces: Sequence[str]) -> bool:
+    """Whether a producer's document that was set aside has been replaced or removed since."""
+    if present := state.documents.get((False, name)):
+        return present.unix_s > unix_s
+    return any(id in state.by_id for id in replaces)

@@ -1,0 +1,44 @@
+"""A replaced store's last task: it delivers what only it has to its successor, and deletes the texts that were withdrawn there."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from dcnr.ids import sha256_of
+from dcnr.model.graph import json_bytes
+from dcnr.people import log as people
+from dcnr.protocol import messages as m
+from dcnr.runtime.ports import Store
+from dcnr.session.standby import QUEUE
+from dcnr.store.mirror.objects import listed
+from dcnr.store.standby import queue, set_aside
+from dcnr.store.standby.changes import feed_of
+from dcnr.store.standby.remote import Call
+
+
+async def hand_over(store: Store, call: Call) -> int:
+    """Returns the number of delivered entries. ``call`` reaches the successor. Raises :class:`~dcnr.errors.DCNRError`."""
+
+    async def compare(hashes: Mapping[str, str]) -> Collection[str]:
+        reply: m.StoreDifferences = await call(m.CompareStore(keys=tuple(hashes), sha256s=tuple(hashes.values())))
+        return reply.keys
+
+    await compare({})  # Nothing is read for an address at which another program answers.
+    keys = await listed(store)
+    lacked = await set_aside.lacking(store, list(filter(feed_of, keys)), compare)
+    entries = list(map(json_bytes, await set_aside.entries_for(store, lacked)))
+    # A standby whose takeover has lost may never have applied its queue.
+    entries += [await store.get(key) for key in await store.list(QUEUE)]
+    for batch in queue.in_batches(entries):
+        await call(m.DeliverSetAside(entries=batch))
+    texts = sorted(key for key in keys if key.startswith(people.TEXT_PREFIXES))
+    for start in range(0, len(texts), set_aside.COMPARED_KEYS):
+        some = texts[start : start + set_aside.COMPARED_KEYS]
+        tombstones = {key: people.tombstone_key(people.submission_of(key)) for key in some}
+        missing = set(await compare(dict.fromkeys(tombstones.values(), sha256_of(people.TOMBSTONE))))
+        for key, tombstone in tombstones.items():
+            if tombstone not in missing:
+                await store.delete(key)
+    for key in await store.list(QUEUE):
+        await store.delete(key)
+    return len(entries)
