@@ -72,6 +72,7 @@ from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.delivery import deliver
 from dcnr.orchestrator.requests.followers import Followers
+from dcnr.orchestrator.requests.set_aside import StoredSetAside
 from dcnr.orchestrator.role import Parts, Role
 from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m

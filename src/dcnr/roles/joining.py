@@ -150,11 +150,6 @@ async def found_or_find(store: Store, folder: HomeFolder, founder: Path, charter
     return community
 
 
-async def stored_community(store: Store) -> Community:
-    """Returns the community of a store that has a charter."""
-    return _community_of(await _read(store))
-
-
 async def read_exclusions(store: Store, community: Community) -> None:
     """Applies the store's exclusions before a server starts, so that excluded peers get no connection at all."""
     for decision in await _read(store, decision_key):

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import json
-import re
-from collections import defaultdict
 from contextlib import suppress
 from functools import partial
 
 from dcnr.devtools.sim.violation import Violation
-from dcnr.people.log import text_key, tombstone_key
-from dcnr.people.submissions import Submissions
-from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
+from dcnr.people.log import TEXT_PREFIXES, submission_of, tombstone_key
+from dcnr.people.submissions import Submissions, texts_of
 from dcnr.store.mirror import layout, markers
+from tests.sim.standbys.durability import TEXT, Durability
 from tests.sim.standbys.site import Site
 from tests.sim.standbys.world import BOUND_S, StandbyWorld
 
@@ -30,10 +28,7 @@ class StandbyChecker:
         """The newest content that each key has had, by site."""
         self.texts: dict[str, str] = {}
         """The unique text of each submission, by its ids."""
-        self.keepers: defaultdict[str, set[str]] = defaultdict(set)
-        """For each acknowledged submission or withdrawal, by its key in a queue: the sites whose stores must end with it."""
-        self.optional: set[str] = set()
-        """The texts whose withdrawal, and the authors whose removal was requested."""
+        self.durability = Durability(world.sites)
         self.revoked: dict[str, tuple[str, float, set[str]]] = {}
         """For each removed or renewed key: the store that has logged it, the time, and the standbys that have confirmed it."""
 
@@ -41,8 +36,8 @@ class StandbyChecker:
         self.written[site.name][key], objects = data, site.disk.objects
         if site.follower is None:
             site.changes.created(key)
-        if text := re.search(rb"answer \d+ of \w+", data):
-            self.texts[key.rpartition("/")[2].removesuffix(".json")] = text[0].decode()
+        if text := key.startswith(TEXT_PREFIXES) and TEXT.search(data):
+            self.texts[submission_of(key)] = text[0].decode()
         if key.startswith(_LOG):
             logged = [self.texts[id] for entry in _log(site) for id in _submitted(entry)]
             if len(set(logged)) < len(logged):
@@ -55,7 +50,7 @@ class StandbyChecker:
             ].objects  # A former standby may lack a text or a release that is not current.
             named = [*layout.named(key, data)] if layout.names_others(key) else []
             named += (
-                (text_key(id) for id in _submitted(data) if tombstone_key(id) not in source)
+                (text for text in texts_of(data) if tombstone_key(submission_of(text)) not in source)
                 if key.startswith(_LOG)
                 else ()
             )
@@ -67,32 +62,20 @@ class StandbyChecker:
     def deleted(self, site: Site, key: str) -> None:
         if site.follower is None:
             site.changes.deleted(key)
-        if key.startswith(QUEUE):
-            self.keepers[key] |= {site.name, site.store}
-        for keepers in self.keepers.values() if key == markers.SOURCE else ():
-            keepers.discard(site.name)  # It copies a successor, which may lack what it has delivered before.
+        self.durability.deleted(site, key)
 
     def must_refuse(self, site: Site, key: str, unix_s: float) -> bool:
-        """Whether a site must not accept a personal key now. A successor that lacks its removal accepts it again."""
+        """Whether a site must not accept a personal key now. A store that lacks its removal accepts it until that is delivered."""
         store, at_s, confirmed = self.revoked.get(key, ("", 0.0, set()))
+        if site.follower is not None and site.peer in confirmed:
+            return True
+        if store and store == self.durability.lost and self._disks[store].objects:  # It was rolled back.
+            return False
         with suppress(KeyError):
             copies = json.loads(site.disk.objects[markers.SOURCE])["stores"][-1] == store
             if copies and (site.peer in confirmed or (site.follower is not None and unix_s > at_s + BOUND_S)):
                 return True
         return site.name == store
-
-    def finished(self, store: Site) -> None:
-        """Checks the submissions in the store that goes on, when all queues are delivered."""
-        state = Submissions()
-        for entry in _log(store):
-            state.take(entry)
-        live = {self.texts[id] for id in state.by_id if id not in state.withdrawn}
-        for id, text in self.texts.items():
-            owed = store.name in self.keepers[queue_key(SUBMIT, id)] and self.optional.isdisjoint((text, text[-3:]))
-            if owed and text not in live:
-                raise Violation("NoneLost", f"{store.name} lacks the submission {text!r}")
-            if store.name in self.keepers[queue_key(RETRACT, id)] and text in live:
-                raise Violation("StaysWithdrawn", f"{store.name} has the withdrawn submission {text!r}")
 
 
 def _log(site: Site) -> list[bytes]:
@@ -100,4 +83,4 @@ def _log(site: Site) -> list[bytes]:
 
 
 def _submitted(entry: bytes) -> list[str]:
-    return [id for id, _ in json.loads(entry).get("texts", ())]
+    return list(map(submission_of, texts_of(entry)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,10 +22,13 @@ from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.ids import sha256_of
 from dcnr.machine import Tick
 from dcnr.people.directory import key_sha256
+from dcnr.people.documents import DocumentText, Passage
 from dcnr.protocol import messages as m
-from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
+from dcnr.session.lineage import SUPERSEDED
+from dcnr.session.standby import QUEUE
 from dcnr.trust.takeover import takeover_charter
 from tests.sim.standbys.checker import StandbyChecker
+from tests.sim.standbys.durability import PERSON, REVOCATION, SUBMISSION, WITHDRAWAL, Acknowledged, replaced_key
 from tests.sim.standbys.loop import ProcessLoop, elapse
 from tests.sim.standbys.site import Connection, Site
 from tests.sim.standbys.world import BOUND_S, PEOPLE, StandbyWorld
@@ -46,6 +50,7 @@ class Script:
         self.counts: Counter[str] = Counter()
         self._keys = {name: [name] for name in PEOPLE}
         """All keys that each person has had, the newest last."""
+        self._numbers = itertools.count()
 
     async def start(self) -> None:
         """Starts all processes, and waits until every standby has a copy."""
@@ -57,10 +62,27 @@ class Script:
     async def run(self) -> None:
         await self.start()
         draw = self.draw
-        uses = self._submit, self._use_keys, self._revoke, self._promote, self.chat
-        faults = self._fail, self._part, self._take_over, self._night
-        acts = draw.choices(uses, (16, 10, 3, 2, 1), k=draw.randint(15, 35))
-        acts += draw.choices(faults, (5, 3, 2, 2), k=draw.randint(2, 9))
+        uses = (
+            self._submit,
+            self._use_keys,
+            self._revoke,
+            self._promote,
+            self.chat,
+            self._add_person,
+            self._add_document,
+        )
+        faults = (
+            self._fail,
+            self._part,
+            self._take_over,
+            self._night,
+            self._lose,
+            self._roll_back,
+            self._hand_over,
+            self._stale_takeover,
+        )
+        acts = draw.choices(uses, (16, 10, 3, 2, 1, 2, 3), k=draw.randint(15, 35))
+        acts += draw.choices(faults, (5, 3, 2, 2, 1, 1, 1, 3), k=draw.randint(2, 9))
         await asyncio.gather(*map(self._later, acts))
         store = await self.settled()
         if (known := self.world.communities[store].charters).fork:
@@ -68,13 +90,31 @@ class Script:
             ending = takeover_charter(known, store.signer.key.hex(), 0).to_bytes()
             await self._call(store, m.PublishCharter(charters=(*known.envelopes, ending)))
             store = await self.settled()
-        self.checker.finished(store)
+        await self._recover(store)
         await self._serve_without(store)
 
-    async def _later(self, act: Callable[[Site], Awaitable[None]]) -> None:
-        await elapse(self.draw.uniform(0, TROUBLE_S))
+    async def _recover(self, store: Site) -> None:
+        """Starts the replaced stores, lets a governor accept everything, and checks that no write is missing."""
+        durability = self.checker.durability
+        replaced = [site for site in self.world.sites if site.ended and site.disk.objects]
+        for site in replaced * min(len(replaced), 2):  # One may deliver the withdrawal of another's text.
+            self.counts["hand-overs"] += bool(await self._hand_over(site))
+        await self.settled()
+        durability.check(store, (SUBMISSION, WITHDRAWAL, REVOCATION))
+        waiting = (await self._call(store, m.ListSetAside())).decisions
+        self.counts["accepted decisions"] += len(waiting)
+        await self._call(store, m.AcceptSetAside(numbers=tuple(decision.number for decision in waiting)))
+        durability.check(store, (PERSON, REVOCATION))
+        standbys = [site for site in self.world.sites if site.follower and site.follower.link]
+        await asyncio.gather(*(self._confirmed(store, site, "people") for site in standbys))
+        durability.check_erased([store, *standbys, *replaced])
+
+    async def _later(
+        self, act: Callable[[Site], Awaitable[object]], within_s: float = TROUBLE_S, site: Site | None = None
+    ) -> None:
+        await elapse(self.draw.uniform(0, within_s))
         with suppress(DCNRError):
-            await act(self.draw.choice(self.world.sites))
+            await act(site or self.draw.choice(self.world.sites))
 
     async def _call(self, site: Site, message: m.Message) -> Any:
         """Makes a call as the gateway of a site does, or a command on its machine."""
@@ -87,25 +127,51 @@ class Script:
 
     async def _submit(self, site: Site) -> None:
         """Submits an example, also at a second gateway as after a lost reply, and perhaps withdraws it at any."""
-        name, draw = self.draw.choice(PEOPLE), self.draw
+        name, draw = self.draw.choice(list(self._keys)), self.draw
         text, id = f"answer {draw.getrandbits(40)} of {name}", ""
         example = json.dumps({"prompt": [{"role": "user", "content": "?"}], "chosen": text}).encode()
         submit = m.SubmitExamples(key=self._keys[name][-1], examples=(example,))
         for gateway in (site, draw.choice(self.world.sites))[: draw.randint(1, 2)]:
             with suppress(DCNRError):
-                id = await self._acknowledged(gateway, submit, SUBMIT)
+                reply = json.loads((await self._write(gateway, submit, SUBMISSION, text)).json)
+                (id,) = reply["submissions"]
+                self.counts["queued submissions"] += reply.get("waiting", False)
         if id and draw.random() < 0.3:
             await elapse(draw.uniform(0, 10))
-            self.checker.optional.add(text)
+            self.checker.durability.optional.add(text)
             withdraw = m.WithdrawExamples(key=self._keys[name][-1], submissions=(id,))
-            await self._acknowledged(draw.choice(self.world.sites), withdraw, RETRACT, id)
+            reply = json.loads((await self._write(draw.choice(self.world.sites), withdraw, WITHDRAWAL, text)).json)
+            self.counts["queued withdrawals"] += reply.get("waiting", False)
 
-    async def _acknowledged(self, site: Site, message: m.Message, kind: str, id: str = "") -> str:
-        reply = json.loads((await self._call(site, message)).json)
-        (id,), waiting = reply.get("submissions", [id]), reply.get("waiting", False)
-        self.counts["queued submissions" if kind == SUBMIT else "queued withdrawals"] += waiting
-        self.checker.keepers[queue_key(kind, id)].add(site.name if waiting else site.store)
-        return str(id)
+    async def _write(self, site: Site, message: m.Message, kind: str, subject: str | Callable[[], str]) -> Any:
+        """Makes a call, and tells the checker of its acknowledgment."""
+        disks = {site.name, site.store}
+        reply = await self._call(site, message)
+        self.counts["writes on one machine" if reply.single_copy else "writes on two disks"] += 1
+        write = Acknowledged(
+            kind=kind,
+            subject=subject if isinstance(subject, str) else subject(),
+            single_copy=reply.single_copy,
+            disks=frozenset({*disks, site.store}),
+        )
+        self.checker.durability.acknowledged(write)
+        return reply
+
+    async def _add_person(self, site: Site) -> None:
+        site, name = self.draw.choice(self._stores() or [site]), f"p{next(self._numbers):02d}"
+        await self._write(site, m.ChangePerson(action="add", name=name, key_sha256=key_sha256(name)), PERSON, name)
+        self._keys[name] = [name]
+
+    async def _add_document(self, site: Site) -> None:
+        """Adds a producer's document, and perhaps a second edition, which replaces it."""
+        name, former = f"{next(self._numbers)}.md", ""
+        for _ in range(self.draw.randint(1, 2)):
+            site, text = self.draw.choice(self._stores() or [site]), f"answer {self.draw.getrandbits(40)} of doc"
+            passage = Passage(title="", heading="", page=0, text=text)
+            document = DocumentText(name=name, title="", source_sha256=text[7:-7], passages=(passage,))
+            self.checker.durability.optional.add(former)
+            await self._write(site, m.AddDocument(text=document.to_bytes()), SUBMISSION, former := text)
+            await elapse(self.draw.uniform(0, 10))
 
     async def _use_keys(self, site: Site) -> None:
         for key in [key for keys in self._keys.values() for key in keys]:
@@ -125,12 +191,17 @@ class Script:
                 raise Violation("CopyExpires", f"{site.name} serves from a copy that is older than the bound")
 
     async def _revoke(self, site: Site) -> None:
-        name, action = self.draw.choice(PEOPLE), self.draw.choice(("remove", "renew", "renew"))
-        site, old, new = self.draw.choice(self._stores() or [site]), self._keys[name][-1], str(self.draw.random())
+        name, action = self.draw.choice(list(self._keys)), self.draw.choice(("remove", "renew", "renew"))
+        site, new = self.draw.choice(self._stores() or [site]), str(self.draw.random())
         if action == "remove":
-            self.checker.optional.add(name)
-        await self._call(site, m.ChangePerson(action=action, name=name, key_sha256=key_sha256(new)))
+            self.checker.durability.optional.add(name)
+        replaced = partial(replaced_key, site.disk.objects, name, new if action == "renew" else "")
+        await self._write(
+            site, m.ChangePerson(action=action, name=name, key_sha256=key_sha256(new)), REVOCATION, replaced
+        )
         self._keys[name].append(new)
+        # After a takeover or a rollback, this store may not know the newest key.
+        old = next((key for key in self._keys[name] if key_sha256(key) == replaced()), "")
         _, _, confirmed = self.checker.revoked[old] = site.name, self.world.unix_s, set()
         status = await self._call(site, m.GetStatus(mirrored="people"))
         confirmed.update(state.peer for state in status.standbys if state.confirmed)
@@ -210,10 +281,53 @@ class Script:
         heirs, wait_s = draw.sample(world.sites[1:], draw.randint(1, 2)), draw.uniform(0, 8)
         self.counts["attempts of two"] += len(heirs) - 1
         if draw.random() < 0.5:
-            world.stop(world.sites[0], "its disk is deleted")
-            world.sites[0].ended, self.counts["deleted stores"] = True, 1
+            await self._lose(world.sites[0])
         cuts = [self._cut(heirs[0], heirs[1:])] if heirs[1:] and draw.random() < 0.5 else []
         await asyncio.gather(*cuts, *(self.try_takeover(heir, wait_s + draw.uniform(0, 0.3)) for heir in heirs))
+
+    async def _stale_takeover(self, site: Site) -> None:
+        """Cuts a standby off while people write, and lets it take over without the others. The store may be deleted before."""
+        world, draw = self.world, self.draw
+        heir = draw.choice(world.sites[1:])
+        others = [other for other in world.sites if other is not heir]
+        for other in others:
+            world.network.cut(heir, other)
+        writes = draw.choices((self._submit, self._revoke, self._add_person, self._add_document), (4, 1, 1, 1), k=5)
+        await asyncio.gather(*(self._later(write, 4, world.sites[0]) for write in writes))
+        if draw.random() < 0.7:
+            await self._lose(world.sites[0])
+        await self.try_takeover(heir)
+        for other in others:
+            world.network.heal(heir, other)
+
+    async def _lose(self, site: Site) -> None:
+        """Deletes a site's disk for good, unless another has been lost."""
+        if not self.checker.durability.lost:
+            self.counts["deleted stores" if site.follower is None else "deleted standbys"] += 1
+            self.world.stop(site, "its disk is deleted")
+            site.ended, site.follower, self.checker.durability.lost = True, None, site.name
+            await elapse(1)  # Writes that are under way land first.
+            self.checker.durability.lose(site, {})
+
+    async def _roll_back(self, site: Site) -> None:
+        """Copies the founder's disk, and later restores it from that copy."""
+        founder, durability = self.world.sites[0], self.checker.durability
+        backup = dict(founder.disk.objects)
+        await elapse(self.draw.uniform(0, TROUBLE_S / 2))
+        if not durability.lost and not founder.ended:
+            self.counts["rollbacks of a disk"] += 1
+            self.world.stop(founder, "its disk is restored from a backup")
+            founder.ended, durability.lost = True, founder.name
+            await elapse(1)
+            durability.lose(founder, backup)
+            founder.ended = False
+            self.world.launch(founder)
+
+    async def _hand_over(self, site: Site) -> int:
+        """Starts a replaced store, which delivers what the newest one lacks."""
+        if not site.ended or SUPERSEDED not in site.disk.objects or not (stores := self._stores()):
+            return 0
+        return await self.world.machines.standby.hand_over.hand_over(site.port, Connection(site, stores[-1]).call)
 
     async def try_takeover(self, site: Site, wait_s: float = 0.0) -> None:
         await elapse(wait_s)
@@ -231,10 +345,10 @@ class Script:
     async def settled(self) -> Site:
         """Waits until one store goes on, and all standbys follow it or say why not. Returns that store."""
         calm = 0
-        for _ in range(SETTLE_S):
+        for second in range(SETTLE_S):
             await elapse(1)
             stores, standbys = self._stores(), [site for site in self.world.sites if site.follower]
-            if not stores and not self.counts["takeovers"]:
+            if not stores and standbys and (not self.counts["takeovers"] or second > SETTLE_S / 4):
                 await self.try_takeover(self.draw.choice(standbys))
             lagging = [site.name for site in (*standbys, *stores) if len(stores) != 1 or self._lags(site, stores[0])]
             calm = 0 if lagging or not stores else calm + 1

@@ -24,7 +24,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.clients import PendingCalls
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.store.mirror import continuing
-from dcnr.store.standby import calls, history, queue, reports, store_calls, takeover
+from dcnr.store.standby import history
 from dcnr.store.standby.changes import Changes
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.served import ServedMirror
@@ -82,37 +82,38 @@ class Site(Process):
         await elapse(0.1)
         world, port, key = self.world, self.port, self.signer.key.hex()
         known: Community = world.communities[self]
+        code = world.machines.standby
         self.clients, self.pins = PendingCalls(world.limits, self.post), set()
         if self.peer in known.standbys and self.lineage is None:
             source, served = await history.open_mirror(port), ServedMirror(port)
             await served.open()
-            follower = self.follower = Follower(
+            follower = self.follower = code.follower.Follower(
                 host=self,
                 peer=self.peer,
                 mirror=port,
                 served=served,
                 source=source,
                 addresses=self.follower.addresses if self.follower else (world.sites[0].address,),
-                standbys=reports.Standbys(served, known, world.limits, self.post),
+                standbys=code.reports.Standbys(served, known, world.limits, self.post),
                 limits=world.limits,
                 pacer=Pacer(),
                 unix_s=self.unix_s,
             )
-            taking = takeover.Takeover(follower, known, key, self.restart)
-            self.calls: Any = calls.StandbyCalls(machine=self.clients, follower=follower, takeover=taking)
+            taking = code.takeover.Takeover(follower, known, key, self.restart)
+            self.calls: Any = code.calls.StandbyCalls(machine=self.clients, follower=follower, takeover=taking)
             world.start(self)
             return await follower.run()
         self.follower = None
         if has_taken_over(known.charters, key):
-            await takeover.prepare(port, known.charters.envelopes)
+            await code.takeover.prepare(port, known.charters.envelopes)
         if SUPERSEDED in self.disk.objects:
             self.ended = True
             return None
         known = world.communities[self] = community.knowing([await port.get(k) for k in await port.list("charter/")])
         self.lineage = replace(await continuing.lineage_of(port, self.peer, self.tell), unsure=bool(known.standbys))
-        standbys = reports.Standbys(port, known, world.limits, self.post)
-        self.changes = Changes(f"{self.name}-{self.boot}", self.unix_s)
-        self.calls = store_calls.WithStandbys(
+        standbys = code.reports.Standbys(port, known, world.limits, self.post)
+        self.changes = code.changes.Changes(f"{self.name}-{self.boot}", self.unix_s)
+        self.calls = code.store_calls.WithStandbys(
             calls=self.clients,
             standbys=standbys,
             store=port,
@@ -126,7 +127,7 @@ class Site(Process):
         self.loop.create_task(self.calls.run())
         while True:
             with suppress(errors.DCNRError):
-                return await queue.deliver(port, Connection(self, self).call)
+                return await code.queue.deliver(port, Connection(self, self).call)
             await elapse(2)
 
     def _new(self, start: StartArguments) -> Any:

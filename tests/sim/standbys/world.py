@@ -26,7 +26,6 @@ from dcnr.people.log import SNAPSHOTS
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.session.standby import PREFIX
-from dcnr.store.standby.follower import Follower
 from dcnr.trust.charter import read_charter
 from tests.sim.standbys.loop import ProcessLoop
 from tests.sim.standbys.site import Site
@@ -122,7 +121,7 @@ class StandbyWorld(World):
         match effect, process:
             case e.Respond() as respond, Site() as site:
                 site.clients.respond(respond.id, respond.message, respond.last)
-            case e.StoreGet(id=id, key=key), Site(follower=Follower(served=served)) if key in served.release_log:
+            case e.StoreGet(id=id, key=key), Site(follower=object(served=served)) if key in served.release_log:
                 self.post(100, process, e.StoreGot(id=id, data=served.release_log[key]))
             case e.Dial() as dial, _ if outcome := self._handshake(process, dial):
                 self.post(0, process, outcome)

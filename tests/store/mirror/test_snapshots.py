@@ -9,6 +9,7 @@ from dcnr.store.standby import history
 from dcnr.store.standby.replication import Replication
 from dcnr.store.standby.served import ServedMirror
 from tests.store.mirror.stores import OPEN, pair, sha256
+from tests.store.standby.test_copying import Wire
 
 
 def key(position, data):
@@ -37,13 +38,12 @@ async def test_a_mirror_has_only_the_newest_snapshot_and_a_damaged_one_is_no_pro
     assert await check(store, mirror) == []
 
 
-async def test_a_standby_copies_no_snapshot_and_keeps_its_own_until_its_mirror_is_copied_anew(tmp_path):
+async def test_a_standby_copies_no_snapshot_and_keeps_its_own_until_its_mirror_is_rebased(tmp_path):
     store, mirror = await pair(tmp_path)
     served = ServedMirror(mirror)
     await store.create(key(1, b"store"), b"store")
     await served.create(own := key(2, b"own"), b"own")
     await history.open_mirror(mirror)
     assert await copy(Replication, store, mirror, served=served, reader=lambda name, turn: store) == [own]
-    await history.disown(mirror)
-    await history.open_mirror(mirror)
+    await history.rebase(mirror, Wire(store, mirror, tmp_path).remote(), "1")
     assert await mirror.list(SNAPSHOTS) == []

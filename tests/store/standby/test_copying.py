@@ -176,34 +176,42 @@ async def test_the_state_machine_of_a_standby_writes_only_its_own_objects(tmp_pa
         await Source(store, "id").answer(m.ListStore(store="other", prefix="", digest=b""))
 
 
-async def test_only_a_store_with_the_whole_history_is_followed(tmp_path):
+async def test_a_store_without_the_whole_history_is_recognized(tmp_path):
     store, mirror = await pair(tmp_path)
     key = "people/directory/00000000000000000001"
     await mirror.create(key, b'{"do": "remove"}')
-    assert "restore from a backup" in await history.lacking(store, ("s",), mirror, ("s",))
+    assert await history.is_rolled_back(store, mirror)
     await store.create(key, b'{"do": "add"}')
-    assert "restore from a backup" in await history.lacking(store, ("s",), mirror, ("s",))
+    assert await history.is_rolled_back(store, mirror)
     await store.put_hint(key, b'{"do": "remove"}')
-    assert await history.lacking(store, ("s",), mirror, ("s",)) == ""
-    assert await history.lacking(store, ("empty",), mirror, ("s",)) == "is not the one that this standby has copied"
+    assert not await history.is_rolled_back(store, mirror)
     replaced = [
         history.has_replaced(stores, ("s", "a")) for stores in (("s", "a", "c"), ("s", "b"), ("s",), ("empty",))
     ]
     assert replaced == [True, True, False, False]
 
 
-async def test_a_mirror_of_a_replaced_store_keeps_only_its_queue_and_weights(tmp_path):
+async def test_a_rebased_mirror_keeps_the_common_history_and_sets_the_rest_aside(tmp_path):
     store, mirror = await pair(tmp_path)
+    successor = (await pair(tmp_path / "successor"))[0]
     await add_release(store, WEIGHTS)
-    await Session(store).begin()
+    session = await Session(store).begin()
+    await session.commit(1)
+    votes = [f"people/votes/{number:020d}" for number in (1, 2, 3)]
+    for key, own, other in zip(votes, (b"{}", b"[1]", b"[]"), (b"{}", b"[2]", b"[]"), strict=True):
+        await store.create(key, own)
+        await successor.create(key, other)
     await Wire(store, mirror, tmp_path).copy()
     await mirror.create(queued := standby.queue_key(standby.SUBMIT, "id"), b"{}")
-    before = await mirror.list("")
-    assert await history.open_mirror(mirror) is not None
-    assert await mirror.list("") == before
-    await history.disown(mirror)
-    assert await history.open_mirror(mirror) is None
-    assert await mirror.list("") == [release.weights_key(sha256(WEIGHTS)), queued, "store.json"]
+    before = {key: await mirror.get(key) for key in await mirror.list("")}
+    assert await history.rebase(mirror, Wire(successor, mirror, tmp_path).remote(), "1") == 2
+    after = {key.removeprefix(f"{standby.ASIDE}1/"): await mirror.get(key) for key in await mirror.list("")}
+    assert before.items() <= after.items()
+    assert (await mirror.list("people/"), await mirror.list("sessions/")) == (votes[:1], [])
+    assert await mirror.list("releases/log/") == []
+    assert await mirror.list(release.WEIGHTS) == [release.weights_key(sha256(WEIGHTS))]
+    assert await queue.of_people(mirror) == [queued]
+    assert await history.rebase(mirror, Wire(successor, mirror, tmp_path).remote(), "2") == 0
 
 
 @pytest.mark.trial

@@ -7,6 +7,7 @@ import importlib.util
 import sys
 from dataclasses import dataclass
 from functools import lru_cache
+from types import SimpleNamespace
 from typing import Any
 
 _KEPT = frozenset(
@@ -18,7 +19,8 @@ _KEPT = frozenset(
     }
 )
 """Modules whose classes the simulator itself uses. They cannot be patched."""
-_ROLES = ("dcnr.pnode", "dcnr.orchestrator", "dcnr.client", "dcnr.store.mirror")
+_ROLES = ("dcnr.pnode", "dcnr.orchestrator", "dcnr.client", "dcnr.store.mirror", "dcnr.store.standby")
+_STANDBY_MODULES = ("calls", "changes", "follower", "hand_over", "queue", "reports", "store_calls", "takeover")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +40,8 @@ class Machines:
     solve: Any
     client: Any
     starting: Any
+    standby: SimpleNamespace
+    """The modules of :mod:`dcnr.store.standby` from which a process is wired, by name."""
 
 
 @lru_cache(maxsize=4)
@@ -91,4 +95,7 @@ def _loaded() -> Machines:
         solve=importlib.import_module("dcnr.orchestrator.placement.search").solve,
         client=importlib.import_module("dcnr.client.requests").Requests,
         starting=importlib.import_module("dcnr.store.mirror.starting"),
+        standby=SimpleNamespace(
+            **{name: importlib.import_module(f"dcnr.store.standby.{name}") for name in _STANDBY_MODULES}
+        ),
     )

@@ -278,10 +278,14 @@ class Follower:
             raise
         lacks = f"It lacks {count} changes that this copy has. They are set aside and delivered; `dcnr status` shows if any need a governor"
         self.host.tell(f"{cause}. {lacks if count else 'It has everything that this copy has'}")
-        self.addresses = tuple(dict.fromkeys((address, *filter(has_domain, self.addresses))))
+        self._move_to(address)
         self._restarting = True
         self.host.restart()
         raise Refused("the standby restarts")
+
+    def _move_to(self, *addresses: str) -> None:
+        """Replaces the store's addresses, except those with a domain name, which lead to a restored server too."""
+        self.addresses = tuple(dict.fromkeys((*addresses, *filter(has_domain, self.addresses))))
 
     def _publish(self) -> None:
         """Tells the waiting tasks and the state machine whether the store answers."""
