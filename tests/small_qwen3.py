@@ -36,9 +36,9 @@ TEMPLATE = """\
 """
 
 
-def write(folder: Path, template: str = TEMPLATE) -> Path:
+def write(folder: Path, template: str = TEMPLATE, seed: int = 0) -> Path:
     """Create the folder. Returns it. ``template``: '' = it has none."""
-    draw = np.random.default_rng(0)
+    draw = np.random.default_rng(seed)
     words = small_gpt2.tokenizer()
     words.add_special_tokens([BEGIN, END])
     vocab = words.get_vocab_size()

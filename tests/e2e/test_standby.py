@@ -200,7 +200,7 @@ async def lose_the_founder_while_browsing(club):
 def test_a_standby_takes_over_when_the_founders_disk_is_gone(club):
     founder, north, (at_north, at_south) = club.founder, club.north, club.at_standbys
     founder.run(f"dcnr identity backup {north.folder / 'governor.key'}")
-    take_over = "dcnr store take-over --key governor.key"
+    take_over = "dcnr store take-over --key governor.key --yes"
     founder.run(f"{TRAIN} --steps {ENDLESS} --name week --detach")
     founder.call(wait_for_a_step, "week")
     founder.run("dcnr session suspend week")

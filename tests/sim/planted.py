@@ -683,8 +683,8 @@ PLANTED = (
     _bug(
         "a write is acknowledged when a standby has the one before it",
         "dcnr.store.standby.barrier",
-        "self.confirmed(feed) >= position,",
-        "self.confirmed(feed) >= position - 1,",
+        "self.confirmed(feed) >= position",
+        "self.confirmed(feed) >= position - 1",
         "TwoDisks",
         occasion=STANDBYS,
     ),

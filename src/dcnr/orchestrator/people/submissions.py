@@ -136,23 +136,17 @@ class StoredSubmissions:
         kinds = {text[0]: kind_of(queued[id]) for id, text in texts.items()}
         await self.log.commit(lambda state: authored(state.deliver(author.id, logged, unix_s, corrects, kinds), author))
 
-    async def retract(self, person: str, queued: str) -> None:
-        """Withdraws a submission by its id in a standby's queue, whether or not it has arrived."""
+    async def retract(self, person: str | None, queued: str) -> None:
+        """Withdraws a submission by the id under which it is delivered, whether or not it has arrived; ``None`` = whoever its author is.
+        Its tombstone is written in any case, because a standby may have its text from a replaced store."""
         state = await self.log.commit(lambda state: state.retract(person, queued))
-        id = state.queued.get(queued) or queued
-        if id in state.withdrawn:
-            is_own = id in state.by_id and state.by_id[id].author == person
-            await self.withdraw(person, [id] if is_own else [])
-
-    async def erase(self, queued: str) -> None:
-        """Withdraws a submission of any author by its id in a replaced store, whether or not it has arrived, and deletes its text."""
-        state = await self.log.commit(lambda state: state.retract(None, queued))
-        await self.delete_texts(list(dict.fromkeys((queued, state.queued.get(queued) or queued))))
+        ids = dict.fromkeys((queued, state.queued.get(queued) or queued))
+        await self.delete_texts([id for id in ids if id in state.withdrawn])
 
     async def drop(self, queued: Sequence[str]) -> None:
         """Withdraws the delivered submissions that were not logged, so that their senders delete their texts too."""
         for id in filter((await self.fresh()).awaits, queued):
-            await self.erase(id)
+            await self.retract(None, id)
 
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
         """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""

@@ -89,7 +89,7 @@ class StoredSetAside:
                 await self._log.commit(lambda state: state.refuse(key_sha256))
                 await self._people.directory.commit(lambda directory: set_aside.lock_out(directory, key_sha256))
             elif entry["do"] == ERASE:
-                await self._people.submissions.erase(str(entry["id"]))
+                await self._people.submissions.retract(None, str(entry["id"]))
             elif entry["do"] == DOCUMENT:
                 await self._people.deliver_document(entry)
         except _MALFORMED as error:

@@ -78,7 +78,11 @@ class Barrier:
         if not feed or isinstance(reply, m.Refusal) or not self._standbys.states():
             return reply
         position, wait_s = self._changes.feeds[feed].position, self._limits.mirror_wait_s
-        if await self._changes.until(lambda: self.confirmed(feed) >= position, wait_s if self.awaited() else 0):
+
+        def is_confirmed() -> bool:
+            return self.confirmed(feed) >= position
+
+        if is_confirmed() or (self.awaited() and await self._changes.until(is_confirmed, wait_s)):
             return reply
         for state in self.awaited():
             if state.silent_s >= wait_s:
