@@ -182,7 +182,7 @@ class Community:
             roles |= {role for role, keys in (*people, (STANDBY, charter.standbys)) if name in keys}
         if roles or any(self._admits(signed, peer, name) for signed in admissions):
             roles.add(MEMBER)
-        if replaced_at(self.charters, name):
+        if replaced_at(self.charters, name) and peer_of(key) not in self.blocked:  # It may call under another id.
             roles.add(REPLACED)
         return frozenset(roles)
 

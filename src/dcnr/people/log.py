@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, ClassVar
+
+from dcnr.ids import is_sha256
 
 PREFIX = "people/"
 TEXTS = f"{PREFIX}texts/"
@@ -31,6 +34,20 @@ def text_key(submission: str, *, unconfirmed: bool = False) -> str:
     if unconfirmed:
         return f"{UNCONFIRMED_TEXTS}{submission}.json"
     return f"{DOCUMENTS if submission.startswith(DOCUMENT) else TEXTS}{submission.removeprefix(DOCUMENT)}.json"
+
+
+def checked_id(id: object) -> str:
+    """Returns a submission's id. Raises ``ValueError`` if it is none."""
+    if not isinstance(id, str) or not is_sha256(id.removeprefix(DOCUMENT)):
+        raise ValueError("expected the id of a submission")
+    return id
+
+
+def checked_time(unix_s: Any) -> float:
+    """Returns a time that JSON can hold. Raises ``ValueError``, ``TypeError`` and ``OverflowError``."""
+    if not math.isfinite(unix_s):
+        raise ValueError("expected a finite time")
+    return float(unix_s)
 
 
 def text_keys(submission: str) -> tuple[str, str]:

@@ -12,13 +12,14 @@ from dataclasses import dataclass
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.people import joining, moderation
-from dcnr.people.directory import Directory, Person
+from dcnr.people.directory import NAME_CHARACTERS, Directory, Person
 from dcnr.people.editions import Details
-from dcnr.people.log import Entry, LogState
+from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.submissions import Submissions
 
 _ID_DIGITS = 24
 _SHA256_DIGITS = 64
+_SUFFIX_DIGITS = 6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +43,9 @@ class SetAside(LogState):
     def offer(self, decisions: Sequence[Entry], sender: str) -> Entry | None:
         new = [decision for decision in decisions if _id_of(decision) not in self.numbers]
         return {"do": "offer", "decisions": new, "sender": sender} if new else None
+
+    def number_of(self, decision: Entry) -> int:
+        return self.numbers[_id_of(decision)]
 
     def refuse(self, key_sha256: str) -> Entry | None:
         return None if key_sha256 in self.refused else {"do": "refuse", "keys": [key_sha256]}
@@ -77,6 +81,13 @@ def _id_of(decision: Entry) -> str:
     return hashlib.sha256(json_bytes(decision)).hexdigest()[:_ID_DIGITS]
 
 
+def needs_no_governor(decision: Entry, named: Collection[str]) -> bool:
+    """Whether a decision is signed, or only takes access away. ``named``: the ids of the charter's keys, which nobody may lock out so."""
+    if decision["log"] == "excluded":
+        return bool(decision["invite"] or not (decision["undo"] or decision["peer"] in named))
+    return decision["log"] == "certificates" or (decision["log"], decision.get("do")) == ("directory", "revoke")
+
+
 # --- the directory ------------------------------------------------------------------------------------------
 
 
@@ -93,16 +104,28 @@ def lock_out(directory: Directory, key_sha256: str) -> Entry | None:
     return None
 
 
+def free_name(directory: Directory, person: str, name: str) -> str:
+    """Returns the name of a person whom a takeover has missed. It has a suffix if somebody, perhaps the same human, has got it since."""
+    return (
+        name
+        if directory.by_name(name) is None
+        else f"{name[: NAME_CHARACTERS - _SUFFIX_DIGITS - 1]} {person[:_SUFFIX_DIGITS]}"
+    )
+
+
 def decide_in_directory(directory: Directory, decision: Entry, refused: Collection[str]) -> Entry | None:
     """Returns the entry that applies a decision about people or join links. Raises :class:`~dcnr.errors.DCNRError` if it does not fit."""
     match decision["do"]:
         case "link":
             rules = decision["secret_sha256"], decision["uses"]
             entry = joining.create(directory, *rules, joining.DAY_S, 0.0)
-            return entry and entry | {"until_unix_s": float(decision["until_unix_s"])}
+            return entry and entry | {"until_unix_s": checked_time(decision["until_unix_s"])}
         case "revoke":
             link = joining.find(directory, decision["link"])
-            removed = [id for id in decision["people"] if id in directory.people]
+            joined = (
+                person.id for person in directory.people.values() if person.link == link.id and person.unconfirmed
+            )
+            removed = [id for id in joined if id in decision["people"]]
             return {"do": "revoke", "link": link.id, "people": removed} if removed or not link.revoked else None
         case "remove":
             return directory.remove(decision["person"])
@@ -111,7 +134,7 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
         return None
     key_sha256 = _no_key(id) if decision.get("key_sha256") in refused else decision.get("key_sha256", "")
     if decision["do"] in ("add", "join") and id not in directory.people:
-        entry = directory.add(decision["name"], key_sha256, float(decision["unix_s"]))
+        entry = directory.add(free_name(directory, id, decision["name"]), key_sha256, checked_time(decision["unix_s"]))
         return entry and entry | {"do": decision["do"], "person": id, "link": str(decision.get("link", ""))}
     person = _known(directory.people, id)
     match decision["do"]:
@@ -139,7 +162,7 @@ def _known(people: Mapping[str, Person], id: str) -> Person:
 
 def decide_in_submissions(state: Submissions, directory: Directory, decision: Entry) -> Entry | None:
     """Returns the entry that applies a review or a producer's decision about a submission. Raises :class:`~dcnr.errors.DCNRError`."""
-    id, unix_s = state.queued.get(decision["id"]) or decision["id"], float(decision["unix_s"])
+    id, unix_s = state.queued.get(decision["id"]) or decision["id"], checked_time(decision["unix_s"])
     if id in state.withdrawn:
         return None
     submission, reason = moderation.find(state, id), moderation.checked_reason(decision.get("reason", ""))

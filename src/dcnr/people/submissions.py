@@ -121,6 +121,8 @@ class Submissions(LogState):
         """Ids of deleted texts, including those that were stored but never logged. They cannot be submitted again."""
         self.queued: dict[str, str] = {}
         """The ids under which standbys have queued submissions that were logged with another id, or were withdrawn first ('')."""
+        self.emptied: dict[str, float] = {}
+        """When each person's submissions were last withdrawn all together. That also covers those which a takeover has missed."""
         self.kinds: dict[str, str] = {}
         """The :func:`~.corrections.kind_of` of the examples that have one, by id, the oldest first."""
         self.counts: Counter[str] = Counter()
@@ -259,6 +261,12 @@ class Submissions(LogState):
         new = [id for id in ids if id not in self.withdrawn]
         return {"do": "withdraw", "ids": new} if new else None
 
+    def empty(self, person: str, unix_s: float) -> Entry | None:
+        """Logs the time of a withdrawal of all of a person's submissions."""
+        return (
+            {"do": "withdraw", "ids": [], "emptied": {person: unix_s}} if self.emptied.get(person) != unix_s else None
+        )
+
     def freeze(
         self,
         dataset: str,
@@ -300,7 +308,16 @@ class Submissions(LogState):
         yield "kinds", self.kinds
         yield "encoder", self.encoder
         yield "withdrawn", sorted(self.withdrawn, key=str)
-        for name in ("queued", "counts", "approvals", "held_out_questions", "_charter", "_changed_at", "_barred"):
+        for name in (
+            "queued",
+            "emptied",
+            "counts",
+            "approvals",
+            "held_out_questions",
+            "_charter",
+            "_changed_at",
+            "_barred",
+        ):
             yield name, getattr(self, name)
 
     def restore(self, row: Any) -> None:
@@ -330,6 +347,7 @@ class Submissions(LogState):
 
     def _apply(self, entry: Entry) -> None:
         self.queued.update(entry.get("queued", ()))
+        self.emptied.update(entry.get("emptied", ()))
         unconfirmed = entry["do"].endswith(_UNCONFIRMED)
         match entry["do"].removesuffix(_UNCONFIRMED):
             case "require":

@@ -125,6 +125,8 @@ class ListStore(Message):
     buckets: tuple[int, ...] = ()
     """Indexes of the buckets whose keys are wanted."""
     bucket_count: int = 0
+    epoch: str = ""
+    """The start of the orchestrator whose history the standby has checked; '' = any. A later one may have a store that was rolled back."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,6 +146,7 @@ class ReadStore(Message):
     start: int
     length: int
     ahead: tuple[str, ...] = ()
+    epoch: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,9 +33,9 @@ from dcnr.runtime import frames
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import MirrorCompleted
+from dcnr.store.mirror import markers
 from dcnr.store.mirror.objects import read
 from dcnr.store.opening import open_store
-from dcnr.store.standby import history
 from dcnr.store.standby.downloads import Disk, Downloads
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.remote import RemoteStore
@@ -91,7 +91,7 @@ class _Copy:
     async def run(self) -> None:
         """Copies the store until the follower asks for a new start."""
         mirror = await open_store(str(self._disk.mirror), {})
-        source, served = await history.open_mirror(mirror), ServedMirror(mirror)
+        source, served = await markers.source_of(mirror), ServedMirror(mirror)
         await served.open()
         saved_age = read_file(self._home / AGE) if (self._home / AGE).exists() else None
         self._age = CopyAge(saved_age, "" if source is None else source.stores[-1], self._unsaved)

@@ -28,7 +28,7 @@ from dcnr.roles.joining import read_exclusions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import EventSink, Store
-from dcnr.store.standby import history
+from dcnr.store.mirror import markers
 from dcnr.store.standby.calls import StandbyCalls
 from dcnr.store.standby.downloads import Disk, Downloads
 from dcnr.store.standby.follower import Follower
@@ -130,7 +130,7 @@ class StandbyProcess:
     ) -> int:
         """Runs until shutdown, and returns the exit code. ``listens`` is called with the actual address for commands."""
         folder, wiring, driver, community = self._folder, self._wiring, self._driver, self._community
-        source, served = await history.open_mirror(mirror), ServedMirror(mirror)
+        source, served = await markers.source_of(mirror), ServedMirror(mirror)
         await served.open()
         await read_exclusions(mirror, community)
         self.follower = follower = Follower(

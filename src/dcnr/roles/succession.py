@@ -77,8 +77,11 @@ async def hand_over_if_replaced(store: Store, folder: HomeFolder, port: str, tel
         except DCNRError as error:
             problem = str(error)
         else:
-            lacks = f"lacked {count} changes. They are delivered; `dcnr status` there shows if any need a governor"
-            tell(f"the new store at {address} {lacks if count else 'has all decisions and submissions of this one'}")
+            outcome = "has got what only this one had" if count else "has all decisions and submissions of this one"
+            tell(
+                f"the new store at {address} {outcome}. Later withdrawals do not reach this store, so delete it when `dcnr status` "
+                "there shows no decisions that wait"
+            )
             return
     tell(
         f"keep this store: the new one may lack its last changes, which each start tries to deliver. That has failed: {problem}"

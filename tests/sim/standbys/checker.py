@@ -43,7 +43,9 @@ class StandbyChecker:
             if len(set(logged)) < len(logged):
                 raise Violation("AppendOnce", f"{key} of {site.name} logs a submission again")
         if site.follower is not None and key.startswith(layout.LASTING):
-            if data != (source := self.written[site.store]).get(key):
+            # A reply from before the store's rollback may arrive after it.
+            before = self.durability.lost_objects.get(key) if site.store == self.durability.lost else None
+            if data not in ((source := self.written[site.store]).get(key), before):
                 raise Violation("MirrorEqual", f"{key} of {site.name} differs from that of {site.store}")
             stored = self._disks[
                 site.store
@@ -61,7 +63,7 @@ class StandbyChecker:
 
     def deleted(self, site: Site, key: str) -> None:
         if site.follower is None:
-            site.changes.deleted(key)
+            site.changes.count_write(key)
         self.durability.deleted(site, key)
 
     def must_refuse(self, site: Site, key: str, unix_s: float) -> bool:

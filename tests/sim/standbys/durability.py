@@ -66,11 +66,11 @@ class Durability:
         self.optional: set[str] = set()
         """The texts whose withdrawal, and the people whose removal was requested."""
         self.lost = ""
-        self._lost_objects: Objects = {}
+        self.lost_objects: Objects = {}
 
     def lose(self, site: Site, kept: Objects) -> None:
         """Replaces a site's disk by an earlier state of it, or by nothing."""
-        self.lost, self._lost_objects = site.name, dict(site.disk.objects)
+        self.lost, self.lost_objects = site.name, dict(site.disk.objects)
         site.disk.objects.clear()
         site.disk.objects.update(kept)
         self._check_texts("TwoDisks", f"the loss of {site.name}")
@@ -83,7 +83,7 @@ class Durability:
     def acknowledged(self, write: Acknowledged) -> None:
         self._writes.append(write)
         if write.kind == SUBMISSION and not write.single_copy and self._is_owed(write):
-            disks = [self._lost_objects, *(site.disk.objects for site in self._sites)]
+            disks = [self.lost_objects, *(site.disk.objects for site in self._sites)]
             if sum(write.subject in texts_on(objects) for objects in disks) < 2:
                 raise Violation("TwoDisks", f"{write.subject!r} is acknowledged, and only one disk has it")
 

@@ -23,8 +23,7 @@ from dcnr.orchestrator.standby.copy_age import AGE
 from dcnr.protocol import messages as m
 from dcnr.runtime.clients import PendingCalls
 from dcnr.session.lineage import SUPERSEDED
-from dcnr.store.mirror import continuing
-from dcnr.store.standby import history
+from dcnr.store.mirror import continuing, markers
 from dcnr.store.standby.changes import Changes
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.served import ServedMirror
@@ -85,7 +84,7 @@ class Site(Process):
         code = world.machines.standby
         self.clients, self.pins = PendingCalls(world.limits, self.post), set()
         if self.peer in known.standbys and self.lineage is None:
-            source, served = await history.open_mirror(port), ServedMirror(port)
+            source, served = await markers.source_of(port), ServedMirror(port)
             await served.open()
             follower = self.follower = code.follower.Follower(
                 host=self,

@@ -43,7 +43,6 @@ async def test_a_standby_copies_no_snapshot_and_keeps_its_own_until_its_mirror_i
     served = ServedMirror(mirror)
     await store.create(key(1, b"store"), b"store")
     await served.create(own := key(2, b"own"), b"own")
-    await history.open_mirror(mirror)
     assert await copy(Replication, store, mirror, served=served, reader=lambda name, turn: store) == [own]
     await history.rebase(mirror, Wire(store, mirror, tmp_path).remote(), "1")
     assert await mirror.list(SNAPSHOTS) == []

@@ -33,6 +33,7 @@ from dcnr.people import joining
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.documents import DocumentText
+from dcnr.people.log import checked_id, checked_time
 from dcnr.people.set_aside import is_superseded
 from dcnr.people.submissions import approvals_needed
 from dcnr.protocol import messages as m
@@ -173,8 +174,8 @@ class People:
             case _:
                 raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
 
-    async def deliver(self, entries: Sequence[Mapping[str, Any]]) -> None:
-        """Applies the withdrawals and submissions of a standby's queue. The submissions of removed people are dropped."""
+    async def deliver(self, entries: Sequence[Mapping[str, Any]], *, set_aside: bool = False) -> None:
+        """Applies the withdrawals and submissions of a standby's queue, or those that were ``set_aside``."""
         self.submissions.start_sweeping()
         for entry in entries:
             if entry["do"] == RETRACT:
@@ -187,28 +188,35 @@ class People:
             sorted((one for one in entries if one["do"] == SUBMIT), key=request), request
         ):
             queued = {entry["id"]: entry["example"] for entry in batch}
-            if author := await self._delivered_author(person):
+            if author := await self._delivered_author(person, unix_s, set_aside=set_aside):
                 await self.submissions.deliver(author, queued, min(unix_s, self._effects.unix_s()))
-            else:
-                await self.submissions.drop(list(queued))
+            await self.submissions.conclude(list(queued))
 
     async def deliver_document(self, entry: Mapping[str, Any]) -> None:
         """Applies a document that was set aside, unless it has arrived, or is not wanted any more."""
-        id, text = str(entry["id"]), entry["text"].encode()
-        unix_s, state = min(float(entry["unix_s"]), self._effects.unix_s()), await self.submissions.fresh()
-        author = await self._delivered_author(entry["person"]) if entry["person"] else PRODUCER
-        if author is PRODUCER and is_superseded(state, DocumentText.from_bytes(text).name, unix_s, entry["replaces"]):
-            author = None
+        id, text, state = checked_id(entry["id"]), entry["text"].encode(), await self.submissions.fresh()
+        unix_s = min(checked_time(entry["unix_s"]), self._effects.unix_s())
+        if entry["person"]:
+            author = await self._delivered_author(str(entry["person"]), unix_s, set_aside=True)
+        else:
+            name = DocumentText.from_bytes(text).name
+            author = None if is_superseded(state, name, unix_s, entry["replaces"]) else PRODUCER
         if author is not None and state.awaits(id):
             date, by, reader = str(entry["date"]), str(entry["by"]), int(entry["reader"])
-            with suppress(Refused):  # The community has this file already.
+            try:
                 await self._documents.add(text, date, author=author, by=by, reader=reader, delivered=(id, unix_s))
-        await self.submissions.drop([id])
+            except Refused as error:
+                if error.reason_code != "duplicate_document":
+                    raise
+        await self.submissions.conclude([id])
 
-    async def _delivered_author(self, person: str) -> Person | None:
-        """Returns the author of a delivered submission; ``None`` = a removed person. One whom a takeover has missed counts as unconfirmed."""
-        directory = await self.directory.fresh()
-        if person in directory.removed or not person:
+    async def _delivered_author(self, person: str, unix_s: float, *, set_aside: bool) -> Person | None:
+        """Returns the author of a delivered submission; ``None`` = it is dropped. A standby has queued a removed person's without knowing
+        of the removal, while a store has accepted one that was set aside. Removed and unknown authors count as unconfirmed."""
+        directory, emptied = await self.directory.fresh(), (await self.submissions.fresh()).emptied
+        if set_aside and person in emptied and (unix_s <= emptied[person] or person in directory.removed):
+            return None
+        if not person or (person in directory.removed and not set_aside):
             return None
         return replace(directory.people.get(person) or Person(id=person, name="", unconfirmed=True))
 

@@ -143,15 +143,22 @@ class StoredSubmissions:
         ids = dict.fromkeys((queued, state.queued.get(queued) or queued))
         await self.delete_texts([id for id in ids if id in state.withdrawn])
 
-    async def drop(self, queued: Sequence[str]) -> None:
-        """Withdraws the delivered submissions that were not logged, so that their senders delete their texts too."""
-        for id in filter((await self.fresh()).awaits, queued):
-            await self.retract(None, id)
+    async def conclude(self, queued: Sequence[str]) -> None:
+        """Withdraws those ids of a delivery that were not logged, or under another id, so that their senders delete these texts."""
+        state = await self.fresh()
+        for id in queued:
+            if state.awaits(id):
+                await self.retract(None, id)
+            elif id not in state.by_id:
+                await self.log.commit(lambda state, id=id: state.withdraw([id]))  # type: ignore[misc]
+                await self.delete_texts([id])
 
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
         """Withdraws a person's submissions (``None`` = all), and waits until the store has deleted their texts."""
         state = await self.fresh()
         if ids is None:  # With those whose texts an interrupted request has not deleted.
+            unix_s = self._effects.unix_s()
+            await self.log.commit(lambda state: state.empty(person, unix_s))
             left = (state.by_id.get(id) for id in await self._stored() if id in state.withdrawn)
             ids = [*state.by_author.get(person, ()), *(one.id for one in left if one and one.author == person)]
         state.own(person, ids)

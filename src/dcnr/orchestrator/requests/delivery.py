@@ -12,6 +12,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.people.examples import RatedExample
+from dcnr.people.log import checked_id, checked_time
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_from_json
 from dcnr.session.standby import FINDING, RETRACT, SUBMIT
@@ -54,14 +55,14 @@ def parse_entry(data: bytes) -> dict[str, Any]:
             first, *others = map(signed_from_json, entry["receipts"])
             model = {name: str(entry[name]) for name in ("release", "precision")}
             return {"do": FINDING, "receipts": (first, *others), "ballot": str(entry.get("ballot", "")), **model}
-        own = {name: str(entry[name]) for name in ("person", "id")}
+        own = {"person": str(entry["person"]), "id": checked_id(entry["id"])}
         if entry["do"] == RETRACT:
             return {"do": RETRACT, **own}
         return {
             "do": SUBMIT,
             "example": RatedExample.from_json(entry["example"]),
-            "unix_s": float(entry["unix_s"]),
+            "unix_s": checked_time(entry["unix_s"]),
             **own,
         }
-    except (InvalidData, ValueError, TypeError, KeyError, RecursionError) as error:
+    except (InvalidData, ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
         raise ProtocolError(f"malformed entry of a standby's queue: {error}") from error

@@ -1,5 +1,5 @@
 """Answers the requests about what a standby or a replaced store has set aside (:mod:`dcnr.store.standby.set_aside`): applies submissions,
-documents, withdrawals and refused keys at once, and keeps the other decisions until a governor accepts or discards them."""
+documents, withdrawals and revocations at once, and keeps the other decisions until a governor accepts or discards them."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from itertools import groupby
 from dcnr.errors import DCNRError, InvalidData, NoCapacity, ProtocolError, Refused, Unavailable, UnknownName
 from dcnr.ids import PeerId
 from dcnr.membership.identity import peer_of
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.operators import Operators, parse_certificate
 from dcnr.orchestrator.effects import Effects
@@ -20,14 +21,23 @@ from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.delivery import parse_entry
 from dcnr.orchestrator.requests.set_aside_descriptions import describe
 from dcnr.people import set_aside
-from dcnr.people.log import Entry
+from dcnr.people.log import Entry, checked_id, checked_time
 from dcnr.people.set_aside import Offer, SetAside
 from dcnr.people.votes import Ballot
 from dcnr.protocol import messages as m
 from dcnr.session.release import CopiedCheckpoint, Release
 from dcnr.session.standby import DECISION, DOCUMENT, ERASE, REFUSE, RETRACT, SUBMIT
 
-_MALFORMED = InvalidData, ProtocolError, ValueError, TypeError, LookupError, AttributeError, RecursionError
+_MALFORMED = (
+    InvalidData,
+    ProtocolError,
+    ValueError,
+    TypeError,
+    LookupError,
+    ArithmeticError,
+    AttributeError,
+    RecursionError,
+)
 """What the fields of a sender's entry can cause."""
 
 
@@ -55,25 +65,28 @@ class StoredSetAside:
 
     async def answer(self, request: int, message: m.DeliverSetAside | m.ListSetAside | m.AcceptSetAside) -> m.Message:
         if isinstance(message, m.DeliverSetAside):
-            return await self._deliver(message)
-        return await (self._listed() if isinstance(message, m.ListSetAside) else self._settle(request, message))
+            return await self._deliver(request, message)
+        if isinstance(message, m.AcceptSetAside):
+            return await self._listed(await self._settle(request, message))
+        return await self._listed()
 
     # --- delivery -------------------------------------------------------------------------------------------
 
-    async def _deliver(self, message: m.DeliverSetAside) -> m.QueueDelivered:
+    async def _deliver(self, request: int, message: m.DeliverSetAside) -> m.QueueDelivered:
         """Applies the entries in their order, each at most once. An invalid one is reported and dropped, or it would block the others."""
         entries = []
         for data in message.entries:
             try:
                 entry = json.loads(data)
+                json_bytes(entry)  # What no log can hold is refused here.
                 entries.append(parse_entry(data) if entry["do"] in (SUBMIT, RETRACT) else entry)
             except _MALFORMED as error:
                 self._refused(error)
         for kind, run in groupby(entries, lambda entry: entry["do"]):
             if kind in (SUBMIT, RETRACT):
-                await self._people.deliver(list(run))
+                await self._people.deliver(list(run), set_aside=True)
             elif kind == DECISION:
-                await self._offer(list(run), peer_of(bytes.fromhex(message.by)) if message.by else "")
+                await self._offer(request, list(run), peer_of(bytes.fromhex(message.by)) if message.by else "")
             else:
                 for entry in run:
                     await self._apply(entry)
@@ -89,13 +102,13 @@ class StoredSetAside:
                 await self._log.commit(lambda state: state.refuse(key_sha256))
                 await self._people.directory.commit(lambda directory: set_aside.lock_out(directory, key_sha256))
             elif entry["do"] == ERASE:
-                await self._people.submissions.retract(None, str(entry["id"]))
+                await self._people.submissions.retract(None, checked_id(entry["id"]))
             elif entry["do"] == DOCUMENT:
                 await self._people.deliver_document(entry)
         except _MALFORMED as error:
             self._refused(error)
 
-    async def _offer(self, entries: list[Entry], sender: str) -> None:
+    async def _offer(self, request: int, entries: list[Entry], sender: str) -> None:
         decisions = []
         for entry in entries:
             try:
@@ -103,9 +116,16 @@ class StoredSetAside:
                 decisions.append(entry["decision"])
             except _MALFORMED as error:
                 self._refused(error)
-        if len((await self._log.fresh()).waiting) + len(decisions) > self._effects.limits.standby_queue:
+        state = await self._log.fresh()
+        if state.offer(decisions, sender) and len(state.waiting) >= self._effects.limits.standby_queue:
             raise NoCapacity(f"{self.waiting:,} decisions wait for a governor already: run `dcnr store accept`")
         await self._log.commit(lambda state: state.offer(decisions, sender))
+        assert self._effects.community is not None
+        charter = self._effects.community.charter
+        keys = *charter.keys, *charter.orchestrators, *charter.producers, *charter.operators, *charter.standbys
+        named = {peer_of(bytes.fromhex(key)) for key in keys}
+        at_once = [state.number_of(decision) for decision in decisions if set_aside.needs_no_governor(decision, named)]
+        await self._settle(request, m.AcceptSetAside(numbers=tuple(at_once)))
 
     # --- governors ------------------------------------------------------------------------------------------
 
@@ -120,7 +140,8 @@ class StoredSetAside:
         for offer in offers:
             decision, description = offer.decision, b""
             if decision["log"] == "directory" and "name" in decision:
-                people.setdefault(decision["person"], decision["name"])
+                id = str(decision.get("person"))
+                people.setdefault(id, set_aside.free_name(directory, id, str(decision["name"])))
             if decision["log"] == "releases" and decision["do"] == "add":
                 release = Release.from_bytes(description := decision["description"].encode())
                 releases[release.id] = release.name
@@ -136,8 +157,8 @@ class StoredSetAside:
                 )
         return m.SetAsideList(decisions=tuple(decisions))
 
-    async def _settle(self, request: int, message: m.AcceptSetAside) -> m.SetAsideList:
-        """Applies or discards decisions in the order of their numbers, and returns those that cannot be applied."""
+    async def _settle(self, request: int, message: m.AcceptSetAside) -> dict[int, str]:
+        """Applies or discards decisions in the order of their numbers. Returns the obstacles of those that cannot be applied."""
         waiting, obstacles = (await self._log.fresh()).waiting, {}
         offers = [waiting[number] for number in sorted(set(message.numbers)) if number in waiting]
         for offer in () if message.discard else offers:
@@ -149,7 +170,7 @@ class StoredSetAside:
                 obstacles[offer.number] = f"it is malformed: {error!r}"
         settled = [offer.number for offer in offers if offer.number not in obstacles]
         await self._log.commit(lambda state: state.settle(settled, accepted=not message.discard))
-        return await self._listed(obstacles)
+        return obstacles
 
     async def _accept(self, request: int, offer: Offer) -> None:
         decision, people = offer.decision, self._people
@@ -173,9 +194,9 @@ class StoredSetAside:
             case "certificates":
                 await self._operators.certify(m.Certify(certificate=parse_certificate(decision)))
             case "members" | "invites":
-                await self._effects.write(f"community/{decision['log']}/{decision['name']}", decision["text"].encode())
-            case _:
-                raise Refused("a session cannot be accepted. Train again, and discard this")
+                key, data = f"community/{decision['log']}/{decision['name']}", decision["text"].encode()
+                if await self._effects.write(key, data) not in (None, data):
+                    raise Refused("the invite was used by another machine, or the machine has joined again")
 
     async def _accept_in_votes(self, decision: Entry) -> None:
         log, releases = self._people.voting.votes, self._clients.releases
@@ -185,7 +206,7 @@ class StoredSetAside:
                 await releases.fresh()
                 candidate, current = releases.find(decision["candidate"]), releases.find(decision["current"])
                 await releases.unchecked.check_release(candidate)
-                rules = list(map(str, decision["electorate"])), int(decision["quota"]), float(decision["unix_s"])
+                rules = list(map(str, decision["electorate"])), int(decision["quota"]), checked_time(decision["unix_s"])
                 await log.commit(lambda votes: votes.open(candidate, current, *rules))
         elif vote is None:
             raise UnknownName("its vote is unknown: accept that first")
@@ -204,6 +225,8 @@ class StoredSetAside:
             case "rollback":
                 rollback = m.RollBackModel(model=decision["model"], release=decision["release"], across_models=True)
                 await requests.answer(request, rollback)
+            case "delete" if decision["release"] in releases.state.known:
+                await requests.answer(request, m.DeleteRelease(release=decision["release"]))
             case "add":
                 release = Release.from_bytes(decision["description"].encode())
                 if release.id not in releases.state.known:

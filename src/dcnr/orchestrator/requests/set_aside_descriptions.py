@@ -35,7 +35,19 @@ _SENTENCES = {
     ("releases", "add"): "the release {release} is added",
     ("releases", "promote"): "{release} is promoted",
     ("releases", "rollback"): "{release} is rolled back",
-    ("sessions", "keep"): "the sender keeps newer checkpoints of the session {name} in {folder}",
+    ("releases", "delete"): "{release} is deleted",
+    (
+        "sessions",
+        "keep",
+    ): "notice: the sender has newer checkpoints of the session {name}, in {folder}. Train again, and delete them",
+    (
+        "datasets",
+        "add",
+    ): "notice: the dataset {dataset:.12} was added. If it is missing, add it again; the sender keeps its rows",
+    (
+        "datasets",
+        "delete",
+    ): "notice: the dataset {dataset:.12} was deleted. Repeat that with `dcnr data delete {dataset:.12}`",
 }
 
 
@@ -59,7 +71,7 @@ def describe(decision: Entry, people: Mapping[str, str], submissions: Submission
             words[field] = releases.get(decision[field]) or decision[field][:_ID_CHARACTERS]
     if (decision["log"], decision["do"]) == ("releases", "add"):
         words["release"] = Release.from_bytes(decision["description"].encode()).name
-    return _SENTENCES[decision["log"], decision["do"]].format(**decision | words)
+    return _SENTENCES[decision["log"], decision["do"]].format_map(decision | words)
 
 
 def _about_machines(decision: Entry) -> str:

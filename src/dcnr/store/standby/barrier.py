@@ -98,6 +98,8 @@ class Barrier:
     def _confirm(self, peer: PeerId, feed: str, position: int) -> None:
         if not any(state.peer == peer for state in self.holders()):
             return  # It repeats its position when its first copy is complete.
+        if position > self._changes.feeds[feed].position:
+            return
         self._positions[feed][peer] = position
         sent_at = self._sent_at.pop(peer, None) if feed == DECISIONS else None
         if sent_at is not None and asyncio.get_running_loop().time() - sent_at < self._limits.mirror_wait_s:

@@ -84,9 +84,10 @@ class Changes:
             self.unconfirmed[name].append((self.feeds[name].add(key), self.unix_s()))
         self.read(key)
         if name != DECISIONS:
-            self.deleted(key)
+            self.count_write(key)
 
-    def deleted(self, key: str) -> None:
+    def count_write(self, key: str) -> None:
+        """Notes a deletion, or a creation that the feed of decisions does not cover."""
         if key.startswith((*layout.COMMUNITY, *layout.WORK)):
             self.other_writes += 1
 
@@ -130,4 +131,4 @@ class RecordedStore(ForwardingStore):
 
     async def delete(self, key: str) -> None:
         await super().delete(key)
-        self._changes.deleted(key)
+        self._changes.count_write(key)

@@ -18,7 +18,7 @@ from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 from dcnr.store.mirror import layout, markers, objects
 from dcnr.store.standby.changes import CURRENT, DECISIONS, PARTS
-from dcnr.store.standby.remote import Call, RemoteStore
+from dcnr.store.standby.remote import Call, RemoteStore, in_epoch
 from dcnr.store.standby.replication import Replication
 
 
@@ -100,7 +100,7 @@ class Feeds:
         return await asyncio.gather(self._follow(DECISIONS, epoch, call, coverage), self._follow(CURRENT, epoch, call))
 
     async def _follow(self, feed: str, epoch: str, call: Call, coverage: _Coverage | None = None) -> None:
-        now, remote = asyncio.get_running_loop().time, self._remote(call)
+        now, remote = asyncio.get_running_loop().time, self._remote(lambda read: call(in_epoch(read, epoch)))
         request, other_writes = m.FollowChanges(peer=self._peer, feed=feed), 0
         while True:
             asked_at = now()

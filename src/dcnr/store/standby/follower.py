@@ -10,7 +10,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
-from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.errors import DCNRError, NoCapacity, Refused, Unreachable
 from dcnr.ids import PeerId
 from dcnr.machine import CommitCopied, Event
 from dcnr.membership.reachability import has_domain
@@ -21,7 +21,7 @@ from dcnr.store.mirror import markers
 from dcnr.store.mirror.objects import listed
 from dcnr.store.standby import history, queue
 from dcnr.store.standby.feeds import Feeds
-from dcnr.store.standby.remote import RemoteStore
+from dcnr.store.standby.remote import RemoteStore, in_epoch
 from dcnr.store.standby.replication import Replication, Turn
 from dcnr.store.standby.reports import Standbys
 from dcnr.store.standby.served import ServedMirror
@@ -76,6 +76,8 @@ class StoreLink:
 
     connection: Connection
     lost: asyncio.Event = field(default_factory=asyncio.Event)
+    epoch: str = ""
+    """The start of the orchestrator with which the link was made."""
     feeds: asyncio.Future[object] | None = None
     """The task that follows the orchestrator's change feeds, unless its link at another address has one."""
 
@@ -142,7 +144,7 @@ class Follower:
         """Calls the store's orchestrator. Raises its errors, and :class:`Unreachable`."""
         if (link := self.link) is None:
             raise Unreachable(self.diverged or "the store does not answer")
-        return await link.during(link.connection.call(message))
+        return await link.during(link.connection.call(in_epoch(message, link.epoch)))
 
     @asynccontextmanager
     async def connected(self, address: str) -> AsyncIterator[Connection]:
@@ -209,6 +211,8 @@ class Follower:
                 self.standbys.heard(state)
             if reply.stores and address not in self._links:
                 await self._adopt(address, reply, link)
+            if reply.stores and reply.epoch != link.epoch:
+                raise Unreachable("the orchestrator has restarted, perhaps on a store that was rolled back")
             if reply.stores:
                 self._move_to(*self._links, *reply.orchestrators)
             self._publish()
@@ -225,8 +229,6 @@ class Follower:
             return
         self._feeds.orchestrators = reply.orchestrators
         if reply.epoch and not self._feeds.follows(reply.epoch):
-            if link.feeds is not None:
-                raise Unreachable("the orchestrator has restarted, perhaps on another store")
             link.feeds = self._feeds.start(reply, reports.call)
 
     async def _adopt(self, address: str, reply: m.StandbyReported, link: StoreLink) -> None:
@@ -252,6 +254,7 @@ class Follower:
                 self._refuse_unrelated(address)
             elif self._replicator.done() or await history.is_rolled_back(remote, self.mirror):
                 await self._rebase(address, reply.stores, remote, f"the store at {address} was restored from a backup")
+        link.epoch = reply.epoch
         self._links[address], self.diverged, self.foreign = link, "", ""
 
     def _refuse_unrelated(self, address: str) -> NoReturn:
@@ -276,8 +279,12 @@ class Follower:
         except DCNRError as error:
             self.foreign = f"{cause}, and what it lacks cannot be set aside: {error}"
             raise
-        lacks = f"It lacks {count} changes that this copy has. They are set aside and delivered; `dcnr status` shows if any need a governor"
-        self.host.tell(f"{cause}. {lacks if count else 'It has everything that this copy has'}")
+        if count:
+            self.host.tell(
+                f"{cause}, and lacks changes that this copy has. They are delivered; `dcnr status` shows if any need a governor"
+            )
+        else:
+            self.host.tell(f"{cause}, and has all decisions and submissions of this copy")
         self._move_to(address)
         self._restarting = True
         self.host.restart()
@@ -359,4 +366,5 @@ class Follower:
                 self._undelivered = ""
             except DCNRError as error:
                 self._undelivered = f"its queue is not delivered: {error}"
+                await asyncio.sleep(self.limits.standby_interval_s if isinstance(error, NoCapacity | Refused) else 0)
             await asyncio.sleep(_ROUND_S)

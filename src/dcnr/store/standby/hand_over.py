@@ -16,6 +16,11 @@ from dcnr.store.standby.changes import feed_of
 from dcnr.store.standby.remote import Call
 
 
+def is_handed_over(key: str) -> bool:
+    """Whether a replaced store compares the object with this key: a decision, or the addition or deletion of a dataset."""
+    return bool(feed_of(key)) or (key.startswith("datasets/") and set_aside.is_compared(key))
+
+
 async def hand_over(store: Store, call: Call) -> int:
     """Returns the number of delivered entries. ``call`` reaches the successor. Raises :class:`~dcnr.errors.DCNRError`."""
 
@@ -25,7 +30,7 @@ async def hand_over(store: Store, call: Call) -> int:
 
     await compare({})  # Nothing is read for an address at which another program answers.
     keys = await listed(store)
-    lacked = await set_aside.lacking(store, list(filter(feed_of, keys)), compare)
+    lacked = await set_aside.lacking(store, [key for key in keys if is_handed_over(key)], compare)
     entries = list(map(json_bytes, await set_aside.entries_for(store, lacked)))
     # A standby whose takeover has lost may never have applied its queue.
     entries += [await store.get(key) for key in await store.list(QUEUE)]

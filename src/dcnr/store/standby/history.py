@@ -37,12 +37,10 @@ async def is_rolled_back(store: Store, mirror: Store) -> bool:
         keys = await mirror.list(prefix)
         if keys and await read(store, keys[-1]) != await mirror.get(keys[-1]):
             return True
-    return False
-
-
-async def open_mirror(mirror: Store) -> markers.PrimaryStore | None:
-    """Returns the store that the mirror copies; ``None`` = none yet."""
-    return await markers.source_of(mirror)
+    served = ServedMirror(mirror)
+    await served.open()  # It may have promotions that the mirror's own release log lacks.
+    newest = max(served.release_log, default="")
+    return bool(newest) and await read(store, newest) != served.release_log[newest]
 
 
 async def claim(mirror: Store, url: str, stores: tuple[str, ...]) -> markers.PrimaryStore:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 
-from dcnr.errors import NoCapacity, Refused
+from dcnr.errors import DCNRError, NoCapacity, Refused
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import ASIDE_QUEUE, FINDING, QUEUE, queue_key
@@ -37,25 +37,27 @@ async def of_people(mirror: Store) -> list[str]:
 async def deliver(mirror: Store, call: Call, copied: Callable[[], Awaitable[object]] | None = None) -> None:
     """Delivers the entries that wait now. People's are only deleted after ``copied``, which waits until the mirror has their outcome, so
     they survive the loss of the store too. Findings come last, as the store may refuse one for long. Raises :class:`~dcnr.errors.DCNRError`."""
+    refusals: list[DCNRError] = []
 
     async def send(keys: list[str], request: type[m.DeliverQueue | m.DeliverSetAside]) -> None:
-        for start in range(0, len(keys), _BATCH_ENTRIES):
-            entries = [await read(mirror, key) for key in keys[start : start + _BATCH_ENTRIES]]
-            for batch in in_batches(filter(None, entries)):
-                await call(request(entries=batch))
-        if keys and copied is not None:
+        sent = 0
+        try:
+            while some := keys[sent : sent + _BATCH_ENTRIES]:
+                entries = [await read(mirror, key) for key in some]
+                for batch in in_batches(filter(None, entries)):
+                    await call(request(entries=batch))
+                sent += len(some)
+        except (Refused, NoCapacity) as error:  # The orchestrator is older, or too many decisions wait there.
+            refusals.append(error)
+        if sent and copied is not None:
             await copied()
-        for key in keys:
+        for key in keys[:sent]:
             await mirror.delete(key)
 
-    refusal = None
-    try:
-        await send(await mirror.list(queue_key(ASIDE_QUEUE, "")), m.DeliverSetAside)
-    except (Refused, NoCapacity) as error:  # The orchestrator is older, or too many decisions wait there.
-        refusal = error
+    await send(await mirror.list(queue_key(ASIDE_QUEUE, "")), m.DeliverSetAside)
     await send(await of_people(mirror), m.DeliverQueue)
     for key in await mirror.list(queue_key(FINDING, "")):
         await call(m.DeliverQueue(entries=(await mirror.get(key),)))
         await mirror.delete(key)
-    if refusal is not None:
-        raise refusal
+    if refusals:
+        raise refusals[0]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import bisect
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from typing import Any, NoReturn
 
 from dcnr.dataservice.pacer import Pacer
@@ -28,6 +29,11 @@ _BUCKETS = 8
 """Buckets of keys in one reply: about 100 kB."""
 _ELAPSED_LEAST_S = 1e-6
 """Least duration that is assumed for a read, because a coarse clock may measure none."""
+
+
+def in_epoch(message: m.Message, epoch: str) -> m.Message:
+    """Binds a listing or read to one start of the orchestrator, and leaves other requests as they are."""
+    return replace(message, epoch=epoch) if isinstance(message, m.ListStore | m.ReadStore) else message
 
 
 class RemoteStore:

@@ -22,6 +22,7 @@ from dcnr.session import release
 from dcnr.session.standby import DECISION, DOCUMENT, ERASE, REFUSE, SUBMIT
 from dcnr.store.mirror import layout
 from dcnr.store.mirror.objects import read
+from dcnr.training.dataset import DELETED
 
 Compare = Callable[[Mapping[str, str]], Awaitable[Collection[str]]]
 """Given hashes by key, returns the keys whose objects the successor lacks, or has with other bytes."""
@@ -68,7 +69,7 @@ async def entries_for(own: Store, lacked: Sequence[str]) -> list[Entry]:
     contents, reviews = await _submissions(own, lacked)
     added, promotions = await _releases(own, lacked)
     decisions = *await _offers(own, lacked), *added, *await _machines(own, lacked), *directory, *reviews
-    decisions += *await _votes(own, lacked), *promotions
+    decisions += *await _votes(own, lacked), *promotions, *await _datasets(own, lacked)
     return [*refusals, *contents, *map(as_decision, decisions)]
 
 
@@ -161,7 +162,7 @@ async def _votes(own: Store, lacked: Sequence[str]) -> list[Entry]:
 
 
 async def _releases(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], list[Entry]]:
-    """Returns the additions of releases, each with its description and audits, and the promotions and rollbacks."""
+    """Returns the additions of releases, each with its description and audits, and the promotions, rollbacks and deletions."""
     entries = (await _tail(own, lacked, _RELEASE_LOG)).values()
     audits: dict[Any, Entry] = {entry.get("weights"): entry for entry in entries if entry["do"] == "audited"}
     added = []
@@ -170,7 +171,7 @@ async def _releases(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], lis
             continue
         if (description := await read(own, release.description_key(entry["release"]))) is not None:
             added.append(entry | {"description": description.decode(), "audited": audits.get(entry["release"])})
-    return added, [entry for entry in entries if entry["do"] in ("promote", "rollback")]
+    return added, [entry for entry in entries if entry["do"] in ("promote", "rollback", "delete")]
 
 
 async def _machines(own: Store, lacked: Sequence[str]) -> list[Entry]:
@@ -184,6 +185,17 @@ async def _machines(own: Store, lacked: Sequence[str]) -> list[Entry]:
     for prefix in ("community/excluded/", "community/certificates/"):
         decisions += (await _tail(own, lacked, prefix)).values()
     return decisions
+
+
+async def _datasets(own: Store, lacked: Sequence[str]) -> list[Entry]:
+    """Returns notices of the datasets that were added or deleted."""
+    notices = []
+    for key in lacked:
+        if key.startswith("datasets/added/"):
+            notices.append({"log": "datasets", "do": "add", "dataset": (await own.get(key)).decode(errors="replace")})
+        elif key.startswith(DELETED):
+            notices.append({"log": "datasets", "do": "delete", "dataset": key.removeprefix(DELETED)})
+    return notices
 
 
 async def _offers(own: Store, lacked: Sequence[str]) -> list[Entry]:

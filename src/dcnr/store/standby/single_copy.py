@@ -32,7 +32,8 @@ class SingleCopyCount:
     def state(self) -> m.SingleCopy | None:
         """Returns what is on one machine only; ``None`` = nothing."""
         named, living = {state.peer for state in self._standbys.states()}, self._barrier.holders()
-        self._holders = sorted(named & {*self._holders, *(state.peer for state in living)})
+        emptied = {state.peer for state in self._standbys.states() if state.silent_s >= 0 > state.age_s}
+        self._holders = sorted((named - emptied) & {*self._holders, *(state.peer for state in living)})
         if not self._holders:
             self._alone_unix_s = self._alone_unix_s or self._changes.unix_s()
             for unconfirmed in self._changes.unconfirmed.values():

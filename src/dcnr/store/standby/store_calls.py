@@ -16,7 +16,8 @@ from dcnr.runtime.ports import ClientCalls, Store
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.store.standby import set_aside
 from dcnr.store.standby.barrier import Barrier, feed_for
-from dcnr.store.standby.changes import DECISIONS, Changes, feed_of
+from dcnr.store.standby.changes import CURRENT, DECISIONS, Changes
+from dcnr.store.standby.hand_over import is_handed_over
 from dcnr.store.standby.reports import Standbys
 from dcnr.store.standby.single_copy import SingleCopyCount
 from dcnr.store.standby.source import Source
@@ -70,6 +71,8 @@ class WithStandbys:
     async def call(self, message: m.Message, *, local: bool = False) -> m.Message:
         match message:
             case m.ListStore() | m.ReadStore():
+                if message.epoch not in ("", self.changes.epoch):
+                    raise Unavailable("the orchestrator has restarted")
                 return await self._source.answer(message)
             case m.ReportStandby():
                 return await self._report(message)
@@ -81,6 +84,9 @@ class WithStandbys:
             case m.DeliverSetAside():
                 self._check_sender(message.by)
                 return await self._barrier.acknowledge(DECISIONS, await self.calls.call(message))
+            case m.AcceptSetAside():  # It may promote a release.
+                reply = await self._barrier.acknowledge(DECISIONS, await self.calls.call(message))
+                return await self._barrier.acknowledge(CURRENT, reply)
             case m.InspectStandby():
                 await self.store.size(IDENTITY_KEY)
                 return m.StandbyCopy(state=m.StandbyState(peer=PeerId("")), store_answers=True)
@@ -135,7 +141,7 @@ class WithStandbys:
 
     async def _compare(self, message: m.CompareStore) -> m.StoreDifferences:
         keys = message.keys
-        if not len(message.sha256s) == len(keys) <= set_aside.COMPARED_KEYS or not all(map(feed_of, keys)):
+        if not len(message.sha256s) == len(keys) <= set_aside.COMPARED_KEYS or not all(map(is_handed_over, keys)):
             raise ProtocolError(f"expected at most {set_aside.COMPARED_KEYS} keys of decisions, each with a hash")
         hashes = dict(zip(keys, message.sha256s, strict=True))
         return m.StoreDifferences(keys=tuple(await set_aside.differing(self.store, hashes)))

@@ -3664,18 +3664,20 @@ class SetAsideList(_message.Message):
     def __init__(self, decisions: _Optional[_Iterable[_Union[SetAsideDecision, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
 
 class ListStore(_message.Message):
-    __slots__ = ("store", "prefix", "digest", "buckets", "bucket_count")
+    __slots__ = ("store", "prefix", "digest", "buckets", "bucket_count", "epoch")
     STORE_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     BUCKETS_FIELD_NUMBER: _ClassVar[int]
     BUCKET_COUNT_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     store: str
     prefix: str
     digest: bytes
     buckets: _containers.RepeatedScalarFieldContainer[int]
     bucket_count: int
-    def __init__(self, store: _Optional[str] = ..., prefix: _Optional[str] = ..., digest: _Optional[bytes] = ..., buckets: _Optional[_Iterable[int]] = ..., bucket_count: _Optional[int] = ...) -> None: ...
+    epoch: str
+    def __init__(self, store: _Optional[str] = ..., prefix: _Optional[str] = ..., digest: _Optional[bytes] = ..., buckets: _Optional[_Iterable[int]] = ..., bucket_count: _Optional[int] = ..., epoch: _Optional[str] = ...) -> None: ...
 
 class StoreListing(_message.Message):
     __slots__ = ("digest", "buckets", "keys")
@@ -3688,18 +3690,20 @@ class StoreListing(_message.Message):
     def __init__(self, digest: _Optional[bytes] = ..., buckets: _Optional[_Iterable[bytes]] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadStore(_message.Message):
-    __slots__ = ("store", "key", "start", "length", "ahead")
+    __slots__ = ("store", "key", "start", "length", "ahead", "epoch")
     STORE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     LENGTH_FIELD_NUMBER: _ClassVar[int]
     AHEAD_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     store: str
     key: str
     start: int
     length: int
     ahead: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, store: _Optional[str] = ..., key: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., ahead: _Optional[_Iterable[str]] = ...) -> None: ...
+    epoch: str
+    def __init__(self, store: _Optional[str] = ..., key: _Optional[str] = ..., start: _Optional[int] = ..., length: _Optional[int] = ..., ahead: _Optional[_Iterable[str]] = ..., epoch: _Optional[str] = ...) -> None: ...
 
 class StoreObject(_message.Message):
     __slots__ = ("key", "size_bytes", "data")

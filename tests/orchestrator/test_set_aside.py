@@ -1,0 +1,127 @@
+"""What an orchestrator does with the entries that a standby has set aside, on the store of a simulated community."""
+
+import json
+
+import pytest
+
+from dcnr.ids import sha256_of
+from dcnr.people.directory import Directory, key_sha256
+from dcnr.people.documents import DocumentText, Passage
+from dcnr.people.examples import RatedExample
+from dcnr.people.log import tombstone_key
+from dcnr.protocol import messages as m
+from tests.sim.standbys.durability import replayed, texts_on
+from tests.sim.standbys.loop import elapse
+from tests.sim.standbys.script import run_standbys
+from tests.sim.standbys.site import Connection
+
+
+class Store:
+    def __init__(self, site):
+        self.site, self.objects = site, site.disk.objects
+        self.ids = {person.name: person.id for person in replayed(Directory(), self.objects).people.values()}
+
+    async def call(self, message):
+        return await Connection(self.site, self.site).call(message)
+
+    async def deliver(self, *entries):
+        await self.call(m.DeliverSetAside(entries=tuple(json.dumps(entry).encode() for entry in entries)))
+
+    async def waiting(self):
+        return [decision.description for decision in (await self.call(m.ListSetAside())).decisions]
+
+    async def accept(self):
+        numbers = tuple(decision.number for decision in (await self.call(m.ListSetAside())).decisions)
+        return [decision.obstacle for decision in (await self.call(m.AcceptSetAside(numbers=numbers))).decisions]
+
+    def submission(self, name, number, unix_s=1.0):
+        example = RatedExample(prompt=({"role": "user", "content": "?"},), chosen=f"answer {number} of {name}")
+        id = sha256_of(example.to_bytes(author=self.ids[name], attempt=0))
+        return {"do": "submit", "id": id, "person": self.ids[name], "unix_s": unix_s, "example": example.to_json()}
+
+
+def decision(log, **fields):
+    return {"do": "decision", "decision": {"log": log, **fields}}
+
+
+def edition(number, unix_s, replaces=()):
+    passage = Passage(title="", heading="", page=0, text=f"answer {number} of doc")
+    text = DocumentText(name="a.md", title="", source_sha256=str(number), passages=(passage,)).to_bytes()
+    details = {"person": "", "date": "", "by": "", "reader": 0, "replaces": list(replaces), "unix_s": unix_s}
+    return {"do": "document", "id": "document-" + sha256_of(b"%d" % number), "text": text.decode(), **details}
+
+
+def simulated(test):
+    async def course(script):
+        script.world.launch(site := script.world.sites[0])
+        await elapse(8)
+        await test(Store(site))
+
+    def run():
+        assert run_standbys(0, course=course).violation == ""
+
+    return run
+
+
+@simulated
+async def test_a_withdrawal_of_everything_covers_what_the_store_had_missed(store):
+    await store.call(m.WithdrawExamples(key="ida", submissions=(), everything=True))
+    await store.call(m.ChangePerson(action="purge", name="jan"))
+    await store.call(m.ChangePerson(action="remove", name="kim"))
+    await elapse(1)
+    now = store.site.unix_s()
+    dropped = store.submission("ida", 1), store.submission("jan", 2, now)
+    for _ in range(2):
+        await store.deliver(*dropped, store.submission("ida", 3, now), store.submission("kim", 4))
+    assert texts_on(store.objects) == {"answer 3 of ida", "answer 4 of kim"}
+    assert all(tombstone_key(entry["id"]) in store.objects for entry in dropped)
+
+
+@simulated
+async def test_a_document_only_replaces_an_older_edition_and_its_former_id_gets_a_tombstone(store):
+    await store.deliver(first := edition(1, 10.0), edition(2, 20.0), edition(3, 15.0), first)
+    assert texts_on(store.objects) == {"answer 2 of doc"}
+    assert all(tombstone_key(edition(number, 0)["id"]) in store.objects for number in (1, 2, 3))
+
+
+@simulated
+async def test_only_what_takes_access_away_is_applied_without_a_governor(store):
+    machine, standby = "a" * 40, store.site.world.sites[1].peer
+    excluded = [decision("excluded", peer=peer, invite="", undo=False) for peer in (machine, standby)]
+    ida = decision("directory", do="add", person="0123456789abcdef", name="Ida", key_sha256=key_sha256("old"), unix_s=1)
+    await store.deliver({"do": "refuse", "key_sha256": key_sha256("jan")}, *excluded, ida)
+    assert store.site.world.communities[store.site].blocked == {machine}
+    assert await store.waiting() == [f"the machine {standby[:12]} is excluded", "Ida 012345 is added or confirmed"]
+    renewal = decision("directory", do="renew", person=store.ids["jan"], key_sha256=key_sha256("jan"))
+    await store.deliver(ida, renewal)
+    assert await store.accept() == []
+    directory = replayed(Directory(), store.objects)
+    assert (directory.by_key("old").name, directory.by_key("jan"), await store.waiting()) == ("Ida 012345", None, [])
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        [],
+        {"do": "erase", "id": "a b"},
+        {"do": "retract", "id": "", "person": "x"},
+        {"do": "submit", "id": "a" * 64, "person": "x", "unix_s": "nan", "example": {}},
+        edition(1, 0.0) | {"reader": float("inf")},
+        edition(1, float("nan")),
+        decision("directory", do="add", name="x"),
+        decision("directory", do="add", name="x", person="p", key_sha256="b" * 64, unix_s="nan"),
+        decision("directory", do="consent", person=float("nan")),
+        decision("members", name="../../store.json", text=""),
+        decision("votes", do="ballot", candidate="c", ballot={}),
+        decision("releases", do="add", description="{}"),
+    ],
+)
+def test_a_malformed_entry_changes_nothing_and_blocks_nothing(entry):
+    @simulated
+    async def test(store):
+        await store.deliver(entry, store.submission("ida", 1))
+        assert all(await store.accept())
+        assert texts_on(store.objects) == {"answer 1 of ida"}
+        assert len(replayed(Directory(), store.objects).people) == 3
+
+    test()
