@@ -84,7 +84,7 @@ class Directory(LogState):
         """The removed people by id, so that their submissions can still be withdrawn. Their keys are invalid."""
         self.owner = Person(id=OWNER, name=OWNER)
         self.links: dict[str, JoinLink] = {}
-        self._urls: dict[bool, str] = {}
+        self._urls = {True: "", False: ""}
         """The newest address of a gateway, by whether it was given as ``--public-url``."""
         self.servers: dict[str, str] = {}
         """The public address of the gateway beside each of several orchestrators, by that one's peer id."""
