@@ -224,7 +224,10 @@ def test_an_idle_orchestrator_counts_as_alive_until_its_link_has_been_down_for_a
         for _ in range(round(LIMITS.idle_lease_s / 10)):
             await elapse(5)
             assert await others() == (first.address,)
-        club.world.stop(first, "killed")
+        lease = club.world.store.objects[lease_key(first.peer)]
+        await club.client(first).expect(add_person("ida"), m.PersonList)
+        await club.until(lambda: club.world.store.objects[lease_key(first.peer)] != lease)
+        club.world.stop(first, "killed")  # The other one has not read its last renewal yet.
         await elapse(LIMITS.idle_after_s + LIMITS.idle_poll_s + 1)
         assert await others() == ()
         club.world.start(first)

@@ -63,6 +63,8 @@ class _ObservedLease:
     unchanged_s: float = 0.0
     blind_s: float = 0.0
     """For how long the other orchestrator has reported in its lease that no PNode is connected to it."""
+    link_lost: bool = False
+    """Whether the link to the other orchestrator has closed since the lease was last read."""
     read_at: Instant | None = None
 
 
@@ -186,12 +188,11 @@ class Leases:
         self.hurry()
 
     def link_down(self, peer: PeerId) -> None:
-        """Shortens the slow lease of an orchestrator whose link has closed: if it is alive, it hurries too."""
+        """Shortens the slow lease of an orchestrator whose link has closed. A failed dial says nothing new."""
         if peer in self._linked:
             self._linked.remove(peer)
             self.hurry()
-            if lease := self._observed.get(peer):
-                lease.duration_s = min(lease.duration_s, lease.unchanged_s + self._effects.limits.idle_after_s)
+            self._observed.setdefault(peer, _ObservedLease()).link_lost = True
 
     def written(self) -> None:
         """Notes a write to the store, of which the next renewal tells the other orchestrators."""
@@ -291,7 +292,9 @@ class Leases:
             lease.stamp, lease.addresses, lease.duration_s = stored.stamp, stored.addresses, stored.duration_s
             lease.unchanged_s = 0.0
             self._effects.pace.renewals += 1
-        lease.read_at = now
+        if lease.link_lost:  # If the orchestrator is alive, it hurries too.
+            lease.duration_s = min(lease.duration_s, lease.unchanged_s + self._effects.limits.idle_after_s)
+        lease.link_lost, lease.read_at = False, now
 
 
 def last_start(data: bytes) -> int:
