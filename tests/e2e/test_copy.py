@@ -1,7 +1,10 @@
-"""``dcnr invite --copy``, and the copy of the store beside a PNode, with real processes on one machine."""
+"""``dcnr invite --copy``, and the copy of the store beside a PNode, with real processes."""
 
 import asyncio
 import json
+import re
+import shlex
+import shutil
 import stat
 
 import psutil
@@ -20,15 +23,14 @@ from dcnr.system.home import community_of
 from dcnr.system.home_lock import named_user
 from dcnr.system.totals import Totals
 from tests import small_qwen3
-from tests.e2e import test_standby_commands
+from tests.e2e import test_standby_commands, test_tutorials
 from tests.e2e.asking import ask_every_replica
 from tests.e2e.test_standby_commands import Club, call, run
 from tests.metrics.scraping import free_address
 from tests.released import python_path
 from tests.waiting import until
 
-pytestmark = pytest.mark.trial
-processes = test_standby_commands.processes
+processes, world = test_standby_commands.processes, test_tutorials.world
 
 
 def found(processes):
@@ -61,6 +63,7 @@ def inodes(folder):
     return {file.name: file.stat().st_ino for file in folder.glob("*.safetensors")}
 
 
+@pytest.mark.trial
 def test_a_member_keeps_a_copy_from_its_invite_until_the_charter_drops_it(processes, tmp_path):
     founder, home = found(processes), processes.folder / "laptop"
     network, copy = ("--network", founder.address), copy_home(home)
@@ -106,6 +109,7 @@ def test_a_member_keeps_a_copy_from_its_invite_until_the_charter_drops_it(proces
     assert size_bytes < Totals.load(home).received_bytes < 2 * size_bytes
 
 
+@pytest.mark.trial
 def test_a_copy_begins_with_the_last_signature(processes, tmp_path):
     def sign_and_publish(file):
         with pytest.MonkeyPatch.context() as others_machine:
@@ -129,6 +133,7 @@ def test_a_copy_begins_with_the_last_signature(processes, tmp_path):
     until(lambda: not named_user(copy_home(laptop.home)))
 
 
+@pytest.mark.trial
 def test_a_copy_follows_a_takeover(processes):
     club = Club(processes, "standby")
     standby = processes.start("standby", "standby", club.invite, "--listen", free_address(), "--http", "127.0.0.1:0")
@@ -147,6 +152,7 @@ def test_a_copy_follows_a_takeover(processes):
     assert standby.listen in community_of(copy).addresses
 
 
+@pytest.mark.trial
 def test_an_older_orchestrator_refuses_and_nothing_changes(processes, monkeypatch):
     with monkeypatch.context() as released:
         released.setenv("PYTHONPATH", python_path("f53f83f5"))
@@ -154,3 +160,39 @@ def test_an_older_orchestrator_refuses_and_nothing_changes(processes, monkeypatc
     assert "too old for --copy" in run("invite", "--copy", "--network", founder.address, code=1).output
     assert not call(founder, m.ListInvites()).invites
     assert not call(founder, m.GetStatus()).standbys
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.timeout(300)
+def test_one_command_mends_a_community_whose_copy_then_follows_a_restore(world):
+    old, new = (world.machine(world.internet.host(name)) for name in ("old", "new"))
+    _, laptop = world.home("router", "laptop")
+    world.internet.resolve({"club.test": [old.host.ipv4]})
+    world.offer_model(old)
+    for machine in (old, new, laptop):
+        machine.hide_service_manager()
+    old.run("dcnr init --name Club --founder Ana --no-compute --yes")
+    invite = old.run("dcnr invite --trusted --address club.test:50050").output.strip()
+    laptop.run(f"dcnr identity new --from {old.state / 'dcnr/client/key'}")
+    laptop.run(f"dcnr service install join '{invite}' --name laptop --threads 1 --no-low-priority")
+
+    def has_copy(server):
+        standbys = json.loads(server.run("dcnr status --json").output)["standbys"]
+        return [standby for standby in standbys if (standby["behind_s"] or -1) >= 0]
+
+    laptop.run('exec dcnr service install join "$(dcnr invite --copy)"')  # With a shell.
+    until(lambda: has_copy(old))
+    node = json.loads(laptop.run("dcnr nodes --json").output)
+    assert (node["name"], node["trusted"]) == ("laptop", True)
+
+    for service in ("gateway", "orchestrator"):
+        old.run(f"dcnr service stop {service}")
+    made = laptop.run("dcnr backup club.tar")
+    for name in shlex.split(re.search(r"scp (.*) USER@", made.output)[1]):
+        shutil.copy(laptop.folder / name, new.folder)
+    world.internet.resolve({"club.test": [new.host.ipv4]})
+    new.run(re.search(r"dcnr init --restore .*", made.output)[0] + " --yes")
+    copy = FolderStore(copy_home(laptop.state / "dcnr" / "joined") / "store")
+    until(lambda: (source := asyncio.run(markers.source_of(copy))) and len(source.stores) == 2)
+    store = FolderStore(new.state / "dcnr" / "orchestrator" / "store")
+    until(lambda: copy.list_now("charter/") == store.list_now("charter/") and has_copy(new))
