@@ -21,6 +21,7 @@ pytestmark = pytest.mark.timeout(600)
 
 world = test_tutorials.world
 PATIENCE_S = 120
+ONE_SERVER = "other server does not run"
 TRAIN = "dcnr train current --data examples/club.csv --lora --batch-size 2"
 
 
@@ -39,6 +40,7 @@ def start(club):
     club.start_laptop(printed["own"], threads=1, memory_mib=2048)
     second = club.servers[SECOND]
     second.run(printed["second"])
+    until(lambda: ONE_SERVER not in second.run("dcnr status").screen)
     assert (second.state / "dcnr" / "orchestrator" / "key").read_bytes() == waiting
     assert club.objects("handover") == []
     assert not (second.state / "dcnr" / "client" / "key").exists()
@@ -109,6 +111,10 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         await tab.reload()
         await vote(tab, "Who may join?", left=19)
 
+        # The other gateway then has a connection to the PNode too, perhaps through the relay of the server that dies.
+        messages = [{"role": "user", "content": "Hi"}]
+        assert list(person(club, ben, left).stream("/v1/chat/completions", messages=messages, stream=True))
+
         community, begun = printed["own"].split("'")[1].partition("@")[0], time.time()
         events = laptop.start(f"dcnr events --follow --json --network {community}@{left}:50050")
         train = laptop.start(
@@ -142,6 +148,7 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         until(lambda: all(any(copy.glob(f"people/*/{id}.json")) for id in submitted))
         assert len(json.loads(laptop.run("dcnr vote show --json").output)["ballots"]) == 2
         check_that_both_are_named(club)
+        assert ONE_SERVER in laptop.run("dcnr status").screen
         assert laptop.run("dcnr session verify week2").output.endswith("equal\n")
 
         await tab.reload()  # From the service worker's cache.

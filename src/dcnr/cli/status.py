@@ -14,9 +14,11 @@ from dcnr.cli.show.invitations import unconfirmed_warnings
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size
 from dcnr.errors import Unavailable
+from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import DomainState, NodeInfo
+    from dcnr.client.blocking import Client
+    from dcnr.protocol.messages import DomainState, NodeInfo, Status
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
@@ -33,6 +35,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         with suppress(Unavailable):  # It has just started and does not know its sessions yet.
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
         nodes = net.nodes()
+        missing_servers = _server_warnings(net, now)
     names = Names(nodes, ids=Verbose.on)
     domains = [*now.domains, *(domain for one in now.standbys for domain in one.domains)]
     warnings = [*standbys.warnings(now), *_pnode_warnings(nodes), *unconfirmed_warnings(now.unconfirmed_people)]
@@ -42,7 +45,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         )
     warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
     warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
-    warnings += map(printable, now.training_warnings)
+    warnings += [*map(printable, now.training_warnings), *missing_servers]
     auditors = [
         info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
     ]
@@ -93,6 +96,20 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
         standbys.warn_of(warnings)
+
+
+def _server_warnings(net: Client, now: Status) -> list[str]:
+    """Warns if a community in a bucket is down to one of its servers, because nobody else would notice that."""
+    from dcnr.system.charter_files import read_draft
+
+    if now.others or not (now.community and now.store.startswith("s3://")):
+        return []
+    if len(read_draft(net.charters()).charters.current.orchestrators) == 1:
+        return []
+    return [
+        "the community's other server does not run, so it now depends on this one. Start that server, or set it up with:  "
+        f"dcnr init --store {quote(now.store)} --as-server NAME"
+    ]
 
 
 def _renewal_warning(domain: DomainState, unix_s: float) -> str:

@@ -8,10 +8,10 @@ from typing import Any
 
 from dcnr.cli import domain as https
 from dcnr.cli.founding import bucket
+from dcnr.cli.founding.place import ask_place
 from dcnr.cli.founding.questions import Interview, parse_place
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
 from dcnr.cli.founding.runner import StepRunner
-from dcnr.cli.gateway import open_keys
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.output import say
 from dcnr.cli.show.standbys import ADVISED
@@ -67,19 +67,14 @@ def serve_here(record: Record, root: Any, accept_terms: bool) -> None:
         raise Refused("this machine has founded a community: type the command with --as-server on the other server")
     if "store" not in answers:
         raise UsageError("--as-server needs the community's bucket: add --store s3://bucket/prefix")
-    store, lan = bucket.parse_url(answers["store"]), parse_place(answers.get("people", "internet")) == "lan"
-    name, directory = _parse_name(answers["as_server"], lan=lan), answers.get("acme_directory", "")
-    open_keys("", None)  # Names the gateway's missing packages.
-    system = not lan and https.needs_system_service()
-    if not lan:
-        https.check_domain(name)
-        https.agree_to_terms(directory, accept_terms or answers.get("terms_of") == directory)
-        answers["terms_of"] = directory
+    store, lan = bucket.parse_url(answers["store"]), parse_place(answers.setdefault("people", "internet")) == "lan"
+    name = answers["domain"] = _parse_name(answers["as_server"], lan=lan)
+    place = ask_place(Interview(answers=answers, yes=True), accept_terms)
     if "key" not in record.done:
         replace_durably(charter_file(), to_file(asyncio.run(bucket.take_key(store))))
         record.done["key"] = []
     record.save()
-    _SecondServer(record, root, system=system).run(store, name, lan, directory)
+    _SecondServer(record, root, system=place.system).run(store, name, lan, place.acme_directory)
     say(f"\n{url_of(name, lan=lan)} now serves the community too. `dcnr status` names the other server.")
     say(f"Machines only reach it if all firewalls allow its TCP port {ORCHESTRATOR_PORT}.")
 
