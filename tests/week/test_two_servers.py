@@ -64,6 +64,11 @@ def submit(member, question):
     return member.call("submissions", examples=[example])["submissions"]
 
 
+def connect_to_pnode(member):
+    """Gives a gateway a connection to the PNode, which may lead through the relay of the server that dies."""
+    assert list(member.stream("/v1/chat/completions", messages=[{"role": "user", "content": "Hi"}], stream=True))
+
+
 async def ask(tab, question):
     assert "Tuesdays" in await phone.ask(tab, question)
 
@@ -111,9 +116,7 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         await tab.reload()
         await vote(tab, "Who may join?", left=19)
 
-        # The other gateway then has a connection to the PNode too, perhaps through the relay of the server that dies.
-        messages = [{"role": "user", "content": "Hi"}]
-        assert list(person(club, ben, left).stream("/v1/chat/completions", messages=messages, stream=True))
+        connect_to_pnode(person(club, ben, left))
 
         community, begun = printed["own"].split("'")[1].partition("@")[0], time.time()
         events = laptop.start(f"dcnr events --follow --json --network {community}@{left}:50050")
@@ -166,6 +169,7 @@ async def test_a_server_of_an_idle_community_dies_and_a_volunteer_joins(club):
     async with club.browser(set(club.servers)) as tab:
         await phone.join(tab, printed["members"][DOMAIN], "Cem")
         await ask(tab, "When do we meet?")
+        connect_to_pnode(person(club, printed["founder"], SECOND))
         until(is_idle)
         club.kill(DOMAIN)
         died = time.time()
