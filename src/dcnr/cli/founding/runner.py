@@ -7,16 +7,20 @@ import io
 import json
 import os
 import sys
+import threading
+import time
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any
 
 import typer
 
+from dcnr.cli.connection import START_CHECK_S, START_MOST_S, open_client
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.service.definition import installed
 from dcnr.cli.service.lifecycle import MANAGERS
 from dcnr.cli.show.output import warn
+from dcnr.errors import Unavailable
 from dcnr.platform import allocator
 from dcnr.platform.shell import quote
 
@@ -97,6 +101,25 @@ class StepRunner:
         command = self._root.command.commands[name]
         with command.make_context(name, list(arguments), parent=self._root) as context:
             command.invoke(context)
+
+
+def running_services() -> set[str]:
+    return {service.name for service in installed() if MANAGERS[service.manager].pid(service)}
+
+
+def await_orchestrator() -> None:
+    """Waits until the orchestrator has read its store. Raises :class:`Unavailable` if it does not."""
+    deadline = time.monotonic() + START_MOST_S
+    with open_client(ORCHESTRATOR) as net:
+        while time.monotonic() < deadline:
+            try:
+                net.releases()
+                return
+            except Unavailable:
+                if "orchestrator" not in running_services():  # It has ended, as after a takeover by another server.
+                    break
+            threading.Event().wait(START_CHECK_S)
+    raise Unavailable("the orchestrator does not answer: `dcnr service logs orchestrator` says why")
 
 
 def _announce(*words: str) -> None:

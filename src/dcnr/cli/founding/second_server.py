@@ -11,7 +11,7 @@ from dcnr.cli.founding import bucket
 from dcnr.cli.founding.place import ask_place
 from dcnr.cli.founding.questions import Interview, parse_place
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
-from dcnr.cli.founding.runner import StepRunner
+from dcnr.cli.founding.runner import StepRunner, await_orchestrator
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.output import say
 from dcnr.cli.show.standbys import ADVISED
@@ -90,3 +90,4 @@ class _SecondServer(StepRunner):
             self._install("gateway", "--network", ORCHESTRATOR, "--listen", listen, "--public-url", url)
         else:
             self._install_https_gateway(name, acme_directory)
+        await_orchestrator()

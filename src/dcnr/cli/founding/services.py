@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-import threading
-import time
 from typing import Any
 
-from dcnr.cli.connection import START_CHECK_S, START_MOST_S, open_client
 from dcnr.cli.founding.place import ask_place, free_http_port
 from dcnr.cli.founding.questions import Interview
 from dcnr.cli.founding.record import Record
-from dcnr.cli.founding.runner import StepRunner
+from dcnr.cli.founding.runner import StepRunner, await_orchestrator, running_services
 from dcnr.cli.options import ORCHESTRATOR
-from dcnr.cli.service.definition import installed
-from dcnr.cli.service.lifecycle import MANAGERS
 from dcnr.cli.up import is_free
-from dcnr.errors import Unavailable
 from dcnr.roles.joining import is_member
 from dcnr.roles.state import joined_home
 from dcnr.roles.web import reachable_url
@@ -26,11 +20,7 @@ def lacking(record: Record) -> list[str]:
     names = ["orchestrator", "gateway"]
     if "join" in record.done and is_member(joined_home()):
         names.append("join")
-    return [name for name in names if name not in _running()]
-
-
-def _running() -> set[str]:
-    return {service.name for service in installed() if MANAGERS[service.manager].pid(service)}
+    return [name for name in names if name not in running_services()]
 
 
 class Services(StepRunner):
@@ -57,20 +47,5 @@ class Services(StepRunner):
             self._install("gateway", "--network", ORCHESTRATOR, "--listen", listen, *public)
         if "join" in missing:  # Its home has its options.
             self._install("join")
-        _await_orchestrator()
+        await_orchestrator()
         return url
-
-
-def _await_orchestrator() -> None:
-    """Waits until the orchestrator has read its store. Raises :class:`Unavailable` if it does not."""
-    deadline = time.monotonic() + START_MOST_S
-    with open_client(ORCHESTRATOR) as net:
-        while time.monotonic() < deadline:
-            try:
-                net.releases()
-                return
-            except Unavailable:
-                if "orchestrator" not in _running():  # It has ended, as after a takeover by another server.
-                    break
-            threading.Event().wait(START_CHECK_S)
-    raise Unavailable("the orchestrator does not answer: `dcnr service logs orchestrator` says why")

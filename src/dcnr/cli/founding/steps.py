@@ -13,7 +13,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.founding import bucket, second_server
 from dcnr.cli.founding.questions import NONE
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
-from dcnr.cli.founding.runner import StepRunner
+from dcnr.cli.founding.runner import StepRunner, await_orchestrator
 from dcnr.cli.invite_copy import CONTENTS
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.invitations import print_qr_code
@@ -102,6 +102,7 @@ class Founding(StepRunner):
         else:
             public = ("--public-url", self._url) if plan.store else ()
             self._install("gateway", "--network", ORCHESTRATOR, "--listen", self._http, *public)
+        await_orchestrator()
         if plan.store:
             self._announce_servers()
 
