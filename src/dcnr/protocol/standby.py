@@ -64,6 +64,8 @@ class ReportStandby(Message):
     """Long polling: the reply comes when a confirmation is wanted, or after ``standby_report_s``."""
     follows_changes: bool = False
     """Whether the standby confirms decisions with :class:`FollowChanges`. An older one is asked in ``wanted``."""
+    copy_of: str = ""
+    """Id of the store to whose copy the lag and the age in ``state`` refer; '' = it is not said."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -32,6 +32,8 @@ def advise_founder(home: Path) -> None:
 def described(state: StandbyState) -> str:
     """One line about a standby's lag, the age of its copy, its queue and its reachability."""
     if state.silent_s < 0:
+        if state.copy_only:
+            return "a copy, which has not reported since the orchestrator started"
         return "has not reported since the orchestrator started" if state.addresses else "has not reported yet"
     silence = f"silent for {duration(state.silent_s)}" if state.silent_s > _SILENT_S else ""
     lag = "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind"
@@ -50,9 +52,8 @@ def described(state: StandbyState) -> str:
 
 
 def reachability_warnings(status: Status) -> list[str]:
-    """Warnings for a community that has standbys, but none that machines reach, or none that people reach. Copies serve nobody, and a
-    standby that has not reported may be one."""
-    serving = [state for state in status.standbys if not state.copy_only and (state.addresses or state.silent_s >= 0)]
+    """Warnings for a community that has standbys, but none that machines reach, or none that people reach. Copies serve nobody."""
+    serving = [state for state in status.standbys if not state.copy_only]
     if serving and not any(state.direct for state in serving):
         return [
             "no standby is directly reachable, so PNodes and people elsewhere cannot use one while the store is away: forward the "

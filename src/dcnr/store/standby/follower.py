@@ -202,9 +202,14 @@ class Follower:
         confirmed: tuple[str, ...] = ()
         met = False
         while True:
-            copying = tuple(self._copying.values())
+            copying, copy_of = tuple(self._copying.values()), "" if self.source is None else self.source.stores[-1]
             report = m.ReportStandby(
-                state=self.state(), confirmed=confirmed, copying=copying, wait=met, follows_changes=True
+                state=self.state(),
+                confirmed=confirmed,
+                copying=copying,
+                wait=met,
+                follows_changes=True,
+                copy_of=copy_of,
             )
             reply: m.StandbyReported = await reports.call(report, self.limits.standby_silence_s)
             for state in (*reply.standbys, self.state()):

@@ -74,6 +74,10 @@ class Standbys:
         elif state.addresses and not known.state.addresses:
             known.state = replace(known.state, addresses=state.addresses[: self._limits.addresses_most], url=state.url)
 
+    def expect_copy(self, peer: PeerId) -> None:
+        """Notes that the standby of a new invite will serve nobody, so that nobody is told to make it reachable."""
+        self._known.setdefault(peer, _Standby(state=m.StandbyState(peer=peer, copy_only=True)))
+
     def hold(self, peer: PeerId, copying: tuple[m.HeldCheckpoint, ...]) -> None:
         """Keeps the checkpoints that a standby is copying, and releases those that it has copied."""
         known = self._known.get(peer)
@@ -88,11 +92,13 @@ class Standbys:
             for key in await self._store.list(KNOWN):
                 with suppress(ValueError, TypeError, KeyError):
                     saved, peer = json.loads(await self._store.get(key)), PeerId(key.removeprefix(KNOWN))
-                    self.heard(m.StandbyState(peer=peer, addresses=tuple(saved["addresses"]), url=saved["url"]))
+                    place = {"addresses": tuple(saved["addresses"]), "url": saved["url"]}
+                    self.heard(m.StandbyState(peer=peer, copy_only=bool(saved.get("copy_only")), **place))
         while True:
             self.publish()
             for peer, known in list(self._known.items()):
-                if (data := json_bytes({"addresses": known.state.addresses, "url": known.state.url})) != known.saved:
+                data = json_bytes({name: getattr(known.state, name) for name in ("addresses", "url", "copy_only")})
+                if data != known.saved:
                     with suppress(StoreError):
                         await self._store.put_hint(f"{KNOWN}{peer}", data)
                         known.saved = data

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from dcnr.config import Limits
 from dcnr.errors import ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
+from dcnr.membership.identity import is_peer_id
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls, Store
 from dcnr.session.lineage import IDENTITY_KEY
@@ -87,6 +88,9 @@ class WithStandbys:
             case m.AcceptSetAside():  # It may promote a release.
                 reply = await self._barrier.acknowledge(DECISIONS, await self.calls.call(message))
                 return await self._barrier.acknowledge(CURRENT, reply)
+            case m.CreateCopyInvite(standby=peer) if is_peer_id(peer):
+                self.standbys.expect_copy(peer)
+                return await self._barrier.acknowledge(DECISIONS, await self.calls.call(message))
             case m.InspectStandby():
                 await self.store.size(IDENTITY_KEY)
                 return m.StandbyCopy(state=m.StandbyState(peer=PeerId("")), store_answers=True)
@@ -104,7 +108,10 @@ class WithStandbys:
         peer = message.state.peer
         if not self.ready():
             raise Unavailable("the orchestrator has just started and is still reading its store")
-        self.standbys.heard(replace(message.state, silent_s=0.0))
+        state = replace(message.state, silent_s=0.0)
+        if message.copy_of not in ("", self.stores[-1]):  # It has yet to learn that this store has replaced that one.
+            state = replace(state, behind_s=-1.0, age_s=-1.0)
+        self.standbys.heard(state)
         self.standbys.hold(peer, message.copying)
         self.standbys.publish()
         self._barrier.heard(peer)

@@ -3542,18 +3542,20 @@ class HeldCheckpoint(_message.Message):
     def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ...) -> None: ...
 
 class ReportStandby(_message.Message):
-    __slots__ = ("state", "confirmed", "copying", "wait", "follows_changes")
+    __slots__ = ("state", "confirmed", "copying", "wait", "follows_changes", "copy_of")
     STATE_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     COPYING_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     FOLLOWS_CHANGES_FIELD_NUMBER: _ClassVar[int]
+    COPY_OF_FIELD_NUMBER: _ClassVar[int]
     state: StandbyState
     confirmed: _containers.RepeatedScalarFieldContainer[str]
     copying: _containers.RepeatedCompositeFieldContainer[HeldCheckpoint]
     wait: bool
     follows_changes: bool
-    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: bool = ..., follows_changes: bool = ...) -> None: ...
+    copy_of: str
+    def __init__(self, state: _Optional[_Union[StandbyState, _Mapping]] = ..., confirmed: _Optional[_Iterable[str]] = ..., copying: _Optional[_Iterable[_Union[HeldCheckpoint, _Mapping]]] = ..., wait: bool = ..., follows_changes: bool = ..., copy_of: _Optional[str] = ...) -> None: ...
 
 class StandbyReported(_message.Message):
     __slots__ = ("stores", "orchestrators", "standbys", "wanted", "epoch", "own_addresses")
