@@ -21,6 +21,8 @@ Turn = Callable[[], Awaitable[object]]
 
 _RELIST_S = 600.0
 """Interval at which a lane lists the store although the change feeds show nothing, to find what was repaired or lost on either side."""
+_RELIST_S_PER_KEY = 0.1
+"""Lengthens that interval for a large lane, because a bucket bills each 1,000 listed keys."""
 
 
 class CurrentCopier(Copier):
@@ -86,6 +88,7 @@ class Replication(Mirror):
         self._urgent = {lane: name for name, lane in self._lanes.items() if lane is not self._work}
         """The lanes that serving needs, with their names."""
         self._copying: set[Lane] = set(self._urgent)
+        self._key_counts: dict[Lane, int] = {}
         self._covered: set[Lane] = set()
         """The lanes that the change feeds have kept complete during their present pause."""
         self._quiet = asyncio.Event()
@@ -127,7 +130,7 @@ class Replication(Mirror):
     async def _pause(self, lane: Lane, seconds: float) -> bool:
         """Pauses for as long as the change feeds cover the lane."""
         now = asyncio.get_running_loop().time
-        relist_at = now() + _RELIST_S
+        relist_at = now() + max(_RELIST_S, self._key_counts.get(lane, 0) * _RELIST_S_PER_KEY)
         while True:
             self._covered.discard(lane)
             asked = await super()._pause(lane, seconds)
@@ -145,6 +148,7 @@ class Replication(Mirror):
         return copier
 
     async def _round(self, lane: Lane, copier: Copier, keys: set[str]) -> list[str]:
+        self._key_counts[lane] = len(keys)
         if lane is self._work:
             return await copier.round(keys)
         copier.forget()  # The change feeds write the mirror too.
