@@ -50,17 +50,21 @@ class Source:
     async def _list(self, message: m.ListStore) -> m.StoreListing:
         digest, buckets = self._compared
         if not message.buckets:
-            keys = await self._store.list(message.prefix)
+            keys = await self._keys(message.prefix)
             if (digest := digest_of(keys)) == message.digest:
                 return m.StoreListing(digest=digest)
             self._compared = digest, in_buckets(keys, 1 + len(keys) // _BUCKET_KEYS)
             return m.StoreListing(digest=digest, buckets=tuple(map(digest_of, self._compared[1])))
         if (digest, len(buckets)) != (message.digest, message.bucket_count):  # The standby notices a newer listing.
-            keys = await self._store.list(message.prefix)
+            keys = await self._keys(message.prefix)
             buckets = in_buckets(keys, min(max(message.bucket_count, 1), READ_BYTES_MOST))
             self._compared = message.digest, buckets
         wanted = (buckets[index % len(buckets)] for index in message.buckets)
         return m.StoreListing(digest=message.digest, keys=tuple(key for bucket in wanted for key in bucket))
+
+    async def _keys(self, prefix: str) -> list[str]:
+        """Lists the store without the one key that cannot be read, not even ahead of another."""
+        return [key for key in await self._store.list(prefix) if key != HANDOVER]
 
     async def _read(self, message: m.ReadStore) -> m.StoreObjects:
         store, room = self._store, min(max(message.length, 0), READ_BYTES_MOST)
@@ -69,9 +73,10 @@ class Source:
         objects = [m.StoreObject(key=message.key, size_bytes=size, data=data)]
         for key in message.ahead:
             with suppress(NotFound):
-                size = await store.size(key)
-                if len(objects[-1].data) + size > room:
+                left = room - len(objects[-1].data)
+                # One byte more shows whether it fits. Asking for its size first would double the requests.
+                if left <= 0 or len(data := await store.get(key, 0, left + 1)) > left:
                     break
-                room -= len(objects[-1].data)
-                objects.append(m.StoreObject(key=key, size_bytes=size, data=await store.get(key)))
+                room = left
+                objects.append(m.StoreObject(key=key, size_bytes=len(data), data=data))
         return m.StoreObjects(objects=tuple(objects))
