@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +15,7 @@ from dcnr.membership.community import COMMUNITY, remembered
 from dcnr.membership.invite import parse_invite
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import Directory
 from dcnr.retrieval.encoder import DEFAULT_ENCODER
 from dcnr.roles.joining import open_community, stored_charters
@@ -132,6 +134,15 @@ def test_a_copy_without_its_weights_is_still_saved(on):
     assert "lacks objects" in run("backup", "club.tar", code=1)
     with on("server"):
         assert "is restored" in run(*RESTORE)
+
+
+@pytest.mark.parametrize(("stopped_unix_s", "chosen"), [(999, "copy"), (1001, "orchestrator")])
+def test_the_fresher_of_a_copy_and_a_stopped_server_is_taken(stopped_unix_s, chosen):
+    shutil.copytree(keep_copy().root, state_folder() / "orchestrator" / "store")
+    restored_store().delete_now(markers.SOURCE)
+    restored_store().put_hint_now(lease := lease_key("a" * 32), b"{}")
+    os.utime(restored_store().root / lease, (stopped_unix_s, stopped_unix_s))
+    assert f"{Path(chosen, 'store')}." in run("backup", "club.tar")
 
 
 def test_without_server_and_copy_nothing_is_written():

@@ -62,7 +62,7 @@ def backup(
     written, server_answers = asyncio.run(_write(file, _network(network), hub_weights))
     without = ", without the weights of the Hub" if written.description.omitted else ""
     name = written.charters.current.name
-    say(f"{file} has the community {name} ({size(file.stat().st_size)}{without}), and is verified.")
+    say(f"{file} has {name} ({size(file.stat().st_size)}{without}), and is verified.")
     warn("It has all submissions, documents and ballots, so keep it private.")
     if takeover or not server_answers:
         _sign(file, written.charters)

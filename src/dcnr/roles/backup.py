@@ -17,6 +17,7 @@ from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import CorruptObject, DCNRError, Refused, StoreUnavailable, Unreachable, UsageError
 from dcnr.membership.invite import is_invite, parse_invite
 from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.orchestrator.ownership import leases
 from dcnr.people.directory import Directory
 from dcnr.platform.durable import replacing
 from dcnr.protocol.messages import Message
@@ -97,7 +98,7 @@ async def open_source(network: str, tell: Callable[[str], None]) -> AsyncIterato
             "no server answers, and this machine has no copy of the community. To restore an earlier backup, sign its takeover: "
             " dcnr backup FILE --takeover"
         )
-    yield max(copies, key=lambda copy: copy.complete_unix_s)
+    yield max(copies, key=lambda copy: (len(copy.stores), copy.complete_unix_s))
 
 
 async def _why_no_store(client: AsyncClient) -> str:
@@ -144,13 +145,14 @@ async def _local(folder: Path, community: str) -> Source | None:
     store = FolderStore(folder)
     if community not in ("", (await stored_charters(store)).community) or await exists(store, SUPERSEDED):
         return None
-    if folder.parent.name == "orchestrator" or await exists(store, markers.CONTINUED):
-        stores, stamp = await markers.stores_of(store), str(int(clock.unix_s())).encode()
+    if renewed := await store.list(leases.PREFIX):  # It was a server's, until that last renewed its lease.
+        stores, complete_unix_s = await markers.stores_of(store), max((folder / key).stat().st_mtime for key in renewed)
     elif (source := await markers.source_of(store)) is not None:
-        stores, stamp = source.stores, await read(store, markers.COPIED) or b""
+        stamp = await read(store, markers.COPIED) or b""
+        stores, complete_unix_s = source.stores, int(stamp) if stamp.isdigit() else 0
     else:
         return None
-    return Source(store=store, stores=stores, folder=folder, complete_unix_s=int(stamp) if stamp.isdigit() else 0)
+    return Source(store=store, stores=stores, folder=folder, complete_unix_s=int(complete_unix_s))
 
 
 async def write(
@@ -161,7 +163,8 @@ async def write(
         archive = Archive(file, str(path), progress)
         await archive.begin()
         revision = "" if hub_weights else await _omit(source.store, archive, tell, progress)
-        await _copy(source, archive)
+        for problem in await _copy(source, archive):
+            tell(f"warning: {problem}")
         if archive.omitted:
             from dcnr.roles.hub_weights import model_keys
 
@@ -191,16 +194,18 @@ async def _omit(store: Store, archive: Archive, tell: Callable[[str], None], pro
     return revision
 
 
-async def _copy(source: Source, archive: Archive) -> None:
+async def _copy(source: Source, archive: Archive) -> list[str]:
+    """Fills a backup, and returns why it is incomplete."""
     if source.folder is not None:
         served = ServedMirror(source.store)
         await served.open()
         for key, entry in served.release_log.items():  # The copy's own release log may be behind what it serves.
             await archive.create(key, entry)
     others = [folder for folder in _store_folders() if folder != source.folder]
-    await fill(WithLocalFiles(source.store, others, joined_home() / "serving"), archive)
+    problems = await fill(WithLocalFiles(source.store, others, joined_home() / "serving"), archive)
     if source.folder is not None:
         await takeover.prepare(archive, known_charters(await stored_charters(archive)).envelopes)
+    return problems
 
 
 async def verify(file: BinaryIO, name: str, progress: Progress | None = None) -> Verified:

@@ -134,6 +134,8 @@ class Restore:
         """Offers to delete the file of ``--key``. Without a question, only a copy on the disk of a server on the internet is deleted."""
         if self.key is None or not self.key.is_file() or self.key.resolve() == client_key().resolve():
             return
+        if open_identity(self.key).key.hex() not in read_files([charter_file()]).charters.current.keys:
+            return
         agreed = record.answers["people"].lower() == "internet" and self.key.stat().st_dev == folder().stat().st_dev
         if not self.yes and sys.stdin.isatty():
             question = f"This server does not need your key. If you have another copy, delete {self.key}?"

@@ -27,6 +27,7 @@ BENCHMARKS = {
     "link": ("dcnr.devtools.bench.link", "bandwidth use and heartbeat delay on a slow connection"),
     "tls": ("dcnr.devtools.bench.tls", "cost of encryption"),
     "mirror": ("dcnr.devtools.bench.mirror", "cost of a store mirror"),
+    "backup": ("dcnr.devtools.bench.backup", "time and memory of a backup and a restore"),
     "recovery": ("dcnr.devtools.bench.recovery", "time until training continues after a process is killed"),
     "membership": (
         "dcnr.devtools.bench.membership",

@@ -30,8 +30,9 @@ _FILE_BYTES = 4096
 """Disk space that a file takes beyond its size, at most."""
 
 
-async def fill(source: Store, archive: Archive) -> None:
-    """Copies a store into a backup. The first round takes long, and the next one adds what has changed meanwhile."""
+async def fill(source: Store, archive: Archive) -> list[str]:
+    """Copies a store into a backup. The first round takes long, and the next one adds what has changed meanwhile. Returns why the
+    backup is incomplete, as when a session drops its checkpoints faster than they are copied."""
     copier = Copier(source, archive, PREFIXES, lambda session, step: None)
     await copier.round(await _keys(source))
     for _ in range(_CATCH_UP_ROUNDS):
@@ -41,7 +42,8 @@ async def fill(source: Store, archive: Archive) -> None:
         others = {key for key in await _keys(source) if not key.startswith(_DEPENDENT_LOGS)}
         problems = await copier.round(entries | others)
         if not problems and withdrawn == await source.list(TOMBSTONES):
-            return
+            break
+    return problems
 
 
 async def _keys(source: Store) -> set[str]:

@@ -1,0 +1,157 @@
+"""``dcnr bench backup``: time and peak memory of a backup and a restore, at two sizes. It needs 16 GB of disk, and runs one round.
+
+The store has the submissions of :mod:`.people`, and a release with random weights. ``dcnr backup`` reads it from a real orchestrator over TLS
+on loopback, and has no local copy of the weights. The restore is that of ``dcnr init --restore``, without the installation of services.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout, suppress
+from pathlib import Path
+
+from dcnr.devtools.bench.harness import Figure, Testbed, figure
+from dcnr.devtools.bench.processes import call, peak_bytes
+from dcnr.errors import Unavailable
+from dcnr.ids import NetworkId, VNodeId, sha256_of
+from dcnr.membership.invite import Invite
+from dcnr.model.graph import json_bytes
+from dcnr.roles.client import connect_async
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session import release
+from dcnr.session.log import definition_key
+from dcnr.store.folder import FolderStore
+
+SIZES = (10_000, 100_000)
+"""Numbers of submissions."""
+WEIGHT_BYTES = 50_000
+"""Bytes of weights for each submission."""
+_VNODES = 40
+_MEMORY_MIB = 1024.0
+_LINEAR = 1.5
+"""Factor by which the time for each byte may grow with the size."""
+
+
+def write_store(folder: Path, submissions: int) -> None:
+    """Founds a community in the state folder ``old``, and writes its store."""
+    from dcnr.devtools.bench.people import fill
+
+    with _orchestrator(folder / "old"):
+        pass
+    store, weights = FolderStore(_store(folder / "old")), {}
+    fill(store.root, submissions, 1)
+    for number in range(_VNODES):
+        data = os.urandom(submissions * WEIGHT_BYTES // _VNODES)
+        weights[VNodeId(f"block{number}")] = stored = release.WeightsObject(
+            sha256=sha256_of(data), size_bytes=len(data)
+        )
+        store.create_now(release.weights_key(stored.sha256), data)
+    model = release.Release(name="random", network=NetworkId(sha256_of(b"{}")), network_name="none", weights=weights)
+    store.create_now(definition_key(model.network), b"{}")
+    store.create_now(release.description_key(model.id), model.to_bytes())
+    store.create_now(release.entry_key(1), json_bytes({"do": "add", "release": model.id, "unix_s": 0}))
+
+
+def serve(state: Path) -> float:
+    """Starts an orchestrator, and returns its peak memory in MiB when it has read the submissions and written their snapshot."""
+    with _orchestrator(state) as network:
+        asyncio.run(_read_submissions(network.address))
+        while not FolderStore(_store(state)).list_now("snapshots/submissions/"):
+            asyncio.run(_read_submissions(network.address))
+        return peak_bytes(network.orchestrators[0].pid) / 2**20
+
+
+def back_up(folder: Path) -> dict[str, float]:
+    with _orchestrator(folder / "old") as network:
+        orchestrator = network.orchestrators[0]
+        invite = Invite(community=asyncio.run(_read_submissions(network.address)), addresses=(orchestrator.listen,))
+        shutil.copytree(folder / "old" / "dcnr" / "client", folder / "home" / "dcnr" / "client")
+        with _account(folder / "home"):
+            ((seconds, mib),) = call(_backup_command, folder / "club.tar", str(invite))
+        serving_mib = peak_bytes(orchestrator.pid) / 2**20
+    return {"backup": seconds, "dcnr backup": mib, "the orchestrator during a backup": serving_mib}
+
+
+def restore(folder: Path) -> dict[str, float]:
+    with _account(folder / "new"):
+        ((seconds, mib),) = call(_restore_command, folder / "club.tar")
+    return {"restore": seconds, "the restore": mib, "the restored orchestrator": serve(folder / "new")}
+
+
+def _backup_command(file: str, network: str) -> Iterator[tuple[float, float]]:
+    from dcnr.cli.backup import backup
+
+    begun = time.monotonic()
+    with redirect_stdout(sys.stderr):
+        backup(Path(file), takeover=True, network=network)
+    yield time.monotonic() - begun, peak_bytes() / 2**20
+
+
+def _restore_command(file: str) -> Iterator[tuple[float, float]]:
+    from dcnr.cli.founding import record, restoring
+    from dcnr.roles.backup import verify
+
+    begun, options = time.monotonic(), restoring.Restore(file=Path(file), key=None, incomplete=False, yes=True)
+    record.folder().mkdir(parents=True)
+    with options.file.open("rb") as opened:
+        backup = asyncio.run(verify(opened, file))
+        asyncio.run(options.make_home(backup, options.takeover(backup), record.Record()))
+    restoring.place_store()
+    yield time.monotonic() - begun, peak_bytes() / 2**20
+
+
+async def _read_submissions(address: str) -> str:
+    """Waits until an orchestrator has read its submissions, and returns its community's id."""
+    async with connect_async(address) as client:
+        while True:
+            with suppress(Unavailable):
+                await client.document_list()
+                return (await client.status()).community
+            await asyncio.sleep(client.limits.redial_first_s)
+
+
+def _store(state: Path) -> Path:
+    return state / "dcnr" / "orchestrator" / "store"
+
+
+@contextmanager
+def _account(state: Path) -> Iterator[None]:
+    """Gives this process and its children another state folder, so that the user's keys and copies stay out of it."""
+    before = dict(os.environ)
+    os.environ["XDG_STATE_HOME"] = str(state)
+    try:
+        yield
+    finally:
+        os.environ.clear()
+        os.environ.update(before)
+
+
+@contextmanager
+def _orchestrator(state: Path) -> Iterator[LocalNetwork]:
+    with _account(state), LocalNetwork(state / "dcnr", 0, store=str(_store(state)), community=True) as network:
+        yield network
+
+
+def measure(rounds: int) -> Iterator[Figure]:
+    results = []
+    for submissions in SIZES:
+        with Testbed() as bed:
+            write_store(bed.folder, submissions)
+            serve(bed.folder / "old")
+            results.append(back_up(bed.folder) | restore(bed.folder))
+    yield from figures(*results)
+
+
+def figures(small: dict[str, float], large: dict[str, float]) -> Iterator[Figure]:
+    against, growth = f"{SIZES[0]:,} submissions", SIZES[1] / SIZES[0]
+    for name, value in large.items():
+        samples = [small[name], value]
+        if name in ("backup", "restore"):
+            yield figure(f"time of a {name}", value / small[name], "ratio", against, samples, at_most=_LINEAR * growth)
+        else:
+            yield figure(f"peak memory of {name}", value, "MiB", None, samples, at_most=_MEMORY_MIB)
