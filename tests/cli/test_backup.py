@@ -11,6 +11,7 @@ import pytest
 
 from dcnr.cli.founding import command, restoring, services
 from dcnr.cli.founding.place import Place
+from dcnr.cli.founding.record import charter_file
 from dcnr.membership.community import COMMUNITY, remembered
 from dcnr.membership.invite import parse_invite
 from dcnr.model.graph import json_bytes
@@ -327,3 +328,31 @@ def test_weights_of_the_hub_are_left_out_and_checked_by_their_hashes(on, server,
             assert "do not have the backup's hash" in refusal
             assert [path.name for path in state_folder().rglob("*") if path.is_file()] == ["lock"]
             assert "is restored" in run(*RESTORE, "--incomplete")
+
+
+@pytest.mark.trial
+def test_the_commands_that_a_restore_names_end_its_fork(on):
+    keep_copy().delete_now(release.entry_key(1))  # Its release has no real model.
+    unsigned_backup()
+    run("identity", "backup", "governor")
+    run("charter", "propose", "charter.json", "--name", "Go club", "--output", "2.json")
+    know("2.json")
+    charters = read_files([Path("2.json")]).charters
+    shutil.copy(joined_home() / COMMUNITY, client_key().with_name(f"{charters.community}.json"))
+    with on("server"):
+        run(*RESTORE, "--key", "governor")
+        processes = Processes(state_folder())
+        server = processes.start(
+            "orchestrator", "orchestrator", "--charter", str(charter_file()), "--listen", "127.0.0.1:0"
+        )
+    try:
+        remote = f"dcnr://{charters.community}@{server.listen}"
+        assert "is not in the charter" in run("charter", "show", "--network", remote, code=1)
+        run("charter", "sign", "club.tar.takeover")
+        with on("server"):
+            until(lambda: dcnr("model", "list", "--network", server.address).exit_code == 0)
+            run("charter", "publish", "club.tar.takeover", "--network", server.address)
+            assert not client_key().exists()
+        assert "Go club" in run("charter", "show", "--network", remote)
+    finally:
+        processes.end()

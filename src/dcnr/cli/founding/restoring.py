@@ -34,6 +34,7 @@ from dcnr.store.mirror.continuing import lineage_of
 from dcnr.store.standby.takeover import prepare
 from dcnr.system.charter_drafts import countersigned, read_files
 from dcnr.system.home import community_of
+from dcnr.trust.takeover import DELIVERY_DAYS
 
 if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft
@@ -43,7 +44,7 @@ A backup has no secrets and no options. Set these again, if the old server had t
   - API keys of programs, in {keys}. Personal keys and links work as before
   - a mirror or a bucket, metrics, and other options of the services, with `dcnr service install`
   - firewall rules for TCP port 50050 and the pages
-Changes after the backup are missing unless a copy delivers them: `dcnr status` says so. Repeat removals of people and machines.
+Copies and standbys deliver the changes after the backup: `dcnr status` shows those that need a governor. Without one, repeat removals.
 A machine that has joined after the backup needs an invite again."""
 
 
@@ -191,7 +192,7 @@ def print_advice(record: Record, url: str, api_keys: Path) -> None:
         f"If the charter had a version after {charters.current.version - 1}, machines refuse this server. Then a governor runs"
     )
     say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
-    say("For 30 days, the old server may still deliver what only it has. If it is in the wrong hands, forbid that:")
+    say(f"For {DELIVERY_DAYS} days, the old server may still deliver what only it has. In the wrong hands, block it:")
     replaced = (version.charter for version in charters.versions if version.id in charters.current.previous)
     for key in sorted(
         {key for charter in replaced for key in charter.orchestrators} - {*charters.current.orchestrators}

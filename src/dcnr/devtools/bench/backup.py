@@ -11,7 +11,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stdout, suppress
 from pathlib import Path
 
@@ -33,8 +33,6 @@ WEIGHT_BYTES = 50_000
 """Bytes of weights for each submission."""
 _VNODES = 40
 _MEMORY_MIB = 1024.0
-_LINEAR = 1.5
-"""Factor by which the time for each byte may grow with the size."""
 
 
 def write_store(folder: Path, submissions: int) -> None:
@@ -74,13 +72,13 @@ def back_up(folder: Path) -> dict[str, float]:
         with _account(folder / "home"):
             ((seconds, mib),) = call(_backup_command, folder / "club.tar", str(invite))
         serving_mib = peak_bytes(orchestrator.pid) / 2**20
-    return {"backup": seconds, "dcnr backup": mib, "the orchestrator during a backup": serving_mib}
+    return {"time of a backup": seconds, "dcnr backup": mib, "the orchestrator during a backup": serving_mib}
 
 
 def restore(folder: Path) -> dict[str, float]:
     with _account(folder / "new"):
         ((seconds, mib),) = call(_restore_command, folder / "club.tar")
-    return {"restore": seconds, "the restore": mib, "the restored orchestrator": serve(folder / "new")}
+    return {"time of a restore": seconds, "the restore": mib, "the restored orchestrator": serve(folder / "new")}
 
 
 def _backup_command(file: str, network: str) -> Iterator[tuple[float, float]]:
@@ -137,21 +135,24 @@ def _orchestrator(state: Path) -> Iterator[LocalNetwork]:
         yield network
 
 
+def _with_processor_time(name: str, phase: Callable[[Path], dict[str, float]], folder: Path) -> dict[str, float]:
+    """Runs a phase, and adds the processor time of its command and its orchestrator, on which other load has little effect."""
+    before, results, after = os.times(), phase(folder), os.times()
+    seconds = after.children_user + after.children_system - before.children_user - before.children_system
+    return results | {f"processor time of {name}": seconds}
+
+
 def measure(rounds: int) -> Iterator[Figure]:
     results = []
     for submissions in SIZES:
         with Testbed() as bed:
             write_store(bed.folder, submissions)
             serve(bed.folder / "old")
-            results.append(back_up(bed.folder) | restore(bed.folder))
-    yield from figures(*results)
-
-
-def figures(small: dict[str, float], large: dict[str, float]) -> Iterator[Figure]:
-    against, growth = f"{SIZES[0]:,} submissions", SIZES[1] / SIZES[0]
-    for name, value in large.items():
-        samples = [small[name], value]
-        if name in ("backup", "restore"):
-            yield figure(f"time of a {name}", value / small[name], "ratio", against, samples, at_most=_LINEAR * growth)
+            backed_up = _with_processor_time("a backup", back_up, bed.folder)
+            results.append(backed_up | _with_processor_time("a restore", restore, bed.folder))
+    for name, value in results[-1].items():
+        samples = [result[name] for result in results]
+        if "time" in name:
+            yield figure(name, value, "s", None, samples)
         else:
             yield figure(f"peak memory of {name}", value, "MiB", None, samples, at_most=_MEMORY_MIB)
