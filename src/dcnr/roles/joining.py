@@ -260,10 +260,15 @@ class Membership:
                 if not self._renew:  # Otherwise a new admission replaces the damaged one.
                     raise
 
+    @property
+    def is_admitted(self) -> bool:
+        """Whether this PNode has an admission from an orchestrator of the newest charter that it knows."""
+        return any(signed.key.hex() in self.community.orchestrators for signed in self.security.admission)
+
     async def join(self, address: str) -> None:
         """Ask an orchestrator for an admission, unless this PNode has one from an orchestrator of the charter. Raises its refusal."""
         async with self._joining:  # Several addresses of the invite are tried at the same time.
-            admitted = any(signed.key.hex() in self.community.orchestrators for signed in self.security.admission)
+            admitted = self.is_admitted
             if admitted and not self._renew:
                 return
             try:

@@ -294,13 +294,23 @@ class PNodeProcess:
         if self.reach is not None:
             await self.reach.ready(address)
         try:
-            reply = await self._send_registration(address)
+            reply = await self._register_with_admission(address)
         except DCNRError:  # Nothing is announced there until a later attempt succeeds.
             self.orchestrators = {peer: known for peer, known in self.orchestrators.items() if known[0] != address}
             raise
         if self.reach is not None:
             self.reach.met(address)
         return reply
+
+    async def _register_with_admission(self, address: str) -> Registered:
+        """Registers, and renews the admission if the orchestrator shows a charter without its signer, as after a takeover."""
+        try:
+            return await self._send_registration(address)
+        except Refused:
+            if self.member is None or self.member.is_admitted:
+                raise
+        await _exit_on(NotAdmitted, self.member.join(address))
+        return await self._send_registration(address)
 
     async def _send_registration(self, address: str) -> Registered:
         self.driver.post(AddressesChanged(addresses=self.hub.descriptor.addresses))
