@@ -19,10 +19,12 @@ class Page:
     """Each line of a block of shell commands is a command, and so is each block of Python. Blocks of ``text`` or no language are output.
 
     ``changes``: texts that are replaced in commands. Leaving the ``with`` block checks that every command has run and each change applied.
+    ``begin`` and ``end``: headings that bound the part of the page which is used.
     """
 
-    def __init__(self, path, changes=()):
-        self.text = (ROOT / path).read_text()
+    def __init__(self, path, changes=(), *, begin="", end=""):
+        text = (ROOT / path).read_text()
+        self.text = text[text.index(begin) : text.index(end) if end else None]
         self.changes = dict(changes)
         self._unused = set(self.changes)
         self._left = deque()

@@ -63,6 +63,14 @@ class SmallServer(Machine):
         if self.cgroup:
             assert "oom_kill 0" in (self.cgroup / "memory.oom_control").read_text(), "the server ran out of memory"
 
+    def kill(self):
+        """Ends all processes with SIGKILL, and nobody is told so: the host answers ARP as a router would, and drops all other packets."""
+        chains = (
+            f"chain {hook} {{ type filter hook {hook} priority filter; policy drop; }}" for hook in ("input", "output")
+        )
+        self.host.run("nft", "-f", "-", text="table inet dead {\n" + "\n".join(chains) + "\n}")
+        until(self._kill_all)
+
     def close(self):
         self._closed.set()
         self._sampler.join()

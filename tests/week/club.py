@@ -25,6 +25,8 @@ from tests.week.texts import DOCUMENTS, first_sentences
 
 DOMAIN = "chat.example.org"
 REMOTE = f"ana@{DOMAIN}"
+LOST_SERVER = "## If the server is lost"
+"""The heading from which ``disaster.py`` has the page's commands."""
 FROM_CACHE = {"HF_HUB_CACHE": constants.HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
 
 
@@ -39,30 +41,41 @@ class Club:
                 self.public.forward(port, host)
         else:
             self.public = host = world.internet.host("server")
-        programs = install(folder / "installation")
-        self.server = server = world.machine(host, partial(SmallServer, programs=programs))
-        kind = partial(HomeMachine, programs=programs, forks=tiny)
-        self.ana, self.ben, self.phone = (self._home(name, kind) for name in ("ana", "ben", "phone"))
+        self._programs, self._tiny = install(folder / "installation"), tiny
+        self.ana, self.ben, self.phone = map(self.home, ("ana", "ben", "phone"))
         authority = world.internet.host("authority")
         world.internet.resolve({DOMAIN: [self.public.ipv4]})
-        pebble = Pebble(authority, folder / "pebble")
+        self._pebble = pebble = Pebble(authority, folder / "pebble")
+        self.server = server = self._rent(host)
         self.root_certificate, self.ballot_side = folder / "root.pem", server.folder / "ballot-side"
         if not self.root_certificate.exists():  # In a continued run, the gateway has the first authority's certificate.
             shutil.copy(pebble.issuing_root, self.root_certificate)
-        server.variables |= pebble.variables | {
-            "DCNR_INIT_ACME_DIRECTORY": pebble.directory,
-            "XDG_STATE_HOME": str(server.folder / ".local" / "state"),
-            ballot_sides.VARIABLE: str(self.ballot_side),
-        }
+        server.variables[ballot_sides.VARIABLE] = str(self.ballot_side)
         for name in ("club", "stick"):
             (self.ana.folder / name).mkdir(exist_ok=True)
         for name, text in DOCUMENTS.items():
             (self.ana.folder / "club" / name).write_text(first_sentences(text) if tiny else text)
-        self.page = Page(TUTORIALS["a-community-on-the-internet"], {"/media/stick": "stick"})
+        self.page = Page(TUTORIALS["a-community-on-the-internet"], {"/media/stick": "stick"}, end=LOST_SERVER)
 
-    def _home(self, name, kind):
+    def _rent(self, host):
+        server = self._world.machine(host, partial(SmallServer, programs=self._programs))
+        server.variables |= self._pebble.variables | {
+            "DCNR_INIT_ACME_DIRECTORY": self._pebble.directory,
+            "XDG_STATE_HOME": str(server.folder / ".local" / "state"),
+        }
+        return server
+
+    def replace_server(self):
+        """Rents an empty server with another address, and moves the DNS record to it."""
+        self.public = self._world.internet.host("successor")
+        self.server = self._rent(self.public)
+        self._world.internet.resolve({DOMAIN: [self.public.ipv4]})
+
+    def home(self, name):
+        """Returns a new machine behind a router of its own."""
         _, [host] = self._world.internet.home(f"{name}s", name)
-        machine = self._world.machine(host, kind)
+        host.resolve({DOMAIN: [self.public.ipv4]})
+        machine = self._world.machine(host, partial(HomeMachine, programs=self._programs, forks=self._tiny))
         # With low priority, a PNode would rest while the other machines use the same processor.
         machine.variables |= {"DCNR_JOIN_NAME": name, "DCNR_JOIN_LOW_PRIORITY": "false"}
         return machine
@@ -77,7 +90,7 @@ class Club:
 
     def found(self):
         """Runs `dcnr init`. Returns what it prints for copying: two links, and the commands of two machines."""
-        self._remotely("scp -r")
+        self.remotely("scp -r", self.page)
         init = self.page.start(self.server, "dcnr init")
         dialog = re.search(r"```text\n(Do you.*?)```", self.page.text, re.DOTALL)[1]
         for line in dialog.splitlines():
@@ -102,20 +115,20 @@ class Club:
         self.ana.run(printed.replace(proposed, f"--memory {memory_mib}MiB --threads {threads}"))
 
     def govern(self):
-        """Runs the rest of the page."""
+        """Runs the rest of the page's founding."""
         ana = self.ana
         with self.page as page:
-            self._remotely("scp")
+            self.remotely("scp", page)
             assert "certificate until" in page.run(ana, "dcnr status").screen
             assert re.search(r"Cem .* no ", page.run(ana, "dcnr people list").output)
             assert "Version 3 of the charter applies" in page.run(ana, "dcnr charter propose").output
-            self._remotely("ssh")
+            self.remotely("ssh", page)
             assert f"{len(DOCUMENTS)} unchanged" in page.run(ana, "dcnr documents add").screen
         assert (DOMAIN if self._behind_nat else self.server.host.ipv4) in ana.run("dcnr invite").output
 
-    def _remotely(self, beginning):
-        """Runs the page's next `scp` or `ssh`, with the server's folder in place of a connection."""
-        line = self.page.take(self.ana, beginning).replace(f"{REMOTE}:", f"{self.server.folder}/")
+    def remotely(self, beginning, page):
+        """Runs a page's next `scp` or `ssh`, with the server's folder in place of a connection."""
+        line = page.take(self.ana, beginning).replace(f"{REMOTE}:", f"{self.server.folder}/")
         self.ana.run(line.replace(f"ssh {REMOTE}", f"cd {self.server.folder} &&").replace("scp ", "cp "))
 
     @asynccontextmanager

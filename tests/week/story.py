@@ -45,8 +45,11 @@ class Story:
         self._continued = bool(journal.phases)
         self._tab = self._events = self._member = None
 
-    async def play(self):
-        """Plays the phases that the journal lacks, and prints the figures, also after a failure."""
+    async def play(self, sequel=None):
+        """Plays the phases that the journal lacks, and prints the figures, also after a failure.
+
+        ``sequel`` is then awaited with the phone's open tab. It is no phase, and does not count in the figures.
+        """
         journal = self._journal
         try:
             async with self._club.browser() as self._tab:
@@ -55,6 +58,8 @@ class Story:
                     if self._continued:
                         await self._restart()
                     await self._play_phases()
+                if sequel:
+                    await sequel(self._tab)
         finally:
             journal.say(
                 f"figures:\n\n{figures.report(journal, self._size.memory_mib, enforced=bool(self._club.server.cgroup))}\n"

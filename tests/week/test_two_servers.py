@@ -127,7 +127,7 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         submitted = submit(person(club, printed["founder"], lost), "Before?")
         assert not step_times(events, begun), "the session's owner is the server that stays"
 
-        club.kill(lost)
+        club.servers[lost].kill()
         died = time.time()
         await ask(tab, "And now?")
         answered_s = time.time() - died
@@ -171,7 +171,7 @@ async def test_a_server_of_an_idle_community_dies_and_a_volunteer_joins(club):
         await ask(tab, "When do we meet?")
         connect_to_pnode(person(club, printed["founder"], SECOND))
         until(is_idle)
-        club.kill(DOMAIN)
+        club.server.kill()
         died = time.time()
         await ask(tab, "And now?")
         print(f"\nidle, without {DOMAIN}: answer after {time.time() - died:.1f} s")  # noqa: T201

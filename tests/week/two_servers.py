@@ -13,7 +13,6 @@ from obstore.store import S3Store
 from tests.e2e.pages import Page
 from tests.e2e.small_server import SmallServer
 from tests.s3_server import keys
-from tests.waiting import until
 from tests.week.club import DOMAIN, Club
 
 SECOND = "chat2.example.org"
@@ -65,7 +64,7 @@ class TwoServers(Club):
     def __init__(self, world, folder, s3):
         self.provider, host = world.internet.host("provider"), world.internet.host("second")
         super().__init__(world, folder)
-        second = world.machine(host, partial(SmallServer, programs=self.server._programs))
+        second = world.machine(host, partial(SmallServer, programs=self._programs))
         self.servers = {DOMAIN: self.server, SECOND: second}
         world.internet.resolve({name: [server.host.ipv4] for name, server in self.servers.items()})
         name = s3.new_bucket()
@@ -97,11 +96,3 @@ class TwoServers(Club):
         key = self.server.folder / ".local" / "state" / "dcnr" / "client" / "key"
         self.ana.run(f"dcnr identity new --from {key} --replace")
         key.unlink()
-
-    def kill(self, name):
-        """Ends a server's processes, and nobody is told so: it answers ARP as a router would, and drops all other packets."""
-        chains = (
-            f"chain {hook} {{ type filter hook {hook} priority filter; policy drop; }}" for hook in ("input", "output")
-        )
-        self.servers[name].host.run("nft", "-f", "-", text="table inet dead {\n" + "\n".join(chains) + "\n}")
-        until(self.servers[name]._kill_all)
