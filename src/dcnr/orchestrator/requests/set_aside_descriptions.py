@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 
+from dcnr.membership.identity import is_peer_id
+from dcnr.orchestrator.community.admissions import is_invite_id
 from dcnr.orchestrator.community.operators import parse_certificate
 from dcnr.people.log import Entry
 from dcnr.people.submissions import Submissions
@@ -12,8 +13,7 @@ from dcnr.session.release import Release
 from dcnr.trust.operators import read_certificate
 
 _ID_CHARACTERS = 12
-_NAME = re.compile(r"[0-9a-f]{1,64}(\.json|\.\d{1,9}|/\d{20})?")
-"""Matches the store key of a member, an invite or its slot, without the prefix."""
+_NUMBER_DIGITS = 20
 _SENTENCES = {
     ("directory", "add"): "{person} is added or confirmed",
     ("directory", "join"): "{person} joins by the link {link}",
@@ -84,11 +84,18 @@ def _about_machines(decision: Entry) -> str:
             certificate = read_certificate(parse_certificate(decision).body)
             change = "trusts" if certificate.until_unix_s else "no longer trusts"
             return f"an operator {change} {certificate.subject[:_ID_CHARACTERS]}"
-        case {"log": "members", "name": str(name), "text": str()} if _NAME.fullmatch(name):
+        case {"log": "members", "name": str(name), "text": str()} if _is_key(name):
             return f"the machine {name[:_ID_CHARACTERS]} joins"
-        case {"log": "invites", "name": str(name), "text": str(text)} if _NAME.fullmatch(name):
+        case {"log": "invites", "name": str(name), "text": str(text)} if _is_key(name):
             invite, is_slot, _ = name.removesuffix(".json").partition("/")
             return f"the invite {invite} is " + (
                 f"used by the machine {text[:_ID_CHARACTERS]}" if is_slot else "created"
             )
     raise ValueError("it is no decision about machines")
+
+
+def _is_key(name: str) -> bool:
+    """Whether a name is the store key of a member, an invite or its slot, without the prefix."""
+    id, separator, rest = name.partition("/" if "/" in name else ".")
+    is_number = rest.isascii() and rest.isdecimal() and len(rest) <= _NUMBER_DIGITS
+    return (is_peer_id(id) or is_invite_id(id)) and (not separator or is_number or name == f"{id}.json")
