@@ -52,6 +52,7 @@ def on(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "ana"))
     monkeypatch.delenv("DCNR_NETWORK", raising=False)
     monkeypatch.setattr(command, "ORCHESTRATOR_PORT", 0)
+    monkeypatch.setattr("dcnr.cli.backup._is_at_terminal", lambda: True)
     monkeypatch.setattr(services.Services, "run", lambda self: "http://192.168.1.5:8000")
 
     @contextmanager
@@ -128,6 +129,15 @@ def test_a_backup_of_the_copy_brings_its_takeover_and_no_governors_key(on):
         assert (client_key().exists(), Path("club.tar.server-key").exists()) == (False, False)
         shutil.copy("club.tar", "other.tar")
         assert "never overwritten" in run("init", "--restore", "other.tar", "--yes", code=1)
+
+
+def test_a_nightly_job_signs_no_takeover_unasked(monkeypatch):
+    keep_copy()
+    monkeypatch.setattr("dcnr.cli.backup._is_at_terminal", lambda: False)
+    assert "dcnr backup club.tar --takeover" in run("backup", "club.tar")
+    assert not list(Path().glob("club.tar.*"))
+    run("backup", "club.tar", "--takeover")
+    assert Path("club.tar.takeover").exists()
 
 
 def test_a_copy_without_its_weights_is_still_saved(on):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -43,7 +44,7 @@ def backup(
 ) -> None:
     """Write a community into one file, while it runs. It needs a governor's key.
 
-    If the server does not answer, the file is made from this machine's copy, and the takeover by a new server is signed beside it.
+    If the server does not answer, the file is made from this machine's copy. At a terminal, the takeover by a new server is then signed beside it.
     `dcnr init --restore FILE` then makes that server.
     """
     import asyncio
@@ -64,8 +65,13 @@ def backup(
     name = written.charters.current.name
     say(f"{file} has {name} ({size(file.stat().st_size)}{without}), and is verified.")
     warn("It has all submissions, documents and ballots, so keep it private.")
-    if takeover or not server_answers:
+    # A nightly job must not leave the means of a takeover beside its backups because a connection was down.
+    if takeover or (not server_answers and _is_at_terminal()):
         _sign(file, written.charters)
+    elif not server_answers:
+        say(
+            f"If the server is gone for good, sign the takeover by a new one:  dcnr backup {quote(str(file))} --takeover"
+        )
     if written.findings:
         for finding in written.findings[:_FINDINGS_SHOWN]:
             warn(printable(f"{finding.key} is {finding.problem}"))
@@ -74,6 +80,10 @@ def backup(
         )
         warn(f"warning: the backup lacks objects that its source lacks too, {len(written.findings):,} in all. {advice}")
         raise typer.Exit(EXIT_FAILURE)
+
+
+def _is_at_terminal() -> bool:
+    return sys.stdin.isatty()
 
 
 def _network(given: str | None) -> str:

@@ -14,11 +14,10 @@ from typing import BinaryIO
 from dcnr.client.connect import AsyncClient
 from dcnr.config import LIMITS
 from dcnr.dataservice.pacer import Pacer
-from dcnr.errors import CorruptObject, DCNRError, Refused, StoreUnavailable, Unreachable, UsageError
+from dcnr.errors import CorruptObject, DCNRError, Refused, StoreUnavailable, Unavailable, Unreachable, UsageError
 from dcnr.membership.invite import is_invite, parse_invite
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.ownership import leases
-from dcnr.people.directory import Directory
 from dcnr.platform.durable import replacing
 from dcnr.protocol.messages import Message
 from dcnr.roles.client import connect_async
@@ -40,6 +39,7 @@ from dcnr.trust.charter import Charters
 
 _ATTEMPTS, _RETRY_S = 3, 1.0
 """Attempts to reach a server, and the pause between them, before it counts as gone."""
+_READ_ATTEMPTS = 30
 _STATUS_S = 4 * LIMITS.dial_timeout_s
 """Deadline of all attempts at one address."""
 
@@ -125,13 +125,22 @@ async def _why_no_store(client: AsyncClient) -> str:
 async def _remote(client: AsyncClient) -> Source:
     calls = Pacer(LIMITS.calls_per_s / 2)  # The user's other commands share the rate limit.
     nothing = Archive(io.BytesIO(), "")
-    remote = partial(RemoteStore, partial(client.expect, kind=Message), mirror=nothing, pacer=Pacer())
+    remote = partial(RemoteStore, partial(_call, client), mirror=nothing, pacer=Pacer())
     try:
         stores = await markers.stores_of(remote(""))
     except (Refused, StoreUnavailable) as error:
         raise Refused(f"a backup needs a governor's key, and a server with this version of DCNR: {error}") from error
     store = remote(stores[-1], turn=partial(calls.take, 1))
     return Source(store=store, stores=stores, complete_unix_s=int(clock.unix_s()))
+
+
+async def _call(client: AsyncClient, request: Message) -> Message:
+    """Makes a read at the server, and repeats it during a short outage, which would otherwise cost the whole download."""
+    for _ in range(_READ_ATTEMPTS - 1):
+        with suppress(Unavailable):
+            return await client.expect(request, Message)
+        await asyncio.sleep(_RETRY_S)
+    return await client.expect(request, Message)
 
 
 def _store_folders() -> list[Path]:
@@ -217,11 +226,3 @@ async def verify(file: BinaryIO, name: str, progress: Progress | None = None) ->
     except DCNRError as error:
         raise CorruptObject(f"{name} has no valid charter ({error}): take another backup") from error
     return Verified(archive=archive, description=description, charters=charters)
-
-
-async def gateway_url(store: Store) -> str:
-    """Returns the address at which members open the pages of a store's community; '' = no gateway has announced one."""
-    directory = Directory()
-    while (entry := await read(store, directory.key(directory.position + 1))) is not None:
-        directory.take(entry)
-    return directory.url

@@ -94,9 +94,13 @@ async def _successors(store: Store, port: str) -> list[str]:
     for key in await store.list(KNOWN):
         with suppress(ValueError, TypeError, KeyError):
             addresses += [address for address in json.loads(await store.get(key))["addresses"] if "/" not in address]
+    named = (f"{urlsplit(url).hostname}:{port}" for url in await gateway_urls(store))
+    return [*addresses, *filter(has_domain, named)]
+
+
+async def gateway_urls(store: Store) -> list[str]:
+    """Returns the addresses at which members open the pages of a store's community, the one in their links first."""
     directory = Directory()
-    for key in await store.list(Directory.prefix()):
-        directory.take(await store.get(key))
-    if has_domain(address := f"{urlsplit(directory.url).hostname}:{port}"):
-        addresses.append(address)
-    return addresses
+    while (entry := await read(store, directory.key(directory.position + 1))) is not None:
+        directory.take(entry)
+    return list(dict.fromkeys(filter(None, (*directory.servers.values(), directory.url))))

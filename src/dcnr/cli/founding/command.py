@@ -202,12 +202,13 @@ def _restore(restore: Restore, given: dict[str, str], accept_terms: bool) -> Non
                 with progress_bar() as progress:
                     backup = asyncio.run(verify(file, str(restore.file), progress))
                 record = Record(answers=asyncio.run(answers_in(backup, given)))
-                takeover = restore.takeover(backup)
+                restore.check(backup)
                 ask_place(Interview(answers=record.answers, yes=restore.yes), accept_terms)
                 if not restore.yes:
                     _confirm(
                         "Take over on this machine? The old server is never written again.", "a restore", "restored"
                     )
+                takeover = restore.takeover(backup)
                 with _locked():
                     _check_unused()
                     asyncio.run(restore.make_home(backup, takeover, record))

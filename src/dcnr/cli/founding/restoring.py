@@ -19,26 +19,28 @@ from dcnr.cli.founding.record import RESTORED, Record, charter_file, folder
 from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.show.output import printable, say, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.cli.show.standbys import ADVISED
+from dcnr.cli.show.standbys import ADVISED, advise_on_replaced
 from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
 from dcnr.membership.identity import peer_of
 from dcnr.membership.reachability import has_domain
 from dcnr.platform.durable import remove, sync_folder
 from dcnr.platform.shell import quote
-from dcnr.roles.backup import Verified, gateway_url
+from dcnr.roles.backup import Verified
 from dcnr.roles.joining import known_charters
 from dcnr.roles.state import client_key, joined_home
+from dcnr.roles.succession import gateway_urls
 from dcnr.runtime.keys import copy_key
 from dcnr.store.backup.copying import unpack
 from dcnr.store.mirror.continuing import lineage_of
 from dcnr.store.standby.takeover import prepare
 from dcnr.system.charter_drafts import countersigned, read_files
 from dcnr.system.home import community_of
-from dcnr.trust.takeover import DELIVERY_DAYS
 
 if TYPE_CHECKING:
     from dcnr.system.charter_files import Draft
 
+_SIGNED_HERE = "signed_here"
+"""The answer in the record which says that the takeover was signed with ``--key``."""
 _SET_AGAIN = """\
 A backup has no secrets and no options. Set these again, if the old server had them:
   - API keys of programs, in {keys}. Personal keys and links work as before
@@ -57,16 +59,21 @@ class Restore:
     incomplete: bool
     yes: bool
 
-    def takeover(self, backup: Verified) -> Draft:
-        """Returns the takeover beside the backup with all signatures, after writing or signing it if necessary. Raises :class:`DCNRError`."""
+    def check(self, backup: Verified) -> None:
+        """Raises :class:`DCNRError` if this machine, the key or the files beside the backup do not fit it. It writes nothing."""
         joined, community = community_of(joined_home()), backup.charters.community
         if joined is not None and joined.community != community:
             raise Refused(f"{self.file} is of another community than this machine's PNode: run `dcnr leave` first")
         if self.key is not None and not self.key.is_file():
             raise UsageError(f"--key: file not found: {self.key}")
+        if takeover_files.charter_file(self.file).exists() or takeover_files.key_file(self.file).exists():
+            self._read_takeover(backup)
+
+    def takeover(self, backup: Verified) -> Draft:
+        """Returns the takeover beside the backup with all signatures, after writing or signing it if necessary. Raises :class:`DCNRError`."""
         signer = open_identity(self.key) if self.key or own_key() else None
         path = takeover_files.charter_file(self.file)
-        if path.exists() or takeover_files.key_file(self.file).exists():
+        if path.exists():
             draft = self._read_takeover(backup)
             if signer and draft.proposal and any(signer.key.hex() in needed.keys for needed in draft.proposal.missing):
                 takeover_files.save(path, draft := countersigned(draft, signer))
@@ -127,6 +134,8 @@ class Restore:
         except BaseException:
             shutil.rmtree(staged, ignore_errors=True)
             raise
+        if self.key is not None:
+            record.answers[_SIGNED_HERE] = "yes"
         record.answers[RESTORED], record.done["charter"] = str(self.file.resolve()), []
         record.save()
         remove(takeover_files.key_file(self.file))
@@ -164,11 +173,13 @@ def place_store() -> None:
 
 async def answers_in(backup: Verified, given: dict[str, str]) -> dict[str, str]:
     """Completes the options of ``dcnr init`` from a backup, and adds the old address of its pages as ``url``. Raises :class:`Refused`."""
-    name, url = backup.charters.current.name, await gateway_url(backup.archive)
+    name, (url, *others) = backup.charters.current.name, await gateway_urls(backup.archive) or [""]
     if questions.parse_community_name(given.get("name", name)) != name:
         raise Refused(f"{backup.archive.url} has the community {name!r}, expected {given['name']!r}")
     warn(printable(f"{backup.archive.url} has the community {name}, with its pages at {url or 'no address'}."))
     warn(f"It {completeness(backup.description.complete_unix_s)}.")
+    for other in others:
+        warn(printable(f"Its second server is not restored, so links to {other} will not work."))
     place, answers = urlsplit(url), {"name": name, "url": url, "people": "lan"}
     if place.scheme == "https" and not place.port and has_domain(f"{place.hostname}:443"):
         answers |= {"people": "internet", "domain": str(place.hostname)}
@@ -187,16 +198,17 @@ def print_advice(record: Record, url: str, api_keys: Path) -> None:
         say(f"Links lead to {old_url or 'another address'}, so members replace that part of theirs.")
         say("Their conversations stay there. PNodes and standbys that cannot find this server need a new invite.")
     say(_SET_AGAIN.format(keys=api_keys))
-    name = quote(takeover_files.charter_file(Path(record.answers[RESTORED])).name)
-    say(
-        f"If the charter had a version after {charters.current.version - 1}, machines refuse this server. Then a governor runs"
-    )
-    say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
-    say(f"For {DELIVERY_DAYS} days, the old server may still deliver what only it has. In the wrong hands, block it:")
-    replaced = (version.charter for version in charters.versions if version.id in charters.current.previous)
-    for key in sorted(
-        {key for charter in replaced for key in charter.orchestrators} - {*charters.current.orchestrators}
-    ):
-        say(f"  dcnr nodes block {peer_of(bytes.fromhex(key))}")
+    if _SIGNED_HERE in record.answers:  # A governor's own machine knows the newest charter.
+        name, version = (
+            quote(takeover_files.charter_file(Path(record.answers[RESTORED])).name),
+            charters.current.version,
+        )
+        say(f"If the charter had a version after {version - 1}, machines refuse this server. Then a governor runs")
+        say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
+    replaced: set[str] = set()
+    for earlier in charters.versions:
+        if earlier.id in charters.current.previous:
+            replaced.update(earlier.charter.orchestrators)
+    advise_on_replaced(sorted(replaced - {*charters.current.orchestrators}))
     if own_key() in charters.current.keys:
         warn(f"warning: {client_key()} is a governor's key. On a server, delete it once you have a copy elsewhere")

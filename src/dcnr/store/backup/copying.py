@@ -42,7 +42,9 @@ async def fill(source: Store, archive: Archive) -> list[str]:
         others = {key for key in await _keys(source) if not key.startswith(_DEPENDENT_LOGS)}
         problems = await copier.round(entries | others)
         if not problems and withdrawn == await source.list(TOMBSTONES):
-            break
+            return []
+    for key in sorted(layout.withdrawn_texts(await source.list(TOMBSTONES))):
+        await archive.delete(key)
     return problems
 
 
