@@ -61,20 +61,21 @@ class Disaster:
         writers = self._lose_server()
         journal.say("the server is killed")
 
+        club.replace_server()  # Chromium goes on with the old address for up to a minute.
         with self._page as page:
-            journal.say(page.run(self._ana, "dcnr backup").screen)
-            await shows(tab, OUTAGE)
-            club.replace_server()
+            assert "The server does not answer" in page.run(self._ana, "dcnr backup").screen
             club.remotely("scp", page)
+            await shows(tab, OUTAGE)
             begun = time.monotonic()
             self._restore()
         restored_s = time.monotonic() - begun
+        old_invite = club.home("dora").start(self._notes["volunteer"])
         await self._ask_on_the_phone(tab)
         journal.say(
             f"after the restore command: it ends in {restored_s:.1f} s, the phone has an answer in {time.monotonic() - begun:.1f} s"
         )
 
-        club.home("dora").run(self._notes["volunteer"])
+        old_invite.finish()
         writers.finish()
         self._check_writes(writers.writes)
         self._check_two_disks()
