@@ -126,7 +126,8 @@ class Disaster:
                 f"{kind}: {len(made.acknowledged)} acknowledged, {len(made.single_copy)} on one machine only, "
                 f"{len(made.unanswered)} unanswered, of which {sum(subject in counts for subject in made.unanswered)} exist"
             )
-            assert {subject: counts[subject] for subject in made.acknowledged} == dict.fromkeys(made.acknowledged, 1)
+            missing = [subject for subject in made.acknowledged if subject not in counts]
+            assert not missing, f"acknowledged, but missing: {missing}"
             assert max(counts.values()) == 1, counts
         for name, reply in writes[JOIN].acknowledged.items():
             assert self._person(reply["key"]).call("me")["name"] == name
