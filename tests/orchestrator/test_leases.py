@@ -217,7 +217,7 @@ def test_every_round_tells_which_sessions_the_others_own() -> None:
 
 
 def test_leases_on_a_bucket_stay_fast_while_an_older_orchestrator_lives() -> None:
-    """It grants every lease ``lease_s``, whatever duration that states."""
+    """An older orchestrator grants every lease ``lease_s``, whatever duration that states."""
     observer = Observer()
     observer.leases.may_idle = True
     rounds = round(2 * LIMITS.idle_after_s / PAUSE_S)

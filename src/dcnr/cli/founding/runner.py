@@ -59,7 +59,7 @@ class StepRunner:
 
     def _resume(self, name: str, *options: str) -> bool:
         """Whether an earlier run has installed this service with these options. If it has stopped since, it is started."""
-        service = next((one for one in installed() if one.name == name), None)
+        service = next((service for service in installed() if service.name == name), None)
         if service is None or self._record.done.get(name) != list(options):
             return False
         if not MANAGERS[service.manager].pid(service):

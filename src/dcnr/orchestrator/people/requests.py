@@ -73,7 +73,7 @@ class People:
     @property
     def unconfirmed(self) -> int:
         """Number of unconfirmed people at the last request about people. It needs no store, which a status must not wait for."""
-        return sum(one.unconfirmed for one in self.directory.state.people.values())
+        return sum(person.unconfirmed for person in self.directory.state.people.values())
 
     async def follow(self) -> None:
         """Replays the logs as they grow, so that a standby has its states and their snapshots before anybody asks it."""
@@ -314,7 +314,7 @@ class People:
         """Returns the id of the person to whom each PNode belongs, as far as it belongs to one."""
         if (admissions := self._admissions) is None:
             return dict.fromkeys(peers, OWNER)
-        owners = {invite: one.id for one in self.directory.state.people.values() for invite in one.invites}
+        owners = {invite: person.id for person in self.directory.state.people.values() for invite in person.invites}
         peers = list(peers) if owners else []
         revoked = self._revoked
         unknown = [peer for peer in peers if peer not in self._invites or self._invites[peer] in revoked]
