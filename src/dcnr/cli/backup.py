@@ -104,7 +104,9 @@ async def _write(file: Path, network: str, hub_weights: bool) -> tuple[Written, 
     async with open_source(network, warn) as source:
         if source.folder is not None:
             warn(f"The server does not answer, so the backup is made from {source.folder}.")
-            warn(f"That copy {completeness(source.complete_unix_s)}.")
+            warn(
+                f"That copy {completeness(source.complete_unix_s)}. It also has all later writes that it has confirmed."
+            )
         with progress_bar() as progress:
             return await write(source, file, hub_weights=hub_weights, tell=warn, progress=progress), not source.folder
 

@@ -134,10 +134,12 @@ class OrchestratorProcess:
         security = await self._open_community(shared)
         if security is not None:
             shared = SharedStore(SpaceWatch(RecordedStore(plain, self._changes), self._driver.post))
+        has_standbys = bool(security and security.community.standbys)
         lineage, mirror = await starting.begin(
             plain,
             target,
-            sure=sure and not (security and security.community.standbys),  # One of them may have taken over.
+            sure=sure and not has_standbys,  # One of them may have taken over.
+            has_standbys=has_standbys,
             was_standby=self._was_standby,
             peer=folder.peer,
             open=open_mirror,

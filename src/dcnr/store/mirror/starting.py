@@ -53,6 +53,7 @@ async def begin(
     unix_s: Callable[[], float],
     tell: Callable[[str], None],
     was_standby: bool = False,
+    has_standbys: bool = False,
 ) -> tuple[Lineage, Mirror | None]:
     """Promote the store if it is a mirror, and prepare its own mirror. ``requested``: a URL, '' = none, ``None`` = the recorded one. ``sure``:
     from :func:`refuse_if_continued`. ``tell`` gets messages for the user. Raises what :meth:`Mirror.reach` does."""
@@ -68,7 +69,7 @@ async def begin(
         except markers.ContinuedElsewhere:
             raise await _superseded(store, url) from None
     lineage = await lineage_of(store, peer, tell)
-    if lineage.continued and requested is None and not (url or was_standby):
+    if lineage.continued and requested is None and not (url or was_standby or has_standbys):
         tell("this store was a mirror, and has none itself: give one with --mirror")
     await markers.remember(store, url)
     return replace(lineage, mirror=url or known, unsure=not sure), mirror
