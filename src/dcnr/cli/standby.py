@@ -192,8 +192,8 @@ def take_over(
     copy: m.StandbyCopy = _call(address, m.TakeOver(catch_up=catch_up))
     warn(
         f"This standby's copy of the charter, members, people and current model is {duration(copy.state.age_s)} old. Later changes "
-        "are missing. Unless another standby or the old store delivers them, repeat removals of people and machines, key renewals, "
-        "withdrawals and rollbacks."
+        "are missing, except those that it has confirmed. Unless another standby or the old store delivers them, repeat removals "
+        "of people and machines, key renewals, withdrawals and rollbacks."
     )
     if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + _NOTABLE_LAG_S:
         warn("Its sessions, datasets and other releases may be older.")
