@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import shutil
+import socket
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -138,6 +139,25 @@ def test_a_nightly_job_signs_no_takeover_unasked(monkeypatch):
     assert not list(Path().glob("club.tar.*"))
     run("backup", "club.tar", "--takeover")
     assert Path("club.tar.takeover").exists()
+
+
+def test_the_takeover_of_another_community_is_not_proposed(on):
+    keep_copy()
+    unsigned_backup()
+    with on("ben"):
+        run("charter", "new", "--name", "Choir", "--output", "choir.json")
+        know("choir.json")
+        assert "another community, 'Chess club'" in run("backup", "club.tar", "--takeover", code=1)
+    assert not list(Path().glob("club.tar.*"))
+
+
+def test_the_status_without_a_server_points_to_the_copy(monkeypatch):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        monkeypatch.setattr("dcnr.cli.connection.find_network", lambda *_: f"127.0.0.1:{closed.getsockname()[1]}")
+        assert "dcnr backup" not in run("status", code=1)
+        keep_copy()
+        assert "dcnr backup FILE" in run("status", code=1)
 
 
 def test_a_copy_without_its_weights_is_still_saved(on):

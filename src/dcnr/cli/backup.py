@@ -16,7 +16,7 @@ from dcnr.cli.identity import open_identity, own_key
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, duration, moment, printable, say, size, warn
 from dcnr.cli.show.progress import progress_bar
-from dcnr.errors import Unreachable, UsageError
+from dcnr.errors import Refused, Unreachable, UsageError
 from dcnr.membership.invite import Invite
 from dcnr.platform.durable import open_file
 from dcnr.platform.shell import quote
@@ -58,13 +58,15 @@ def backup(
             raise UsageError(f"{file} exists, and a backup never replaces a file: choose another name")
         with open_file(file) as opened, progress_bar() as progress:
             charters = asyncio.run(verify(opened, str(file), progress)).charters
+        _check_community(file, charters)
+        say(f"{file} has {charters.current.name}.")
         _sign(file, charters)
         return
     written, server_answers = asyncio.run(_write(file, _network(network), hub_weights))
     without = ", without the weights of the Hub" if written.description.omitted else ""
     name = written.charters.current.name
     say(f"{file} has {name} ({size(file.stat().st_size)}{without}), and is verified.")
-    warn("It has all submissions, documents and ballots, so keep it private.")
+    warn("It contains submissions, documents and ballots, so keep it private.")
     # A nightly job must not leave the means of a takeover beside its backups because a connection was down.
     if takeover or (not server_answers and _is_at_terminal()):
         _sign(file, written.charters)
@@ -80,6 +82,16 @@ def backup(
         )
         warn(f"warning: the backup lacks objects that its source lacks too, {len(written.findings):,} in all. {advice}")
         raise typer.Exit(EXIT_FAILURE)
+
+
+def _check_community(file: Path, charters: Charters) -> None:
+    """Refuses the backup of a community that this machine has not joined, unless its user governs that."""
+    from dcnr.roles.state import joined_home
+    from dcnr.system.home import community_of
+
+    joined = community_of(joined_home())
+    if joined is not None and joined.community != charters.community and own_key() not in charters.current.keys:
+        raise Refused(f"{file} is of another community, {charters.current.name!r}, which you do not govern")
 
 
 def _is_at_terminal() -> bool:
@@ -105,7 +117,7 @@ async def _write(file: Path, network: str, hub_weights: bool) -> tuple[Written, 
         if source.folder is not None:
             warn(f"The server does not answer, so the backup is made from {source.folder}.")
             warn(
-                f"That copy {completeness(source.complete_unix_s)}. It also has all later writes that it has confirmed."
+                f"That copy {completeness(source.complete_unix_s)}. In any case, it has every write that it has confirmed."
             )
         with progress_bar() as progress:
             return await write(source, file, hub_weights=hub_weights, tell=warn, progress=progress), not source.folder
@@ -114,7 +126,7 @@ async def _write(file: Path, network: str, hub_weights: bool) -> tuple[Written, 
 def completeness(complete_unix_s: int) -> str:
     """Returns the rest of a sentence about the age of a copy or a backup."""
     if not complete_unix_s:
-        return "was never complete, so anything may be missing"
+        return "was not yet complete, so parts may be missing"
     return f"has everything up to {moment(complete_unix_s)}, {duration(max(time.time() - complete_unix_s, 0))} ago"
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
@@ -12,8 +12,8 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show import standbys
 from dcnr.cli.show.invitations import unconfirmed_warnings
 from dcnr.cli.show.mirror import lag
-from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size
-from dcnr.errors import Unavailable
+from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size, warn
+from dcnr.errors import Unavailable, Unreachable
 from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     from dcnr.client.requests import ENDED_STATES
     from dcnr.membership.names import Names
 
-    with open_client(network) as net:
+    with _advising_on_loss(network), open_client(network) as net:
         now = net.status()
         problems: dict[str, str] = {}
         with suppress(Unavailable):  # It has just started and does not know its sessions yet.
@@ -96,6 +96,19 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
         standbys.warn_of(warnings)
+
+
+@contextmanager
+def _advising_on_loss(network: str | None) -> Iterator[None]:
+    """Points to this machine's copy of the community if the server does not answer."""
+    from dcnr.roles.state import copy_home, joined_home
+
+    try:
+        yield
+    except Unreachable:
+        if network is None and copy_home(joined_home()).exists():
+            warn("This machine has a copy of the community. If the server is lost, begin with:  dcnr backup FILE")
+        raise
 
 
 def _server_warnings(net: Client, now: Status) -> list[str]:

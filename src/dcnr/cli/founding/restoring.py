@@ -45,8 +45,10 @@ _SET_AGAIN = """\
 A backup has no secrets and no options. Set these again, if the old server had them:
   - API keys of programs, in {keys}. Personal keys and links work as before
   - a mirror or a bucket, metrics, and other options of the services, with `dcnr service install`
+  - a PNode that ran the model on that machine: a governor's `dcnr invite --trusted` admits a new one
   - firewall rules for TCP port 50050 and the pages
-Copies and standbys deliver the changes after the backup: `dcnr status` shows those that need a governor. Without one, repeat removals.
+Copies and standbys deliver the changes after the backup: `dcnr status` shows those that need a governor.
+Until then, keys that were removed after the backup work again. If no copy will connect, repeat the removals.
 A machine that has joined after the backup needs an invite again."""
 
 

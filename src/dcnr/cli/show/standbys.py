@@ -17,6 +17,8 @@ If this machine is lost, a standby can only take over with a governor's key.
 A standby keeps the model answering while this machine is off. On another member's machine:  dcnr standby INVITE"""
 ADVISED = "founder-advised"
 """The file in a home that records that its user has been given :data:`FOUNDER_ADVICE`."""
+_FIRST_COPY = "still downloading"
+_REST_OF_COPY = "has people's data and the current model, still comparing or downloading the rest"
 _SILENT_S = 15.0
 """Time without a report after which a standby is shown as silent. It spans several reporting intervals."""
 
@@ -38,6 +40,8 @@ def described(state: StandbyState) -> str:
     silence = f"silent for {duration(state.silent_s)}" if state.silent_s > _SILENT_S else ""
     lag = "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind"
     if state.copy_only:
+        if state.behind_s < 0:
+            lag = _FIRST_COPY if state.age_s < 0 else _REST_OF_COPY
         return printable(", ".join(filter(None, ("a copy", silence, lag, state.problem))))
     parts = (
         silence,

@@ -115,8 +115,9 @@ class Moderation:
         def name(person: str) -> str:
             if not person:
                 return ""
-            known = directory.get(person)
-            return "a removed person" if known is None else known.name
+            if known := directory.get(person):
+                return known.name
+            return "a removed person" if person in directory.removed else "a person whom a takeover has missed"
 
         def event(entry: Entry) -> dict[str, Any]:
             action = {
