@@ -77,7 +77,7 @@ def test_one_command_at_home_and_one_on_a_new_server(world):
     world.internet.resolve({NAME: [new.host.ipv4]})
     restored = new.run(re.search(r"dcnr init --restore .*", made.output)[0] + " --yes")
     assert "API keys" in restored.output
-    assert f"dcnr nodes block {(old.state / 'dcnr/orchestrator/peer_id').read_text()}" in restored.output
+    assert f"dcnr nodes block {(old.state / 'dcnr/orchestrator/peer_id').read_text()}" in restored.screen
 
     laptop.start("dcnr standby")
     until(lambda: questions(at_new, ana) == ["Queued?", "Stored?"])
