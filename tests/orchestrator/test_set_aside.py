@@ -85,6 +85,15 @@ async def test_a_document_only_replaces_an_older_edition_and_its_former_id_gets_
 
 
 @simulated
+async def test_a_newer_edition_arrives_at_a_store_whose_clock_is_behind(store):
+    now = store.site.unix_s()
+    await store.deliver(edition(1, now))
+    store.site.clock_error_s -= 86_400
+    await store.deliver(edition(2, now + 1))
+    assert texts_on(store.objects) == {"answer 2 of doc"}
+
+
+@simulated
 async def test_only_what_takes_access_away_is_applied_without_a_governor(store):
     machine, standby = "a" * 40, store.site.world.sites[1].peer
     excluded = [decision("excluded", peer=peer, invite="", undo=False) for peer in (machine, standby)]

@@ -200,7 +200,8 @@ class People:
             author = await self._delivered_author(str(entry["person"]), unix_s, set_aside=True)
         else:
             name = DocumentText.from_bytes(text).name
-            author = None if is_superseded(state, name, unix_s, entry["replaces"]) else PRODUCER
+            # The edition's own time decides: this machine's clock may be behind that of the edition which it replaces.
+            author = None if is_superseded(state, name, checked_time(entry["unix_s"]), entry["replaces"]) else PRODUCER
         if author is not None and state.awaits(id):
             date, by, reader = str(entry["date"]), str(entry["by"]), int(entry["reader"])
             try:
