@@ -181,10 +181,14 @@ async def correct(tab, answer):
 
 async def lose_the_founder_while_browsing(club):
     """Ana's open page leads her to the public standby. Then she visits the one in her own LAN."""
-    async with browser(club.founder.host.ipv4, club.guest.launcher) as first:
+    async with browser({club.founder.host.ipv4, club.north.host.ipv4}, club.guest.launcher) as first:
         await visit(first, club.people["Ana"]["link"], "Chat")
         await ask(first, QUESTION)
         club.kill_founder()
+        at_north = f"http://{club.north.host.ipv4}:8000"
+        async with first.expect_response(f"{at_north}/api/v1/me"):
+            pass  # The page turns to the standby by itself.
+        await first.route(f"{at_north}/**", lambda route: route.abort())  # As if it were too old for CORS.
         await shows(first, "Continue at")
         assert not await first.get_by_role("link", name=club.south.host.ipv4).count()
         async with first.context.expect_page() as opened:
