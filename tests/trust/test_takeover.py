@@ -9,7 +9,7 @@ from dcnr.trust.charter import read_charter
 from dcnr.trust.takeover import has_taken_over, replacement_of, takeover_charter
 from tests.trust.test_charter import FIRST, after, charters, key, signed
 
-FOUNDER, ONE, OTHER = map(key, "f12")
+FOUNDER, ONE, OTHER, THIRD = map(key, "f124")
 WITH_STANDBYS = after(FIRST, orchestrators=(FOUNDER,), standbys=(ONE, OTHER))
 BEFORE = signed(FIRST), signed(WITH_STANDBYS)
 
@@ -39,6 +39,16 @@ def test_of_two_takeovers_exactly_one_goes_on(unix_s):
     stopped = replacement_of(charters(*BEFORE, one, other), ONE), replacement_of(charters(*BEFORE, other, one), OTHER)
     assert stopped.count(None) == 1
     assert unix_s == 100 or (stopped[0] is None) == (unix_s > 100), "the earlier one"
+
+
+@pytest.mark.parametrize(("unix_s", "survivor"), [(99, THIRD), (101, ONE), (300, ONE)])
+@pytest.mark.parametrize("ending_unix_s", [0, 200], ids=["amendment", "takeover"])
+def test_the_end_of_a_fork_does_not_change_whether_a_third_takeover_has_lost(unix_s, survivor, ending_unix_s):
+    one, other, third = takeover(ONE, 100), takeover(OTHER, 102), takeover(THIRD, unix_s)
+    ending = takeover(ONE, ending_unix_s, one, other)
+    for later in ((), (ending,)):
+        sides = {ONE: charters(*BEFORE, one, other, *later, third), THIRD: charters(*BEFORE, third, one, other, *later)}
+        assert [own for own, known in sides.items() if not replacement_of(known, own)] == [survivor]
 
 
 def test_exactly_one_goes_on_if_a_standby_had_missed_a_version():

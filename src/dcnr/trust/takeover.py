@@ -49,8 +49,15 @@ def replacement_of(charters: Charters, key: str) -> Version | None:
     fork = charters.fork
     if not fork or not any(one.charter.version >= min(each.charter.version for each in fork) for one in takeovers):
         return None
-    winner = min(fork, key=lambda one: (not one.charter.takeover, one.charter.takeover, one.id))
+    winner = min(fork, key=lambda version: _rank(version, charters))
     return None if winner is fork[0] else winner
+
+
+def _rank(version: Version, charters: Charters) -> tuple[bool, int, str]:
+    """Returns the sort key of a competing charter version. One that has ended a fork inherits the best rank in that fork, because the
+    stores that have lost to that rank have ended for good."""
+    ended = [other for other in charters.versions if other.id in version.ends]
+    return min((not ranked.charter.takeover, ranked.charter.takeover, ranked.id) for ranked in (version, *ended))
 
 
 def replaced_at(charters: Charters, key: str) -> int:
