@@ -106,11 +106,9 @@ def lock_out(directory: Directory, key_sha256: str) -> Entry | None:
 
 def free_name(directory: Directory, person: str, name: str) -> str:
     """Returns the name of a person whom a takeover has missed. It has a suffix if somebody, perhaps the same human, has got it since."""
-    return (
-        name
-        if directory.by_name(name) is None
-        else f"{name[: NAME_CHARACTERS - _SUFFIX_DIGITS - 1]} {person[:_SUFFIX_DIGITS]}"
-    )
+    if directory.by_name(name) is None:
+        return name
+    return f"{name[: NAME_CHARACTERS - _SUFFIX_DIGITS - 1]} {person[:_SUFFIX_DIGITS]}"
 
 
 def decide_in_directory(directory: Directory, decision: Entry, refused: Collection[str]) -> Entry | None:

@@ -263,9 +263,9 @@ class Submissions(LogState):
 
     def empty(self, person: str, unix_s: float) -> Entry | None:
         """Logs the time of a withdrawal of all of a person's submissions."""
-        return (
-            {"do": "withdraw", "ids": [], "emptied": {person: unix_s}} if self.emptied.get(person) != unix_s else None
-        )
+        if self.emptied.get(person) == unix_s:
+            return None
+        return {"do": "withdraw", "ids": [], "emptied": {person: unix_s}}
 
     def freeze(
         self,

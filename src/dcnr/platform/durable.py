@@ -65,10 +65,8 @@ def sync_folder(folder: Path) -> None:
 
 def sync_tree(folder: Path) -> None:
     """Make all files below a folder durable. Raises ``OSError``."""
-    if (
-        sys.platform == "linux"
-    ):  # Only there it waits for the disk. It takes a fraction of the time of an fsync per file.
-        os.sync()
+    if sys.platform == "linux":
+        os.sync()  # Only on Linux it waits for the disk. It takes a fraction of the time of an fsync per file.
     else:
         for parent, _, names in os.walk(folder):
             for name in names:

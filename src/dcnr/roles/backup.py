@@ -109,9 +109,8 @@ async def _why_no_store(client: AsyncClient) -> str:
             for attempt in range(_ATTEMPTS):
                 await asyncio.sleep(_RETRY_S if attempt else 0)
                 try:
-                    await (
-                        client.charters()
-                    )  # Everybody may ask for them, so a refusal of the user is not taken for a loss.
+                    # Everybody may ask for the charters, so a refusal of the user is not taken for a loss.
+                    await client.charters()
                 except UsageError as error:
                     raise UsageError(f"{client.address} is no community: name one with --network") from error
                 except DCNRError as error:

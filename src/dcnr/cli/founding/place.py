@@ -25,10 +25,8 @@ def ask_place(interview: questions.Interview, accept_terms: bool) -> Place:
     """Asks where people are, and checks the account, the DNS record and the consent that a domain name needs."""
     ask, answers = interview.answer, interview.answers
     open_keys("", None)  # Names the gateway's missing packages.
-    question, directory = (
-        "Are the members in this local network (lan), or anywhere (internet)?",
-        answers.get("acme_directory", ""),
-    )
+    directory = answers.get("acme_directory", "")
+    question = "Are the members in this local network (lan), or anywhere (internet)?"
     if ask("people", question, questions.parse_place, "lan") == "lan":
         return Place(acme_directory=directory)
     system = https.needs_system_service()

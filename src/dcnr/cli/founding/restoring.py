@@ -201,10 +201,8 @@ def print_advice(record: Record, url: str, api_keys: Path) -> None:
         say("Their conversations stay there. PNodes and standbys that cannot find this server need a new invite.")
     say(_SET_AGAIN.format(keys=api_keys))
     if _SIGNED_HERE in record.answers:  # A governor's own machine knows the newest charter.
-        name, version = (
-            quote(takeover_files.charter_file(Path(record.answers[RESTORED])).name),
-            charters.current.version,
-        )
+        name = quote(takeover_files.charter_file(Path(record.answers[RESTORED])).name)
+        version = charters.current.version
         say(f"If the charter had a version after {version - 1}, machines refuse this server. Then a governor runs")
         say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
     replaced: set[str] = set()

@@ -36,18 +36,15 @@ _SENTENCES = {
     ("releases", "promote"): "{release} is promoted",
     ("releases", "rollback"): "{release} is rolled back",
     ("releases", "delete"): "{release} is deleted",
-    (
-        "sessions",
-        "keep",
-    ): "notice: the sender has newer checkpoints of the session {name}, in {folder}. Train again, and delete them",
-    (
-        "datasets",
-        "add",
-    ): "notice: the dataset {dataset:.12} was added. If it is missing, add it again; the sender keeps its rows",
-    (
-        "datasets",
-        "delete",
-    ): "notice: the dataset {dataset:.12} was deleted. Repeat that with `dcnr data delete {dataset:.12}`",
+    ("sessions", "keep"): (
+        "notice: the sender has newer checkpoints of the session {name}, in {folder}. Train again, and delete them"
+    ),
+    ("datasets", "add"): (
+        "notice: the dataset {dataset:.12} was added. If it is missing, add it again; the sender keeps its rows"
+    ),
+    ("datasets", "delete"): (
+        "notice: the dataset {dataset:.12} was deleted. Repeat that with `dcnr data delete {dataset:.12}`"
+    ),
 }
 
 

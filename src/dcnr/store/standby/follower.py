@@ -371,5 +371,6 @@ class Follower:
                 self._undelivered = ""
             except DCNRError as error:
                 self._undelivered = f"its queue is not delivered: {error}"
-                await asyncio.sleep(self.limits.standby_interval_s if isinstance(error, NoCapacity | Refused) else 0)
+                if isinstance(error, NoCapacity | Refused):  # That lasts until a governor acts.
+                    await asyncio.sleep(self.limits.standby_interval_s)
             await asyncio.sleep(_ROUND_S)
