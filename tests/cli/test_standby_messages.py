@@ -9,6 +9,7 @@ import pytest
 
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.client.people import PersonalKey
+from dcnr.errors import Unavailable
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import parse_invite
 from dcnr.protocol import messages as m
@@ -92,6 +93,16 @@ def test_links_and_invites_list_the_standbys(net):
     assert person["standby_links"] == ["https://a.org/#key=K"]
     invite = json.loads(dcnr("invite", "--address", "outer.org:2", "--json").stdout)["invite"]
     assert parse_invite(invite).addresses == ("outer.org:2", "a.org:1")
+
+
+def test_an_orchestrator_that_is_still_reading_its_store_gives_an_invite(net):
+    def refuse():
+        raise Unavailable("it has just started")
+
+    net.server_urls = refuse
+    done = dcnr("invite")
+    assert parse_invite(done.stdout).addresses == ("f.org:1", "a.org:1")
+    assert "the invite lacks it: it has just started" in done.stderr
 
 
 def test_a_founder_is_advised_once(tmp_path, capsys):

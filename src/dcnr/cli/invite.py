@@ -22,13 +22,14 @@ from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, DAYS, Operator
-from dcnr.errors import UnknownName, UsageError
+from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 from dcnr.membership.reachability import is_private, join_address
 from dcnr.platform.shell import quote, quote_powershell
 from dcnr.system.addresses import is_local, parse_listen
 
 if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
     from dcnr.protocol.messages import DomainState
 
 app = typer.Typer(invoke_without_command=True)
@@ -94,7 +95,7 @@ def invite(
         if grant is not None:
             grant.propose()
         status = net.status()
-        own = _with_domains(created.addresses, status.domains, net.server_urls())
+        own = _with_domains(created.addresses, status.domains, _server_urls(net))
         warn_of(reachability_warnings(status))
     standbys = [address for standby in status.standbys for address in standby.direct]
     addresses = tuple(dict.fromkeys((*(given or own), *standbys)))
@@ -139,6 +140,15 @@ def invite(
             f"Only machines in your local network can use it. For others, start the orchestrator with --upnp (its log says why if "
             f"that does not help), or let your router forward port {port} to this machine and give the router's outer address:  dcnr invite --address HOST:{port}"
         )
+
+
+def _server_urls(net: Client) -> tuple[str, ...]:
+    """Returns the URLs of the community's servers. An orchestrator that has just started issues invites before it knows them."""
+    try:
+        return net.server_urls()
+    except Unavailable as error:
+        warn(f"warning: if the community has a second server that is off, the invite lacks it: {error}")
+        return ()
 
 
 def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState], servers: Sequence[str] = ()) -> list[str]:
