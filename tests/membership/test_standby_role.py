@@ -32,7 +32,7 @@ def test_only_a_standby_reads_the_store_and_delivers_a_queue(call):
 
 
 def test_a_governor_reads_the_store_for_a_backup_but_delivers_nothing():
-    for call in ("ListStore", "ReadStore"):
+    for call in ("ListStore", "ReadStore", "InspectStandby"):
         COMMUNITY.check_call(caller(GOVERNOR), call)
     for call in ("DeliverQueue", "ReportStandby"):
         with pytest.raises(Refused, match="is for standbys"):

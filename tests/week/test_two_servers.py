@@ -180,6 +180,32 @@ async def test_a_server_of_an_idle_community_dies_and_a_volunteer_joins(club):
 
 
 @pytest.mark.trial(long=True)
+def test_the_copy_at_home_outlasts_the_bucket(club):
+    printed, laptop = start(club), club.ana
+    until(lambda: json.loads(laptop.run("dcnr status --json").output)["single_copy"] is None)
+    ben = join(club, printed, "Ben", SECOND)
+    submitted = [submit(person(club, ben, name), f"At {name}?")[0] for name in club.servers]
+    club.close_bucket()
+    assert "cannot read its store" in laptop.run("dcnr backup club.tar").screen
+    for server in club.servers.values():
+        for service in ("gateway", "orchestrator"):
+            server.run(f"dcnr service stop {service}")
+
+    club.replace_server()
+    laptop.run(f"cp club.tar club.tar.server-key club.tar.takeover {club.server.folder}")
+    restored = club.server.run("dcnr init --restore club.tar --accept-terms --yes")
+    assert f"links to https://{SECOND} will not work" in restored.screen
+    member = Person(club, ben, PATIENCE_S)
+    assert sorted(submission["id"] for submission in member.call("submissions")["submissions"]) == sorted(submitted)
+    until(lambda: "ana" in laptop.run("dcnr nodes").output)
+    connect_to_pnode(member)
+    link = json.loads(laptop.run("dcnr people link --json").output)
+    assert (urlsplit(link["link"]).hostname, link["other_links"]) == (DOMAIN, [])
+    until(lambda: json.loads(laptop.run("dcnr status --json").output)["single_copy"] is None)
+    assert SECOND not in laptop.run("dcnr invite").output
+
+
+@pytest.mark.trial(long=True)
 def test_in_a_local_network_a_lost_server_is_replaced(world, s3):
     first, second, spare = servers = [world.machine(world.internet.host(name)) for name in ("first", "second", "spare")]
     provider = world.internet.host("provider")

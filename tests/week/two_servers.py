@@ -82,6 +82,11 @@ class TwoServers(Club):
         paths = [entry["path"] for entries in obstore.list(self._bucket, prefix) for entry in entries]
         return [bytes(obstore.get(self._bucket, path).bytes()) for path in paths]
 
+    def close_bucket(self):
+        """Makes the provider refuse all connections, also the open ones."""
+        rules = "chain input { type filter hook input priority filter; meta l4proto tcp reject with tcp reset; }"
+        self.provider.run("nft", "-f", "-", text=f"table inet closed {{\n{rules}\n}}")
+
     def found(self):
         """Runs `dcnr init` on the first server. Returns what it prints for copying, with the links for members by domain name."""
         output = self.server.run(f"{self.guide.take(self.server, 'dcnr init')} {QUESTIONS}").output

@@ -85,7 +85,7 @@ _GOVERNORS = frozenset(
 )
 """RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
 _STANDBYS = frozenset({"ReportStandby", "FollowChanges", "ListStore", "ReadStore", "DeliverQueue", "InspectStandby"})
-_BACKUP_CALLS = frozenset({"ListStore", "ReadStore"})
+_BACKUP_CALLS = frozenset({"ListStore", "ReadStore", "InspectStandby"})
 """The RPCs of standbys with which governors make backups."""
 BALLOT_CALLS = frozenset({"PrepareBallot", "CastBallot"})
 """RPCs for producers, and for standbys, which can read every ballot anyway."""

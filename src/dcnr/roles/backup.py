@@ -14,12 +14,21 @@ from typing import BinaryIO
 from dcnr.client.connect import AsyncClient
 from dcnr.config import LIMITS
 from dcnr.dataservice.pacer import Pacer
-from dcnr.errors import CorruptObject, DCNRError, Refused, StoreUnavailable, Unavailable, Unreachable, UsageError
+from dcnr.errors import (
+    CorruptObject,
+    DCNRError,
+    Refused,
+    StoreError,
+    StoreUnavailable,
+    Unavailable,
+    Unreachable,
+    UsageError,
+)
 from dcnr.membership.invite import is_invite, parse_invite
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.ownership import leases
 from dcnr.platform.durable import replacing
-from dcnr.protocol.messages import Message
+from dcnr.protocol.messages import InspectStandby, Message, StandbyCopy
 from dcnr.roles.client import connect_async
 from dcnr.roles.joining import known_charters, stored_charters
 from dcnr.roles.state import copy_home, joined_home, standby_home, state_folder
@@ -102,8 +111,9 @@ async def open_source(network: str, tell: Callable[[str], None]) -> AsyncIterato
 
 
 async def _why_no_store(client: AsyncClient) -> str:
-    """Returns why the store's orchestrator does not answer a client; '' = it does. Raises :class:`UsageError` and :class:`Refused`."""
-    problem = f"{client.address.rpartition('@')[2]} does not answer"
+    """Returns why a client does not reach the store; '' = it does. Raises :class:`UsageError` and :class:`Refused`."""
+    server = client.address.rpartition("@")[2]
+    problem = f"{server} does not answer"
     with suppress(TimeoutError):
         async with asyncio.timeout(_STATUS_S):
             for attempt in range(_ATTEMPTS):
@@ -116,9 +126,23 @@ async def _why_no_store(client: AsyncClient) -> str:
                 except DCNRError as error:
                     problem = str(error)
                     continue
-                status = await client.status()
-                return f"{client.address.rpartition('@')[2]} is a standby" if status.is_standby else ""
+                if (await client.status()).is_standby:
+                    return f"{server} is a standby"
+                problem = f"{server} cannot read its store"
+                if await _store_answers(client):
+                    return ""
     return problem
+
+
+async def _store_answers(client: AsyncClient) -> bool:
+    """Whether an orchestrator can read its store. If it refuses the question, it refuses the backup too, with the reason."""
+    try:
+        await client.expect(InspectStandby(), StandbyCopy)
+    except Refused:
+        return True
+    except (StoreError, Unavailable):
+        return False
+    return True
 
 
 async def _remote(client: AsyncClient) -> Source:
