@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import random
 from dataclasses import replace
 
 import pytest
@@ -10,6 +11,7 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.identity import open_identity
 from dcnr.cli.main import app
+from dcnr.cli.up import is_free
 from dcnr.errors import NotAdmitted, Unreachable
 from dcnr.huggingface import read_pretrained
 from dcnr.membership.community import COMMUNITY, recall, remembered
@@ -30,6 +32,7 @@ from tests.metrics.scraping import free_address, get, scrape
 from tests.waiting import until
 
 LIMITS = "--disk", "20G", "--up", "600K", "--down", "600K"
+BELOW_EPHEMERAL_PORTS = range(20_000, 32_000)
 
 
 def run(*words, code=0):
@@ -46,6 +49,12 @@ def call(child, message):
     return asyncio.run(calling())
 
 
+def lasting_address():
+    """Returns an address for a process that is restarted. The system could give an ephemeral port to another program meanwhile."""
+    candidates = random.SystemRandom().sample(BELOW_EPHEMERAL_PORTS, 100)
+    return f"127.0.0.1:{next(filter(is_free, candidates))}"
+
+
 class Club:
     """A founder, and standbys whose charter names them."""
 
@@ -60,9 +69,9 @@ class Club:
         run("charter", "propose", "--add-standby", ",".join(keys), "--network", self.founder.address)
 
     def _start(self, name, *arguments):
-        child = self.processes.start(name, *arguments, "--listen", self._listen.get(name, "127.0.0.1:0"))
-        self._listen[name] = child.listen
-        return child
+        if name not in self._listen:
+            self._listen[name] = lasting_address()
+        return self.processes.start(name, *arguments, "--listen", self._listen[name])
 
     def start_founder(self):
         self.founder = self._start("orchestrator", "orchestrator", "--charter", "charter.json")
