@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.cli.show.standbys import advise_founder
+from dcnr.cli.show.standbys import advise_founder, warnings
 from dcnr.client.people import PersonalKey
 from dcnr.errors import Unavailable
 from dcnr.membership.identity import peer_of
@@ -103,6 +103,21 @@ def test_an_orchestrator_that_is_still_reading_its_store_gives_an_invite(net):
     done = dcnr("invite")
     assert parse_invite(done.stdout).addresses == ("f.org:1", "a.org:1")
     assert "the invite lacks it: it has just started" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("copies", "phrases"),
+    [
+        ((), [False, False, True]),
+        ((m.StandbyState(peer="a" * 40, copy_only=True),), [False, True, True]),
+        ((m.StandbyState(peer="a" * 40, copy_only=True, silent_s=1),), [True, False, False]),
+    ],
+    ids=["none", "invited", "downloading"],
+)
+def test_the_status_says_what_the_first_copy_waits_for(net, copies, phrases):
+    status = replace(net.status(), standbys=copies, single_copy=m.SingleCopy(since_unix_s=0.0, everything=True))
+    [warning] = warnings(status)
+    assert [phrase in warning for phrase in ("is making its first", "was invited", "dcnr invite --copy")] == phrases
 
 
 def test_a_founder_is_advised_once(tmp_path, capsys):

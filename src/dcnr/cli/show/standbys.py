@@ -92,7 +92,11 @@ def _single_copy_warning(status: Status, single: SingleCopy) -> str:
     reporting = [state.peer[:12] for state in status.standbys if 0 <= state.silent_s <= _SILENT_S]
     if single.everything:
         lack = f"everything is {place}, {since}: this community has no standby with a copy"
-        return f"{lack}. Standby {reporting[0]} is making its first" if reporting else f"{lack}. {_how_to_copy(status)}"
+        if reporting:
+            return f"{lack}. Standby {reporting[0]} is making its first"
+        if any(state.copy_only for state in status.standbys):  # As after `dcnr init`, until its command is typed.
+            lack += ". A machine was invited to keep one: start it, with the command that came with its invite"
+        return f"{lack}. {_how_to_copy(status)}"
     lack = f"{'1 change is' if single.changes == 1 else f'{single.changes} changes are'} {place}, {since}"
     if reporting:
         return f"{lack}, until standby {reporting[0]} has caught up"
