@@ -51,6 +51,14 @@ def test_the_end_of_a_fork_does_not_change_whether_a_third_takeover_has_lost(uni
         assert [own for own, known in sides.items() if not replacement_of(known, own)] == [survivor]
 
 
+@pytest.mark.parametrize(("unix_s", "survivor"), [(0, THIRD), (200, ONE), (400, THIRD)])
+def test_of_two_versions_that_end_the_same_fork_exactly_one_goes_on(unix_s, survivor):
+    fork = takeover(ONE, 100), takeover(OTHER, 102)
+    own, third = takeover(ONE, unix_s, *fork), takeover(THIRD, 300, *fork)
+    sides = {ONE: charters(*BEFORE, *fork, own, third), THIRD: charters(*BEFORE, *fork, third, own)}
+    assert [key for key, known in sides.items() if not replacement_of(known, key)] == [survivor]
+
+
 def test_exactly_one_goes_on_if_a_standby_had_missed_a_version():
     missed = signed(after(WITH_STANDBYS, name="renamed"))
     one, other = takeover(ONE, 100, missed), takeover(OTHER, 200)

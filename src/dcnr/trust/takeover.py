@@ -9,6 +9,7 @@ from dcnr.trust.charter import Charter, Charters, Version
 
 DELIVERY_DAYS = 30
 """Time after a takeover in which the replaced store may deliver what only it has. A rented disk may be in other hands later."""
+_Rank = tuple[bool, int, str]
 
 
 def takeover_charter(charters: Charters, key: str, unix_s: float) -> Charter:
@@ -53,11 +54,15 @@ def replacement_of(charters: Charters, key: str) -> Version | None:
     return None if winner is fork[0] else winner
 
 
-def _rank(version: Version, charters: Charters) -> tuple[bool, int, str]:
+def _own_rank(version: Version) -> _Rank:
+    return not version.charter.takeover, version.charter.takeover, version.id
+
+
+def _rank(version: Version, charters: Charters) -> tuple[_Rank, _Rank]:
     """Returns the sort key of a competing charter version. One that has ended a fork inherits the best rank in that fork, because the
-    stores that have lost to that rank have ended for good."""
+    stores that have lost to that rank have ended for good. Its own rank decides between two that have ended the same fork."""
     ended = [other for other in charters.versions if other.id in version.ends]
-    return min((not ranked.charter.takeover, ranked.charter.takeover, ranked.id) for ranked in (version, *ended))
+    return min(map(_own_rank, (version, *ended))), _own_rank(version)
 
 
 def replaced_at(charters: Charters, key: str) -> int:
