@@ -69,7 +69,7 @@ def test_one_command_at_home_and_one_on_a_new_server(world):
         old.run(f"dcnr service stop {service}")
     until(lambda: at_standby.submit(ana, "Queued?")[0] == 200)
     made = laptop.run("dcnr backup club.tar")
-    assert "The server does not answer" in made.screen
+    assert "The store does not answer" in made.screen
     standby.interrupt()  # The queue must come from the backup.
     shutil.rmtree(laptop.state / "dcnr/standby/store" / QUEUE)
     for name in shlex.split(re.search(r"scp (.*) USER@", made.output)[1]):

@@ -63,7 +63,7 @@ class Disaster:
 
         club.replace_server()  # Chromium goes on with the old address for up to a minute.
         with self._page as page:
-            assert "The server does not answer" in page.run(self._ana, "dcnr backup").screen
+            assert "The store does not answer" in page.run(self._ana, "dcnr backup").screen
             club.remotely("scp", page)
             await shows(tab, OUTAGE)
             begun = time.monotonic()

@@ -44,7 +44,7 @@ def backup(
 ) -> None:
     """Write a community into one file, while it runs. It needs a governor's key.
 
-    If the server does not answer, the file is made from this machine's copy. At a terminal, the takeover by a new server is then signed beside it.
+    If the server or its bucket does not answer, the file is made from this machine's copy. At a terminal, the takeover by a new server is then signed beside it.
     `dcnr init --restore FILE` then makes that server.
     """
     import asyncio
@@ -115,7 +115,7 @@ async def _write(file: Path, network: str, hub_weights: bool) -> tuple[Written, 
 
     async with open_source(network, warn) as source:
         if source.folder is not None:
-            warn(f"The server does not answer, so the backup is made from {source.folder}.")
+            warn(f"The store does not answer, so the backup is made from {source.folder}.")
             warn(
                 f"That copy {completeness(source.complete_unix_s)}. In any case, it has every write that it has confirmed."
             )

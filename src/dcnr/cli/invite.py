@@ -95,10 +95,10 @@ def invite(
         if grant is not None:
             grant.propose()
         status = net.status()
-        own = _with_domains(created.addresses, status.domains, _server_urls(net))
+        own = given or _with_domains(created.addresses, status.domains, _server_urls(net))
         warn_of(reachability_warnings(status))
     standbys = [address for standby in status.standbys for address in standby.direct]
-    addresses = tuple(dict.fromkeys((*(given or own), *standbys)))
+    addresses = tuple(dict.fromkeys((*own, *standbys)))
     issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
     text = str(issued)
     if json:

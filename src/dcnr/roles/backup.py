@@ -104,7 +104,7 @@ async def open_source(network: str, tell: Callable[[str], None]) -> AsyncIterato
     copies = [copy for folder in _store_folders() if (copy := await _local(folder, invite.community if invite else ""))]
     if not copies:
         raise Unreachable(
-            "no server answers, and this machine has no copy of the community. To restore an earlier backup, sign its takeover: "
+            "the store does not answer, and this machine has no copy of the community. To restore an earlier backup, sign its takeover: "
             " dcnr backup FILE --takeover"
         )
     yield max(copies, key=lambda copy: (len(copy.stores), copy.complete_unix_s))
@@ -113,6 +113,18 @@ async def open_source(network: str, tell: Callable[[str], None]) -> AsyncIterato
 async def _why_no_store(client: AsyncClient) -> str:
     """Returns why a client does not reach the store; '' = it does. Raises :class:`UsageError` and :class:`Refused`."""
     server = client.address.rpartition("@")[2]
+    if problem := await _why_no_orchestrator(client, server):
+        return problem
+    try:
+        with suppress(Refused):  # Then it refuses the backup too, with the reason.
+            await client.expect(InspectStandby(), StandbyCopy)
+    except (StoreError, Unavailable) as error:
+        return f"{server} cannot read its store: {error}"
+    return ""
+
+
+async def _why_no_orchestrator(client: AsyncClient, server: str) -> str:
+    """Returns why the store's orchestrator does not answer a client; '' = it does."""
     problem = f"{server} does not answer"
     with suppress(TimeoutError):
         async with asyncio.timeout(_STATUS_S):
@@ -126,23 +138,8 @@ async def _why_no_store(client: AsyncClient) -> str:
                 except DCNRError as error:
                     problem = str(error)
                     continue
-                if (await client.status()).is_standby:
-                    return f"{server} is a standby"
-                problem = f"{server} cannot read its store"
-                if await _store_answers(client):
-                    return ""
+                return f"{server} is a standby" if (await client.status()).is_standby else ""
     return problem
-
-
-async def _store_answers(client: AsyncClient) -> bool:
-    """Whether an orchestrator can read its store. If it refuses the question, it refuses the backup too, with the reason."""
-    try:
-        await client.expect(InspectStandby(), StandbyCopy)
-    except Refused:
-        return True
-    except (StoreError, Unavailable):
-        return False
-    return True
 
 
 async def _remote(client: AsyncClient) -> Source:

@@ -95,7 +95,7 @@ def _single_copy_warning(status: Status, single: SingleCopy) -> str:
         if reporting:
             return f"{lack}. Standby {reporting[0]} is making its first"
         if any(state.copy_only for state in status.standbys):  # As after `dcnr init`, until its command is typed.
-            lack += ". A machine was invited to keep one: start it, with the command that came with its invite"
+            lack += ". The machine that was invited to keep one is off, or has yet to use its invite"
         return f"{lack}. {_how_to_copy(status)}"
     lack = f"{'1 change is' if single.changes == 1 else f'{single.changes} changes are'} {place}, {since}"
     if reporting:
