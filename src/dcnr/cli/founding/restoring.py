@@ -205,7 +205,8 @@ def print_advice(record: Record, url: str, api_keys: Path) -> None:
         version = charters.current.version
         say(f"If the charter had a version after {version - 1}, machines refuse this server. Then a governor runs")
         say(f"`dcnr charter sign {name}` at home, and `dcnr charter publish {name}` here.")
-        say("If one of them was a takeover, restore anew instead, after `dcnr backup FILE --takeover` at home.")
+        say("If there was a takeover or restore after this backup, that ends this server. Then a governor runs")
+        say("`dcnr backup FILE --takeover` at home, and you restore again with its files, on an empty server.")
     replaced: set[str] = set()
     for earlier in charters.versions:
         if earlier.id in charters.current.previous:
