@@ -178,13 +178,15 @@ def test_a_standby_of_version_0_5_confirms_writes_and_serves(processes, monkeypa
     club = Club(processes, "old")
     club.founder.kill()
     club.founder = founder = club._start("orchestrator", "orchestrator", "--metrics", metrics)
+    # At once: with a standby in its charter, the orchestrator first waits for news of a takeover.
+    trusted = run("invite", "--trusted", "--network", founder.address).stdout.strip()
     everything = "dcnr_single_copy_since_timestamp_seconds", "everything"
     assert scrape(metrics)[everything] > 0
     assert "everything is on one machine only" in " ".join(run("status", "--network", founder.address).stderr.split())
     with monkeypatch.context() as released:
         released.setenv("PYTHONPATH", python_path("f53f83f5"))
         old = club.start_standby("old", http)
-    club.start_pnode("pnode", invite=run("invite", "--trusted", "--network", founder.address).stdout.strip())
+    club.start_pnode("pnode", invite=trusted)
     with dcnr.connect(founder.address) as net:
         net.add_release(model(tmp_path, "base"), name="base")
         net.promote("base")

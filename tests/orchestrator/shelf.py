@@ -23,6 +23,7 @@ from dcnr.machine import (
     Tick,
 )
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
+from dcnr.session.lineage import Lineage
 
 
 class Caller(Protocol):
@@ -75,7 +76,7 @@ class Shelf:
 class Alone:
     """An orchestrator that has just started. Nobody is connected to it, and its store answers at once."""
 
-    def __init__(self, peer: PeerId, objects: dict[str, bytes]) -> None:
+    def __init__(self, peer: PeerId, objects: dict[str, bytes], lineage: Lineage | None = None) -> None:
         self.out: list[Effect] = []
         self.now = Instant(0.0)
         self.store = Shelf(self, objects)
@@ -86,6 +87,7 @@ class Alone:
             secret=bytes(32),
             limits=LIMITS,
             seed=1,
+            lineage=lineage,
         )
         self.answer(0, Tick())
         self.store.settle()

@@ -73,6 +73,7 @@ from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.delivery import deliver
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.set_aside import StoredSetAside
+from dcnr.orchestrator.requests.startup import StartupQueue
 from dcnr.orchestrator.role import Parts, Role
 from dcnr.orchestrator.store_health import WRITES
 from dcnr.protocol import messages as m
@@ -236,6 +237,7 @@ class OrchestratorMachine:
         if self._admissions is not None and self._operators is not None:
             self._set_aside = StoredSetAside(self._effects, self._clients, self._admissions, self._operators)
         self._tracker = WeightTracker(self._effects, self._clients.releases)
+        self._startup = StartupQueue(self._effects, self._is_starting, self._dispatch)
         self.relays = self._pnodes.relays
         self._started_at: Instant | None = None
         self._last_at = Instant(0.0)
@@ -282,9 +284,10 @@ class OrchestratorMachine:
                 pass  # Only the list of known peers is persisted here, and the next start can do without it.
             case Received():
                 self._received(event)
-            case Request(id=id, message=message, local=local):
-                effects.respond_with(id, self._role.answer(id, message, partial(self._answer, id, message, local)))
+            case Request():
+                self._startup.add(event)
             case RequestGone(id=id):
+                self._startup.gone(id)
                 self._followers.gone(id)
                 self._serving.gone(id)
                 self._models.gone(id)
@@ -335,6 +338,7 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"an orchestrator does not handle {type(event).__name__}")
         effects.run_timers()
+        self._startup.release_if_started()
         if effects.community is not None and effects.community.changes != self._changes:
             self._changes = effects.community.changes
             self._succession.charter_changed()
@@ -456,6 +460,15 @@ class OrchestratorMachine:
                 self._sessions.place_if_waiting()
 
     # --- clients --------------------------------------------------------------------------------------------
+
+    def _is_starting(self) -> bool:
+        """Whether the store's orchestrator has yet to read its sessions or certificates. A standby's role decides by itself."""
+        lacks_certificates = self._operators is not None and not self._operators.complete
+        return self._role.writes_store and (not self.ready or lacks_certificates)
+
+    def _dispatch(self, request: Request) -> None:
+        default = partial(self._answer, request.id, request.message, request.local)
+        self._effects.respond_with(request.id, self._role.answer(request.id, request.message, default))
 
     async def _answer(self, request: int, message: Any, local: bool) -> m.Message | None:
         """Answers requests about PNodes, the community and this process, and delegates the others. ``None`` = the response is sent later."""

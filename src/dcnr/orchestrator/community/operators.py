@@ -50,7 +50,7 @@ class Operators:
         """Called when a PNode turns out to be trusted."""
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._poll = Poll(effects.pace)
-        self._complete = False
+        self.complete = False
         """Whether all certificates that were in the store at this orchestrator's start have been read."""
         self._judged_unix_s = self._next_end_unix_s = 0.0
         """Unix times between which the PNodes' computed trust holds (the clock may be set back). The end is 0 after a new certificate."""
@@ -62,8 +62,8 @@ class Operators:
     async def _read(self) -> None:
         if self._poll.is_due():
             await self._shared_log.read()
-        if not self._complete:
-            self._complete = True
+        if not self.complete:
+            self.complete = True
             for peer in self._effects.nodes:
                 self.registered(peer)
         if not self._judged_unix_s <= self._effects.unix_s() < self._next_end_unix_s:
@@ -94,7 +94,7 @@ class Operators:
     def registered(self, peer: PeerId) -> None:
         """Find out by which invite a PNode has joined, and whether it is trusted."""
         node = self._effects.nodes[peer]
-        if self._complete and not node.operator_known:
+        if self.complete and not node.operator_known:
             self._effects.flows.start(self._recognise(peer, node))
 
     def recognise_again(self) -> None:
@@ -192,7 +192,7 @@ class Operators:
         return m.Certified()
 
     def list(self) -> m.CertificateList:
-        if not self._complete:
+        if not self.complete:
             raise Unavailable("the orchestrator has just started and is still reading its store")
         operators, now_unix_s = frozenset(self._community.charter.operators), self._effects.unix_s()
         infos = tuple(
