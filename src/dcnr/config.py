@@ -203,7 +203,7 @@ class Limits:
     standby_queue: int = 20_000
     """Most entries that wait at a standby for the store: at most 640 MiB."""
     ask_peers_s: float = 3.0
-    """Time for which an orchestrator whose mirror does not answer waits for PNodes that know of a failover to it."""
+    """Time for which a starting orchestrator waits for news of a takeover, if it has standbys or its mirror does not answer."""
     store_open_s: float = 5.0
     """Request timeout and retry deadline of a store that is being opened, so that errors are reported soon after the start."""
     lease_s: float = 3.0
@@ -528,7 +528,8 @@ class Limits:
     log_reads: int = 32
     """Concurrent reads of a session's log in a search for evaluation results: about 1,000 entries per second at 30 ms per read."""
     answer_within_s: float = 3.0
-    """Deadline for the store in a list request, after which the list is served from memory."""
+    """Deadline for the store in a list request, after which the list is served from memory. Requests to a starting orchestrator wait
+    until this long after ``ask_peers_s``."""
     request_timeout_s: float = 30.0
     """Timeout of unary calls."""
     pnode_overhead_bytes: int = 300 << 20

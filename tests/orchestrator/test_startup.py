@@ -35,9 +35,9 @@ def test_a_request_waits_for_the_start_and_the_status_does_not(restarted):
     assert replies(restarted)[1] == m.SessionList(sessions=())
 
 
-def test_a_request_is_dropped_if_its_client_leaves_during_the_start(restarted):
-    ask(restarted, 1, m.SessionQuery())
-    ask(restarted, 2, m.SessionQuery())
+def test_a_stream_is_dropped_if_its_client_leaves_during_the_start(restarted):
+    ask(restarted, 1, m.FollowEvents())
+    ask(restarted, 2, m.FollowEvents())
     restarted.answer(0, RequestGone(id=1))
     restarted.run_for(LIMITS.request_timeout_s)
     assert list(replies(restarted)) == [2]
@@ -50,3 +50,5 @@ def test_a_request_is_refused_with_the_cause_if_the_store_does_not_answer(restar
         assert restarted.now < LIMITS.request_timeout_s
         restarted.answer(0, Tick())
     assert "still reading its store" in replies(restarted)[1].reason
+    restarted.answer(0, Request(id=2, message=m.SessionQuery()))
+    assert replies(restarted)[2] == replies(restarted)[1]

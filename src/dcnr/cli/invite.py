@@ -143,7 +143,7 @@ def invite(
 
 
 def _server_urls(net: Client) -> tuple[str, ...]:
-    """Returns the URLs of the community's servers. An orchestrator that has just started issues invites before it knows them."""
+    """Returns the URLs of the community's servers. An orchestrator whose start is slow issues invites before it knows them."""
     try:
         return net.server_urls()
     except Unavailable as error:

@@ -32,7 +32,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     with _advising_on_loss(network), open_client(network) as net:
         now = net.status()
         problems: dict[str, str] = {}
-        with suppress(Unavailable):  # It has just started and does not know its sessions yet.
+        with suppress(Unavailable):  # Its start is slow, and it does not know its sessions yet.
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
         nodes = net.nodes()
         missing_servers = _server_warnings(net, now)

@@ -338,7 +338,7 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"an orchestrator does not handle {type(event).__name__}")
         effects.run_timers()
-        self._startup.release_if_started()
+        self._startup.release_due()
         if effects.community is not None and effects.community.changes != self._changes:
             self._changes = effects.community.changes
             self._succession.charter_changed()

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 
 from dcnr.machine import Request
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol import messages as m
 
 _NEVER_HELD = m.Register, m.Join, m.GetStatus, m.ListNodes, m.ReportDomain
-"""PNodes must get in during the start, because they report a takeover. The other requests need nothing that the start reads."""
+"""Requests that do not depend on the startup reads. PNodes must get in meanwhile, because they report a takeover."""
 
 
 class StartupQueue:
-    """Passes each request to ``dispatch``: at once, when ``is_starting`` turns false, or when the start has taken too long."""
+    """Passes requests to ``dispatch``, and holds them while ``is_starting``. A start that takes longer than a few seconds holds nothing
+    any more, so that clients learn the cause from a refusal."""
 
     def __init__(self, effects: Effects, is_starting: Callable[[], bool], dispatch: Callable[[Request], None]) -> None:
         self._effects = effects
@@ -23,23 +23,24 @@ class StartupQueue:
         self._held: dict[int, Request] = {}
 
     def add(self, request: Request) -> None:
-        if isinstance(request.message, _NEVER_HELD) or not self._is_starting():
+        if isinstance(request.message, _NEVER_HELD):
             self._dispatch(request)
-            return
-        self._held[request.id] = request
-        limits = self._effects.limits
-        self._effects.after(limits.ask_peers_s + limits.answer_within_s, partial(self._release, request.id))
+        else:
+            self._held[request.id] = request
+            self.release_due()
 
     def gone(self, request: int) -> None:
-        """Drops a held request whose client has disconnected."""
+        """Drops a held stream that its client has closed."""
         self._held.pop(request, None)
 
-    def release_if_started(self) -> None:
-        """Dispatches the held requests in the order of their arrival."""
-        if self._held and not self._is_starting():
-            for request in list(self._held):
-                self._release(request)
+    def release_due(self) -> None:
+        """Dispatches the held requests in the order of their arrival, unless they must still wait. Call it after each event."""
+        if self._held and not self._must_wait():
+            held, self._held = self._held, {}
+            for request in held.values():
+                self._dispatch(request)
 
-    def _release(self, request: int) -> None:
-        if request in self._held:
-            self._dispatch(self._held.pop(request))
+    def _must_wait(self) -> bool:
+        effects = self._effects
+        patience_s = effects.limits.ask_peers_s + effects.limits.answer_within_s
+        return effects.now < effects.started_at + patience_s and self._is_starting()
