@@ -23,7 +23,7 @@ from dcnr.platform.children import command
 from tests.e2e.club import note
 from tests.e2e.following import ENDLESS
 from tests.e2e.forked_command import CLI
-from tests.gateway.proxies import free_port
+from tests.e2e.test_standby_commands import lasting_address
 from tests.released import python_path
 from tests.waiting import until
 
@@ -71,7 +71,7 @@ class Community:
         self.folder, self.store, self.proxy = folder, store, proxy
         self.processes = {}
         self.listen, self.commands, self.http = (
-            {name: f"127.0.0.1:{free_port()}" for name in ("first", "second", "standby")} for _ in range(3)
+            {name: lasting_address() for name in ("first", "second", "standby")} for _ in range(3)
         )
 
     def found(self):

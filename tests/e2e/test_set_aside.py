@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.errors import NotAdmitted
+from dcnr.errors import NotAdmitted, Unavailable, Unreachable
 from dcnr.huggingface import read_pretrained
 from dcnr.ids import sha256_of
 from dcnr.people.documents import DocumentText, Passage
@@ -51,11 +51,20 @@ def files_with(folder, text):
 
 
 def refuses(child, key):
-    try:
-        call(child, m.GetProfile(key=key))
-    except NotAdmitted:
+    """A standby restarts its server when it finds a new store, so this asks until it has an answer."""
+    refusals = []
+
+    def answers():
+        try:
+            call(child, m.GetProfile(key=key))
+        except NotAdmitted as refusal:
+            refusals.append(refusal)
+        except (Unreachable, Unavailable):
+            return False
         return True
-    return False
+
+    until(answers)
+    return bool(refusals)
 
 
 def model(tmp_path, name, seed=0):

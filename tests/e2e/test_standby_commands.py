@@ -33,6 +33,7 @@ from tests.waiting import until
 
 LIMITS = "--disk", "20G", "--up", "600K", "--down", "600K"
 BELOW_EPHEMERAL_PORTS = range(20_000, 32_000)
+UNUSED_PORTS = iter(random.SystemRandom().sample(BELOW_EPHEMERAL_PORTS, len(BELOW_EPHEMERAL_PORTS)))
 
 
 def run(*words, code=0):
@@ -51,8 +52,7 @@ def call(child, message):
 
 def lasting_address():
     """Returns an address for a process that is restarted. The system could give an ephemeral port to another program meanwhile."""
-    candidates = random.SystemRandom().sample(BELOW_EPHEMERAL_PORTS, 100)
-    return f"127.0.0.1:{next(filter(is_free, candidates))}"
+    return f"127.0.0.1:{next(filter(is_free, UNUSED_PORTS))}"
 
 
 class Club:
