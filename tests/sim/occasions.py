@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from dcnr.devtools.sim.scenario import Scenario, ScenarioFault, data_parallel, with_liar
+from dcnr.model.lora import INT8, LoRA
 from dcnr.model.templates import mlp
 
 Occasion = Callable[[Scenario], Scenario]
@@ -49,7 +50,16 @@ def calm(plan: Scenario, *faults: ScenarioFault, pnodes: int = 3, orchestrators:
         breaks_us=(),
         faults=faults,
     )
-    return replace(plan, **changes)
+    plan = replace(plan, **changes)
+    return _on_float32(plan) if "definition" in changes else plan
+
+
+def _on_float32(plan: Scenario) -> Scenario:
+    """Drops the int8 base of a seed, which only its own language model can have."""
+    lora = plan.recipe.lora
+    if lora is None or lora.base_precision != INT8:
+        return plan
+    return replace(plan, recipe=replace(plan.recipe, lora=LoRA(rank=lora.rank)))
 
 
 def _recipe(plan: Scenario, steps: int, **changes: Any) -> Any:
@@ -278,8 +288,8 @@ def clocks_differ(plan: Scenario) -> Scenario:
 
 def contributing(plan: Scenario, *faults: ScenarioFault, pnodes: int = 6, **changes: Any) -> Scenario:
     """A session with contributors and a small model, whose sums go through trees of adders."""
-    recipe = replace(plan.recipe, steps=4, microbatches=3, batch_size=3, checkpoint_every=0, eval_every=0)
     plan = calm(plan, *faults, pnodes=pnodes, definition=mlp(4, [4], 4).definition(), context=0, released=False)
+    recipe = replace(plan.recipe, steps=4, microbatches=3, batch_size=3, checkpoint_every=0, eval_every=0)
     plan = data_parallel(replace(plan, recipe=replace(recipe, eval_top_k=0, columns=()), **changes))
     limits = replace(plan.limits, shard_values=16, direct_senders_most=0, reducer_fan_in=3, summing_patience_s=NEVER_S)
     return replace(plan, limits=limits)
