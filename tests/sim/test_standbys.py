@@ -16,12 +16,13 @@ from dcnr.devtools.sim.process import Process
 from dcnr.errors import Unreachable
 from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown, Tick
 from dcnr.orchestrator.standby.copy_age import CopyAge
-from dcnr.protocol.messages import StandbyState
+from dcnr.protocol.messages import GetProfile, StandbyState
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.store.standby.reports import Standbys
 from dcnr.trust.charter import read_charter
 from tests.sim.standbys.loop import elapse
 from tests.sim.standbys.script import Script, run_standbys
+from tests.sim.standbys.site import Connection
 
 
 @pytest.mark.trial
@@ -171,3 +172,27 @@ def test_a_copy_that_began_before_a_sleep_does_not_count_as_new() -> None:
     age.advance(Instant(20), 1020 + week_s)
     age.copied(Instant(20), 1020 + week_s, "store", 3)
     assert age.seconds == 3
+
+
+def test_a_standby_takes_over_from_a_successor_that_is_lost_before_it_is_copied() -> None:
+    async def course(script: Script) -> None:
+        await script.start()
+        await elapse(6)
+        world = script.world
+        founder, successor, last = world.sites[:3]
+        for other in world.sites[3:]:
+            world.stop(other, "killed")
+        world.stop(founder, "killed")
+        await elapse(6)
+        await script.try_takeover(successor)
+        while last.store != successor.name:
+            await elapse(0.01)
+        world.stop(successor, "its disk is deleted")
+        await elapse(10)
+        assert last.standby.age_s < 0
+        await script.try_takeover(last)
+        await elapse(5)
+        assert last.follower is None
+        assert b'"ida"' in (await Connection(last, last).call(GetProfile(key="ida"))).json
+
+    assert run_standbys(0, course=course).violation == ""

@@ -190,8 +190,12 @@ def take_over(
     if not _call(address, m.GetStatus()).is_standby:
         raise Refused("this machine has taken over already")
     copy: m.StandbyCopy = _call(address, m.TakeOver(catch_up=catch_up))
+    if copy.state.age_s < 0:
+        age = "is from before the last takeover or restore"
+    else:
+        age = f"is {duration(copy.state.age_s)} old"
     warn(
-        f"This standby's copy of the charter, members, people and current model is {duration(copy.state.age_s)} old. Later changes "
+        f"This standby's copy of the charter, members, people and current model {age}. Later changes "
         "are missing, except those that it has confirmed. Unless another standby or the old store delivers them, repeat removals "
         "of people and machines, key renewals, withdrawals and rollbacks."
     )

@@ -12,6 +12,7 @@
     standby/blocked/<sha256>       a personal key that the standby's operator has blocked, or whose removal was set aside
     standby/distrusted/<name>      a PNode that the standby's own audit has contradicted
     standby/releases/<20 digits>   the store's release log up to this entry, whose ``current`` the mirror has
+    standby/rebased                the mirror was complete before it was rebased on another store
     standby/known/<peer>           the addresses of a standby; a store has these too
     standby/single-copy            only in a store: what no standby has, and since when
 
@@ -30,6 +31,7 @@ PREFIX = "standby/"
 QUEUE = f"{PREFIX}queue/"
 BLOCKED = f"{PREFIX}blocked/"
 RELEASE_LOG = f"{PREFIX}releases/"
+REBASED = f"{PREFIX}rebased"
 DISTRUSTED = f"{PREFIX}distrusted/"
 KNOWN = f"{PREFIX}known/"
 SINGLE_COPY = f"{PREFIX}single-copy"

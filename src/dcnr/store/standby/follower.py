@@ -16,9 +16,9 @@ from dcnr.machine import CommitCopied, Event
 from dcnr.membership.reachability import has_domain
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
-from dcnr.session.standby import QUEUE, MirrorCompleted, StoreSeen
+from dcnr.session.standby import QUEUE, REBASED, MirrorCompleted, StoreSeen
 from dcnr.store.mirror import markers
-from dcnr.store.mirror.objects import listed
+from dcnr.store.mirror.objects import first, listed
 from dcnr.store.standby import history, queue
 from dcnr.store.standby.feeds import Feeds
 from dcnr.store.standby.remote import RemoteStore, in_epoch
@@ -279,6 +279,8 @@ class Follower:
         while self._links:
             self._links.popitem()[1].end()
         try:
+            if self.host.own_state().age_s >= 0:
+                await first(self.mirror, REBASED, b"")
             count = await history.rebase(self.mirror, remote, f"{int(self.unix_s())}")
             await history.claim(self.mirror, address, stores)
         except DCNRError as error:

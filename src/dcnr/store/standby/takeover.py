@@ -13,10 +13,10 @@ from dcnr.membership.community import Community
 from dcnr.orchestrator.community.charter_log import CHARTERS, charter_key
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import Store
-from dcnr.session.standby import MirrorCompleted
+from dcnr.session.standby import REBASED, MirrorCompleted
 from dcnr.store.mirror import layout
 from dcnr.store.mirror.copying import Copier
-from dcnr.store.mirror.objects import first, listed
+from dcnr.store.mirror.objects import exists, first, listed
 from dcnr.store.standby import history
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.remote import RemoteStore
@@ -28,16 +28,18 @@ _DECISIONS = (*history.LOGS[:-1], CHARTERS, "community/members/", "community/cer
 """Key prefixes of the objects that are counted to compare two standbys' copies. The release log is counted as it is served."""
 
 
-def objection(own: m.StandbyCopy, others: Sequence[tuple[str, m.StandbyCopy]], *, diverged: bool) -> str:
+def objection(
+    own: m.StandbyCopy, others: Sequence[tuple[str, m.StandbyCopy]], *, diverged: bool, rebased: bool = False
+) -> str:
     """Returns why a standby must not take over, apart from a fresher one; '' = it may. ``others``: who has answered, by address.
-    ``diverged``: the store that answers has lost its history."""
+    ``diverged``: the store that answers has lost its history. ``rebased``: the standby had a complete copy of a former store."""
     for address, other in others:
         if other.store_answers and not diverged:
             whom = f"standby {other.state.peer[:12]}" if other.state.peer else f"at {address}"
             return f"the store answers {whom}. A takeover is for a store that is gone for good"
         if other.taking_over:
             return f"standby {other.state.peer[:12]} at {address} is taking over at this moment"
-    return "this standby has never had a complete copy of the store" if own.state.age_s < 0 else ""
+    return "this standby has never had a complete copy of the store" if own.state.age_s < 0 and not rebased else ""
 
 
 class Takeover:
@@ -90,7 +92,8 @@ class Takeover:
         others = [(address, reply) for address, reply in zip(addresses, replies, strict=True) if reply is not None]
         own = await self.inspect()
         others = [(address, other) for address, other in others if other.state.peer != follower.peer]
-        if reason := objection(own, others, diverged=bool(follower.diverged)):
+        rebased = await exists(follower.mirror, REBASED)
+        if reason := objection(own, others, diverged=bool(follower.diverged), rebased=rebased):
             raise Refused(reason)
         for address, other in others:
             if other.state.age_s >= 0 and other.position > own.position:
