@@ -13,10 +13,11 @@ from dcnr.cli.connection import find_network
 from dcnr.config import LIMITS
 from dcnr.devtools.sim import community
 from dcnr.devtools.sim.process import Process
-from dcnr.errors import Unreachable
+from dcnr.errors import Refused, Unreachable
 from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown, Tick
 from dcnr.orchestrator.standby.copy_age import CopyAge
-from dcnr.protocol.messages import GetProfile, StandbyState
+from dcnr.people.directory import key_sha256
+from dcnr.protocol.messages import ChangePerson, GetProfile, ListSetAside, StandbyState, TakeOver
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.store.standby.reports import Standbys
 from dcnr.trust.charter import read_charter
@@ -194,5 +195,41 @@ def test_a_standby_takes_over_from_a_successor_that_is_lost_before_it_is_copied(
         await elapse(5)
         assert last.follower is None
         assert b'"ida"' in (await Connection(last, last).call(GetProfile(key="ida"))).json
+
+    assert run_standbys(0, course=course).violation == ""
+
+
+def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history() -> None:
+    async def add_people(site, *names):
+        for name in names:
+            await Connection(site, site).call(ChangePerson(action="add", name=name, key_sha256=key_sha256(name)))
+        await elapse(6)
+
+    async def course(script: Script) -> None:
+        await script.start()
+        await elapse(6)
+        world = script.world
+        founder, before, after = world.sites[:3]
+        backup = dict(founder.disk.objects)
+        for standby in world.sites[2:]:
+            world.stop(standby, "killed")
+        await add_people(founder, "lost")
+        for site in (founder, before):
+            world.stop(site, "killed")
+        await elapse(1)
+        script.checker.durability.lose(founder, backup)
+        for site in (founder, after):
+            world.launch(site)
+        await elapse(10)
+        await add_people(founder, "new", "newer")
+        world.stop(founder, "killed")
+        world.launch(before)
+        await elapse(10)
+        with pytest.raises(Refused, match="another history"):
+            await Connection(before, before).call(TakeOver(catch_up=True))
+        await script.try_takeover(after)
+        await elapse(20)
+        (waiting,) = (await Connection(after, after).call(ListSetAside())).decisions
+        assert "lost" in waiting.description
 
     assert run_standbys(0, course=course).violation == ""

@@ -121,7 +121,13 @@ class Takeover:
         assert follower.source is not None
         id, mirror = follower.source.stores[-1], follower.mirror
         async with follower.connected(address) as connection:
-            remote = follower.host.reader(RemoteStore(connection.call, id, mirror, follower.pacer), "catch-up")
+            theirs = RemoteStore(connection.call, id, mirror, follower.pacer)
+            if await history.contradicts(theirs, mirror):
+                raise Refused(
+                    f"standby {other.state.peer[:12]} has copied another history of the store, which was restored from a backup. "
+                    "Take over there: this standby then delivers what that one lacks"
+                )
+            remote = follower.host.reader(theirs, "catch-up")
             everything = Copier(remote, mirror, layout.LASTING, lambda session, step: None, limits=follower.limits)
             for copier in (CurrentCopier(remote, mirror, follower.served), everything):
                 if problems := await copier.round(await copier.listed()):
