@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +18,7 @@ from dcnr.errors import Refused, Unreachable
 from dcnr.machine import Dial, Effect, Event, GetPiece, Instant, LinkDown, Tick
 from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.people.directory import key_sha256
-from dcnr.protocol.messages import ChangePerson, GetProfile, ListSetAside, StandbyState, TakeOver
+from dcnr.protocol.messages import ChangePerson, GetProfile, ListSetAside, StandbyState, SubmitExamples, TakeOver
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.store.standby.reports import Standbys
 from dcnr.trust.charter import read_charter
@@ -199,7 +200,8 @@ def test_a_standby_takes_over_from_a_successor_that_is_lost_before_it_is_copied(
     assert run_standbys(0, course=course).violation == ""
 
 
-def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history() -> None:
+@pytest.mark.parametrize("lost", [["lost"], ["lost", "gone", "away"]], ids=["shorter log", "longer log"])
+def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history(lost: list[str]) -> None:
     async def add_people(site, *names):
         for name in names:
             await Connection(site, site).call(ChangePerson(action="add", name=name, key_sha256=key_sha256(name)))
@@ -213,7 +215,7 @@ def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history() -> N
         backup = dict(founder.disk.objects)
         for standby in world.sites[2:]:
             world.stop(standby, "killed")
-        await add_people(founder, "lost")
+        await add_people(founder, *lost)
         for site in (founder, before):
             world.stop(site, "killed")
         await elapse(1)
@@ -221,6 +223,9 @@ def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history() -> N
         for site in (founder, after):
             world.launch(site)
         await elapse(10)
+        for answer in ("one", "two", "three"):
+            example = json.dumps({"prompt": [{"role": "user", "content": "?"}], "chosen": f"answer 1 of {answer}"})
+            await Connection(founder, founder).call(SubmitExamples(key="ida", examples=(example.encode(),)))
         await add_people(founder, "new", "newer")
         world.stop(founder, "killed")
         world.launch(before)
@@ -229,7 +234,7 @@ def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history() -> N
             await Connection(before, before).call(TakeOver(catch_up=True))
         await script.try_takeover(after)
         await elapse(20)
-        (waiting,) = (await Connection(after, after).call(ListSetAside())).decisions
-        assert "lost" in waiting.description
+        waiting = (await Connection(after, after).call(ListSetAside())).decisions
+        assert [decision.description.split()[0] for decision in waiting] == lost
 
     assert run_standbys(0, course=course).violation == ""

@@ -46,7 +46,7 @@ from dcnr.roles.state import joined_home, standby_home
 from dcnr.system.addresses import parse_listen
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import Message
+    from dcnr.protocol.messages import Message, StandbyState
 
 _POLL_S = 0.5
 _NOTABLE_LAG_S = 60
@@ -190,17 +190,7 @@ def take_over(
     if not _call(address, m.GetStatus()).is_standby:
         raise Refused("this machine has taken over already")
     copy: m.StandbyCopy = _call(address, m.TakeOver(catch_up=catch_up))
-    if copy.state.age_s < 0:
-        age = "is from before the last takeover or restore"
-    else:
-        age = f"is {duration(copy.state.age_s)} old"
-    warn(
-        f"This standby's copy of the charter, members, people and current model {age}. Later changes "
-        "are missing, except those that it has confirmed. Unless another standby or the old store delivers them, repeat removals "
-        "of people and machines, key renewals, withdrawals and rollbacks."
-    )
-    if copy.state.behind_s < 0 or copy.state.behind_s > copy.state.age_s + _NOTABLE_LAG_S:
-        warn("Its sessions, datasets and other releases may be older.")
+    _warn_of_missing(copy.state)
     for peer in copy.unanswered:
         warn(f"Standby {peer[:12]} has not answered. It may have a fresher copy, or have taken over.")
     if not copy.state.direct:
@@ -229,6 +219,24 @@ def take_over(
     warn(
         "Give people the address of this gateway, and new members a new invite: older ones may only name the former store."
     )
+
+
+def _warn_of_missing(state: StandbyState) -> None:
+    """Says what a standby's copy may lack as the store."""
+    if state.age_s < 0:
+        warn(
+            "This standby has not finished copying the store since the last takeover or restore. Changes from after that, and sessions "
+            "that were running, may be missing. Run `dcnr store accept` afterwards: decisions that it has set aside wait there, and "
+            "the current model may be unusable until you accept its promotion."
+        )
+        return
+    warn(
+        f"This standby's copy of the charter, members, people and current model is {duration(state.age_s)} old. Later changes "
+        "are missing, except those that it has confirmed. Unless another standby or the old store delivers them, repeat removals "
+        "of people and machines, key renewals, withdrawals and rollbacks."
+    )
+    if state.behind_s < 0 or state.behind_s > state.age_s + _NOTABLE_LAG_S:
+        warn("Its sessions, datasets and other releases may be older.")
 
 
 def _free_charter_file(version: int) -> Path:

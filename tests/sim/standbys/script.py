@@ -173,10 +173,11 @@ class Script:
             passage = Passage(title="", heading="", page=0, text=text)
             document = DocumentText(name=name, title="", source_sha256=text[7:-7], passages=(passage,))
             self.checker.durability.optional.add(former)
-            await self._write(site, m.AddDocument(text=document.to_bytes()), SUBMISSION, former := text)
+            await self._write(site, m.AddDocument(text=document.to_bytes()), SUBMISSION, text)
             clock_errors_s[site] = site.clock_error_s
             if len(set(clock_errors_s.values())) > 1:  # Between the editions of two stores, their clocks decide.
-                self.checker.durability.optional.add(text)
+                self.checker.durability.rivals[text] = former
+            former = text
             await elapse(self.draw.uniform(0, 10))
 
     async def _use_keys(self, site: Site) -> None:

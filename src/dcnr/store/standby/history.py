@@ -33,32 +33,27 @@ def has_replaced(stores: tuple[str, ...], copied: tuple[str, ...]) -> bool:
 async def is_rolled_back(store: Store, mirror: Store) -> bool:
     """Whether a store lacks the newest entry of one of its mirror's logs, as after a restore of its files. It then reuses the numbers of
     entries that the mirror has, so a standby that just followed it would miss the new ones."""
-    for key, entry in await _newest_entries(mirror):
-        if await read(store, key) != entry:
+    for prefix in (*LOGS, *_OTHER_LOGS):
+        keys = await mirror.list(prefix)
+        if keys and await read(store, keys[-1]) != await mirror.get(keys[-1]):
             return True
-    return False
+    served = ServedMirror(mirror)
+    await served.open()  # It may have promotions that the mirror's own release log lacks.
+    newest = max(served.release_log, default="")
+    return bool(newest) and await read(store, newest) != served.release_log[newest]
 
 
 async def contradicts(other: Store, mirror: Store) -> bool:
-    """Whether another standby's copy has another entry in place of the newest of one of a mirror's logs. Then the store was rolled back
+    """Whether another standby's copy and a mirror differ in the newest entry of a log that both have. Then the store was rolled back
     between the two copies, and the other's later entries do not continue the mirror's."""
-    for key, entry in await _newest_entries(mirror):
-        if await read(other, key) not in (None, entry):
-            return True
-    return False
-
-
-async def _newest_entries(mirror: Store) -> list[tuple[str, bytes]]:
-    """Returns the key and content of the newest entry of each of a mirror's logs."""
-    entries = []
     for prefix in (*LOGS, *_OTHER_LOGS):
-        if keys := await mirror.list(prefix):
-            entries.append((keys[-1], await mirror.get(keys[-1])))
+        newest = max(set(await mirror.list(prefix)).intersection(await other.list(prefix)), default="")
+        if newest and await other.get(newest) != await mirror.get(newest):
+            return True
     served = ServedMirror(mirror)
-    await served.open()  # It may have promotions that the mirror's own release log lacks.
-    if served.release_log:
-        entries.append(max(served.release_log.items()))
-    return entries
+    await served.open()
+    newest = max(served.release_log, default="")
+    return bool(newest) and await read(other, newest) not in (None, served.release_log[newest])
 
 
 async def claim(mirror: Store, url: str, stores: tuple[str, ...]) -> markers.PrimaryStore:

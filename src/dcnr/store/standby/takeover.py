@@ -92,7 +92,8 @@ class Takeover:
         others = [(address, reply) for address, reply in zip(addresses, replies, strict=True) if reply is not None]
         own = await self.inspect()
         others = [(address, other) for address, other in others if other.state.peer != follower.peer]
-        rebased = await exists(follower.mirror, REBASED)
+        # A mirror has no source if its rebase was interrupted, and would become a store without a lineage.
+        rebased = follower.source is not None and await exists(follower.mirror, REBASED)
         if reason := objection(own, others, diverged=bool(follower.diverged), rebased=rebased):
             raise Refused(reason)
         for address, other in others:
