@@ -162,7 +162,9 @@ class Turns:
             freed = self.reclaimable(waiter.may_evict)
             missing = waiter.shortfall({peer: freed[peer] for peer in turn.peers}) if turn.peers else {}
             missing = missing or waiter.shortfall(freed)
-            is_blocked = any(size_bytes > 0 or peer in promised for peer, size_bytes in missing.items())
+            # A new waiter that goes before a queued one needs the promise, or that one would keep it.
+            taken = {*promised, *nodes.promised_to_others(waiter.id)}
+            is_blocked = any(size_bytes > 0 or peer in taken for peer, size_bytes in missing.items())
             if self._is_in_vain(turn, missing):
                 if turn.has_evicted and all(map(nodes.usable, turn.peers)):
                     rest_s = _SESSION_BARRED_S if waiter.priority is Priority.TRAINING else _MODEL_BARRED_S
