@@ -238,3 +238,21 @@ def test_a_takeover_does_not_catch_up_from_a_standby_with_another_history(lost: 
         assert [decision.description.split()[0] for decision in waiting] == lost
 
     assert run_standbys(0, course=course).violation == ""
+
+
+KNOWN_VIOLATIONS = {
+    5225: "TwoDisks: no reply has single_copy once the last standby has taken over",
+    8139: "MirrorOrder: a rebase stores the release log before older releases",
+}
+
+
+@pytest.mark.trial(long=True)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason))
+        for seed, reason in KNOWN_VIOLATIONS.items()
+    ],
+)
+def test_a_seed_with_a_known_limit_has_no_violation(seed: int) -> None:
+    trouble_in(range(seed, seed + 1))

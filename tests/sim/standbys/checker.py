@@ -56,8 +56,6 @@ class StandbyChecker:
                 if key.startswith(_LOG)
                 else ()
             )
-            if key.startswith("releases/log/") and site.follower._adopting.locked():
-                named = []  # A rebase stores the served release log, whose older releases are copied later.
             if missing := [other for other in (layout.before(key), *named) if other in stored.keys() - objects]:
                 raise Violation("MirrorOrder", f"{site.name} has {key} before {missing[0]}")
         if site.follower is not None and key == markers.BEGUN:

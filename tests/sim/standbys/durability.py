@@ -66,8 +66,6 @@ class Durability:
         self._writes: list[Acknowledged] = []
         self.optional: set[str] = set()
         """The texts whose withdrawal, and the people whose removal was requested."""
-        self.rivals: dict[str, str] = {}
-        """For an edition of a document, the earlier one that may stay in its place, because it was added by another clock."""
         self.lost = ""
         self.lost_objects: Objects = {}
 
@@ -83,9 +81,6 @@ class Durability:
             return False
         return not (write.single_copy and self.lost in write.disks)
 
-    def _is_among(self, text: str, texts: set[str]) -> bool:
-        return text in texts or self.rivals.get(text) in texts
-
     def acknowledged(self, write: Acknowledged) -> None:
         self._writes.append(write)
         if write.kind == SUBMISSION and not write.single_copy and self._is_owed(write):
@@ -100,7 +95,7 @@ class Durability:
     def _check_texts(self, invariant: str, event: str) -> None:
         existing = set().union(*(texts_on(site.disk.objects) for site in self._sites))
         for write in self._writes:
-            if write.kind == SUBMISSION and self._is_owed(write) and not self._is_among(write.subject, existing):
+            if write.kind == SUBMISSION and self._is_owed(write) and write.subject not in existing:
                 raise Violation(invariant, f"no disk has {write.subject!r} after {event}")
 
     def check(self, store: Site, kinds: tuple[str, ...]) -> None:
@@ -111,7 +106,7 @@ class Durability:
         for write in self._writes:
             if write.kind not in kinds or not self._is_owed(write):
                 continue
-            if write.kind == SUBMISSION and not self._is_among(write.subject, live):
+            if write.kind == SUBMISSION and write.subject not in live:
                 raise Violation("NoneLost", f"{store.name} lacks the submission {write.subject!r}")
             if write.kind == PERSON and directory.by_name(write.subject) is None:
                 raise Violation("NoneLost", f"{store.name} lacks the person {write.subject}")

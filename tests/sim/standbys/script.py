@@ -147,13 +147,11 @@ class Script:
         """Makes a call, and tells the checker of its acknowledgment."""
         disks = {site.name, site.store}
         reply = await self._call(site, message)
-        # In a community without any standby, only the status says that one machine has everything.
-        single_copy = reply.single_copy or not self.world.communities[site].standbys
-        self.counts["writes on one machine" if single_copy else "writes on two disks"] += 1
+        self.counts["writes on one machine" if reply.single_copy else "writes on two disks"] += 1
         write = Acknowledged(
             kind=kind,
             subject=subject if isinstance(subject, str) else subject(),
-            single_copy=single_copy,
+            single_copy=reply.single_copy,
             disks=frozenset({*disks, site.store}),
         )
         self.checker.durability.acknowledged(write)
@@ -167,17 +165,12 @@ class Script:
     async def _add_document(self, site: Site) -> None:
         """Adds a producer's document, and perhaps a second edition, which replaces it."""
         name, former = f"{next(self._numbers)}.md", ""
-        clock_errors_s: dict[Site, int] = {}
         for _ in range(self.draw.randint(1, 2)):
             site, text = self.draw.choice(self._stores() or [site]), f"answer {self.draw.getrandbits(40)} of doc"
             passage = Passage(title="", heading="", page=0, text=text)
             document = DocumentText(name=name, title="", source_sha256=text[7:-7], passages=(passage,))
             self.checker.durability.optional.add(former)
-            await self._write(site, m.AddDocument(text=document.to_bytes()), SUBMISSION, text)
-            clock_errors_s[site] = site.clock_error_s
-            if len(set(clock_errors_s.values())) > 1:  # Between the editions of two stores, their clocks decide.
-                self.checker.durability.rivals[text] = former
-            former = text
+            await self._write(site, m.AddDocument(text=document.to_bytes()), SUBMISSION, former := text)
             await elapse(self.draw.uniform(0, 10))
 
     async def _use_keys(self, site: Site) -> None:
