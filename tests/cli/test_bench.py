@@ -185,7 +185,7 @@ def test_a_pnode_and_transformers_finetune_the_same_model(monkeypatch: pytest.Mo
     ours, theirs = line["samples"]["network"], line["samples"]["baseline"]
     assert len(ours) == len(theirs) == 2 * finetune.MEASURED
     assert line["value"] == round(median(ours) / median(theirs), 4)
-    assert line["holds"] == (line["value"] >= 0.95)
+    assert line["holds"] == (median(ours) / median(theirs) >= 0.95)
 
 
 def test_finetuning_is_not_compared_without_transformers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,7 +242,7 @@ def test_placements_line_is_of_a_problem_that_is_solved(monkeypatch: pytest.Monk
     assert set(line) == {"figure", "value", "unit", "against", "goal", "holds", "samples"}
     assert (line["unit"], len(line["samples"])) == ("s", 3)
     assert line["value"] == round(sorted(line["samples"])[1], 4)
-    assert line["holds"] == (line["value"] < line["goal"])
+    assert line["holds"] == (median(line["samples"]) < line["goal"])
     assert line["against"].startswith("12 VNodes in a chain, 6 PNodes")
     monkeypatch.setattr(placement, "MEMORY_BYTES", 1 << 10)
     with pytest.raises(ComputeError, match=r"nothing was placed: .* are missing"):
@@ -280,8 +280,8 @@ def test_text_lines_compare_with_the_library(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(data_text, "SIZES_MB", (1,))
     speed, memory = data_text.text(1)
     (mine,), (theirs,) = speed["samples"].values()
-    assert speed["value"] == pytest.approx(mine / theirs, abs=1e-3)
-    assert speed["holds"] == (speed["value"] >= 0.8)
+    assert speed["value"] == round(mine / theirs, 4)
+    assert speed["holds"] == (mine / theirs >= 0.8)
     assert (memory["unit"], [memory["value"]]) == ("bytes", memory["samples"]["network"])
     assert 10_000_000 < memory["value"] < 300_000_000
     (rows,) = data_text.served(1)
@@ -296,7 +296,7 @@ def test_the_link_benchmark_tells_its_share_of_the_line_and_the_longest_wait(mon
     monkeypatch.setattr(link, "TENSOR_S", 0.2)
     used, wait = link.measure(2, "8M")
     assert (used["figure"], used["goal"], len(used["samples"])) == ("utilization", 0.9, 2)
-    assert used["holds"] == (used["value"] >= 0.9)
+    assert used["holds"] == (median(used["samples"]) >= 0.9)
     assert 0 < used["value"] <= 1.1
     assert (wait["figure"], wait["unit"], wait["goal"], len(wait["samples"])) == ("heartbeat_wait", "s", 1.0, 2)
 
