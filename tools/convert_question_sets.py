@@ -125,7 +125,8 @@ def read_sharc(source: Path) -> list[Document]:
     for question, rules in sorted(rules_of.items()):
         if len(rules) == 1 and stands_alone(question):
             question_of.setdefault(min(rules), question)
-    asked, others = [], []
+    asked: list[Document] = []
+    others: list[Document] = []
     for rule, text in json.loads((source / "id2snippet.json").read_text("utf-8")).items():
         document = Document(f"rule-{int(rule):03}.md", text)
         if rule in question_of and parts_of_rule(text) and len(asked) < SHARC_RULES_WITH_QUESTION:
