@@ -136,6 +136,8 @@ async def test_the_gate_decides_in_every_form_of_response(score, kind, text):
         assert (last.uncertified, last.system_fingerprint) == (["p"], "weights-class")
         assert [one["number"] for one in last.citations] == ([] if kind == "declined" else [1])
     assert whole.choices[1].citations == whole.citations
+    annotated = whole.choices[1].message, response.output[0].content[0], done.response.output[0].content[0]
+    assert [len(part.annotations or ()) for part in annotated] == [text.count("[1]")] * 3
     assert (len(model.gates), len(model.asked), whole.usage.completion_tokens) == (
         (4, 0, 0) if kind == "declined" else (4, 5, 30)
     )

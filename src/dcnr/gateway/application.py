@@ -47,10 +47,11 @@ def application(
     people: People | None = None,
     default_model: str = "",
     read_document: documents.ReadDocument | None = None,
+    url: str = "",
 ) -> Starlette:
     """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints.
 
-    ``default_model``: the model for requests that name none; '' = ``current``.
+    ``default_model``: the model for requests that name none; '' = ``current``. ``url``: the address in links; '' = the public URL.
     """
     personal = [
         *models.ROUTES,
@@ -79,6 +80,7 @@ def application(
         grammars=grammars,
         people=people,
         default_model=default_model or CURRENT,
+        url=url or access.public_url,
     )
     return app
 

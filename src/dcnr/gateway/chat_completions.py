@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections import defaultdict
 from typing import Any
 
 from starlette.requests import Request
@@ -11,6 +12,7 @@ from starlette.routing import Route
 
 from dcnr.completions.text_stream import TextChunk
 from dcnr.completions.tools import Tool
+from dcnr.gateway.annotations import URL_CITATION, url_citations
 from dcnr.gateway.chats import read_chat
 from dcnr.gateway.generation import gateway_of, read_request
 from dcnr.gateway.tokenization import logprob_entries
@@ -29,6 +31,7 @@ async def _chat(request: Request) -> Response:
     generation = await read_chat(
         gateway, fields, model, "messages", fields.fields("response_format"), logprobs=top if scored else -1
     )
+    texts: dict[int, list[str]] = defaultdict(list)
 
     def choice(number: int, part: TextChunk, key: str, message: dict[str, Any]) -> dict[str, Any]:
         if part.reasoning:  # vLLM's name, and the older one that many clients read.
@@ -38,6 +41,10 @@ async def _chat(request: Request) -> Response:
                 _call_entry(call, generation.tools[call.name]) | ({"index": index} if key == "delta" else {})
                 for index, call in enumerate(part.calls)
             ]
+        texts[number].append(part.text)
+        # Annotations all come in the last chunk, because the openai package cannot merge several lists of them.
+        if part.finish and (citations := url_citations(writer.generation, "".join(texts[number]))):
+            message["annotations"] = [{"type": URL_CITATION, URL_CITATION: citation} for citation in citations]
         logprobs = {"content": logprob_entries(model.tokenizer, part)} if scored else None
         finish = "tool_calls" if part.calls and part.finish == STOP else part.finish or None
         return {"index": number, key: message, "logprobs": logprobs, "finish_reason": finish}
@@ -53,7 +60,8 @@ async def _chat(request: Request) -> Response:
     choice_format = ChoiceFormat(
         prefix="chatcmpl", kind="chat.completion", chunk_kind="chat.completion.chunk", choice=whole, chunk=chunk
     )
-    return await respond(gateway, ChoiceWriter(generation, choice_format))
+    writer = ChoiceWriter(generation, choice_format)
+    return await respond(gateway, writer)
 
 
 def _call_entry(call: ToolCall, tool: Tool) -> dict[str, Any]:

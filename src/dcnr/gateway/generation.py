@@ -38,6 +38,8 @@ class Gateway:
     people: People | None = None
     default_model: str = CURRENT
     """The model for requests that name none. It is listed first, because programs often take the first one."""
+    url: str = ""
+    """The address of the gateway's page, as in personal links. It never depends on a request's headers."""
     person: str = ""
     """The person whose key the request has; '' = it has none, or a key of the gateway."""
     checks: dict[tuple[str, str], frozenset[Check]] = field(default_factory=dict)
@@ -106,6 +108,11 @@ class GenerationRequest:
     fixed_text: str = ""
     """The text of all completions, if no model generates them."""
     gate: Gate | None = None
+    gateway_url: str = ""
+
+    def passage_url(self, passage_id: str) -> str:
+        """The URL that opens a passage in its document on the gateway's page."""
+        return f"{self.gateway_url}/#/documents/{passage_id}"
 
     def reporting(self, **members: Any) -> GenerationRequest:
         return replace(self, about_prompt={**self.about_prompt, **members})
@@ -141,4 +148,5 @@ def read_generation(
         stream=fields.flag("stream"),
         include_usage=fields.fields("stream_options").flag("include_usage"),
         continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
+        gateway_url=gateway.url,
     )

@@ -16,6 +16,7 @@ from dcnr.completions.fields import Fields
 from dcnr.completions.text_stream import TextChunk
 from dcnr.completions.tools import Tool
 from dcnr.errors import DCNRError
+from dcnr.gateway.annotations import URL_CITATION, open_webui_event, url_citations
 from dcnr.gateway.chats import read_chat
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import GenerationRequest, gateway_of, read_request
@@ -98,7 +99,7 @@ class _ItemWriter(ResponseWriter):
             # The gate may have replaced the request.
             temperature = self.generation.completions[0].sampling.temperature
             self._response |= {"temperature": temperature, **self.generation.about_prompt}
-            yield self._event("response.created", response=self._response)
+            yield self._event("response.created", response=self._response, **open_webui_event(self.generation))
             yield self._event("response.in_progress", response=self._response)
         if chunk.reasoning:
             yield from self._add_text("reasoning", chunk.reasoning, [])
@@ -152,11 +153,21 @@ class _ItemWriter(ResponseWriter):
         if self._items:
             item = self._items[-1]
             for part in item.get("content", ()):
+                if "annotations" in part:
+                    yield from self._annotate(part)
                 done = {name: part[name] for name in ("text", "logprobs") if name in part}
                 yield self._item_event(f"{part['type']}.done", content_index=0, **done)
                 yield self._item_event("content_part.done", content_index=0, part=part)
             item["status"] = status
             yield self._event("response.output_item.done", output_index=len(self._items) - 1, item=item)
+
+    def _annotate(self, part: dict[str, Any]) -> Iterator[bytes]:
+        for index, citation in enumerate(url_citations(self.generation, part["text"])):
+            annotation = {"type": URL_CITATION, **citation}
+            part["annotations"].append(annotation)
+            yield self._item_event(
+                "output_text.annotation.added", content_index=0, annotation_index=index, annotation=annotation
+            )
 
     def _item_event(self, kind: str, **members: Any) -> bytes:
         return self._event(

@@ -16,6 +16,7 @@ from starlette.types import Receive, Scope, Send
 
 from dcnr.completions.text_stream import TextChunk, complete, interleave
 from dcnr.errors import DCNRError, NotInThisVersion
+from dcnr.gateway.annotations import open_webui_event
 from dcnr.gateway.checks import check_entry, remember_checks
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest
@@ -215,7 +216,9 @@ class ChoiceWriter(ResponseWriter):
         return (last if error is None else event(described(error)[1])) + b"data: [DONE]\n\n"
 
     def _object(self, kind: str, choices: list[dict[str, Any]]) -> dict[str, Any]:
-        once = self.generation.about_prompt if self._first else {}
+        once = dict(self.generation.about_prompt) if self._first else {}
+        if self._first and self.generation.stream:
+            once |= open_webui_event(self.generation)
         self._first = False
         return {**self._head, "object": kind, "choices": choices, **self.origin, **once}
 

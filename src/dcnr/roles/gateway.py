@@ -125,7 +125,14 @@ async def serve_gateway(
         local = LocalKeys(client, lambda found: options.keys_for(url, found))
         access = access if access.keys else replace(access, later_keys=local.get)
         app = application(
-            models, access, limits, watched=watch, people=people, default_model=model, read_document=read_upload
+            models,
+            access,
+            limits,
+            watched=watch,
+            people=people,
+            default_model=model,
+            read_document=read_upload,
+            url=url,
         )
         server = server_of(app, tls=tls)
 
