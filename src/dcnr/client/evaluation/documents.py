@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPException
@@ -21,6 +21,13 @@ _PATIENCE_S = 3600.0
 """Longest silence of the gateway, which includes loading a model. The gateway itself gives up on one that makes no progress."""
 _AS_THE_PAGE = {"search_documents": True, "stream": True, "chat_template_kwargs": {"enable_thinking": False}}
 _REPEATABLE = {"temperature": 0, "corrections": False, "max_tokens": 200}
+
+Progress = Callable[[str, int, int], None]
+"""Gets what is being done, and the numbers of finished and of all steps."""
+
+
+def _silent(doing: str, done: int, total: int) -> None:
+    pass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,19 +54,28 @@ class Questioner:
     model: str
     key: str = ""
 
-    def prepare(self, progress: Callable[[str, int, int], None]) -> dict[str, Any]:
-        """Waits for the index, its vectors, the model and its gate. Returns the state of the search and of the gate."""
+    def wait_for_index(self, progress: Progress = _silent) -> dict[str, Any]:
+        """Waits until the documents are indexed and encoded, and returns the state of the search."""
         while (index := next(self._call("/api/v1/search", {"query": ""})))["indexing"]:
             progress("indexing the documents", index["vectors"]["done"], index["vectors"]["total"])
             time.sleep(_POLL_S)  # noqa: TID251 - the gateway has no event for this
         if not index["documents"]:
             raise UsageError("found no documents that this machine may read: add some with `dcnr documents add`")
+        return index
+
+    def prepare(self, progress: Progress = _silent) -> dict[str, Any]:
+        """Waits for the index, its vectors, the model and its gate. Returns the state of the search and of the gate."""
+        index = self.wait_for_index(progress)
         progress(f"loading {self.model}", 0, 0)
         self.ask("Hello", max_tokens=1)
         while (gate := next(self._call(f"/api/v1/serving?model={quote(self.model)}"))["gate"]) == "calibrating":
             progress(f"calibrating the gate of {self.model}", 0, 0)
             time.sleep(_POLL_S)  # noqa: TID251 - the gateway has no event for this
         return {"search": index["search"], "notice": index["notice"], "gate": gate}
+
+    def excerpts(self, messages: Sequence[Mapping[str, str]]) -> list[dict[str, Any]]:
+        """Returns the sources whose excerpts a model would get for a conversation."""
+        return list(next(self._call("/api/v1/search", {"messages": messages, "excerpts": True}))["sources"])
 
     def ask(self, question: str, **fields: Any) -> GatewayAnswer:
         """``fields`` replace those of the request."""

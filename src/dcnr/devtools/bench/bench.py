@@ -41,7 +41,7 @@ BENCHMARKS = {
     "data": ("dcnr.devtools.bench.data", "speed and memory of reading tables and text"),
     "encoder": ("dcnr.devtools.bench.encoder", "speed and memory of the text encoder, against transformers"),
     "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
-    "documents": ("dcnr.devtools.bench.documents", "quality of search and answers on XQuAD; speed of the index"),
+    "documents": ("dcnr.devtools.bench.documents", "quality of search and answers; speed of the index"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
 WITH_LORA = {
@@ -56,7 +56,9 @@ WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 @headings({"Models": "model gguf llama_bench lora"})
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
-    folder: Annotated[Path | None, typer.Argument(help="For documents: the folder of XQuAD.")] = None,
+    folder: Annotated[
+        Path | None, typer.Argument(help="For documents: question sets, such as examples/clubs, or XQuAD.")
+    ] = None,
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
     full: Annotated[
         bool, typer.Option("--full", help="For recovery: train for ten minutes under kills, instead of one and a half.")
@@ -88,7 +90,8 @@ def bench(
             help="For serve: only one part: network, quality, adapters, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
             "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
-            "quality, audit, drafts, overhead and answer. For documents: search, meaning, answers, scale, vectors or encoding.",
+            "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "
+            "with XQuAD search, meaning, answers, scale, vectors or encoding.",
         ),
     ] = None,
     model: Annotated[
@@ -112,7 +115,11 @@ def bench(
         ),
     ] = None,
     baseline: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="For serve --only up: the folder src of another version.")
+        Path | None,
+        typer.Option(metavar="DIR", help="For documents and serve --only up: the folder src of another version."),
+    ] = None,
+    split: Annotated[
+        str | None, typer.Option(metavar="NAME", help="For documents: only the questions of this split, such as test.")
     ] = None,
     seed: Annotated[int | None, typer.Option(min=0, help="For finetune --lora: the seed of the first round.")] = None,
     pnodes: Annotated[
@@ -137,7 +144,8 @@ def bench(
         "only": (["serve", "finetune --lora", "documents"], only),
         "gguf": (["serve", "finetune --lora"], gguf),
         "llama_bench": (["serve --gguf"], llama_bench),
-        "baseline": (["serve"], baseline),
+        "baseline": (["serve", "documents"], baseline),
+        "split": (["documents"], split),
         "model": (["finetune --lora", "documents"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),

@@ -1,6 +1,6 @@
-"""``dcnr bench documents FOLDER``: the quality of search and of answers on XQuAD, and the speed of the index.
+"""``dcnr bench documents FOLDER``: the quality of search and of answers, and the speed of the index.
 
-XQuAD is by Artetxe, Ruder and Yogatama (2019), under CC BY-SA 4.0. FOLDER has files of it, such as ``xquad.en.json``.
+FOLDER has question sets, such as ``examples/clubs``, or files of XQuAD (Artetxe, Ruder and Yogatama, 2019; CC BY-SA 4.0).
 """
 
 from __future__ import annotations
@@ -11,7 +11,9 @@ from pathlib import Path
 from statistics import mean
 
 from dcnr.client.evaluation.documents import DECLINED, Questioner
+from dcnr.devtools.bench import documents_answers
 from dcnr.devtools.bench.documents_meaning import encoding, recall
+from dcnr.devtools.bench.documents_questions import QUESTIONS_FILE, question_sets
 from dcnr.devtools.bench.documents_scale import scale, scale_with_vectors
 from dcnr.devtools.bench.documents_sets import xquad
 from dcnr.devtools.bench.encoder import default_encoder_folder
@@ -62,7 +64,7 @@ def _answers(file: Path, model: str) -> Iterator[Figure]:
         for document in documents:
             client.add_document(document)
         questioner = Questioner(local.gateways[0].address, NAME)
-        state = questioner.prepare(lambda doing, done, total: None)
+        state = questioner.prepare()
         for search in True, False:
             answers, right, declined = [], 0, 0
             for number in progress(len(drawn), "question {}"):
@@ -78,11 +80,27 @@ def _answers(file: Path, model: str) -> Iterator[Figure]:
             yield figure(name, right, f"of {len(drawn)}", None, answers, at_least=35 if search else None)
 
 
-def measure(rounds: int, folder: Path = Path(), model: str = "", only: str = "") -> Iterator[Figure]:
+def measure(
+    rounds: int, folder: Path = Path(), model: str = "", only: str = "", baseline: Path | None = None, split: str = ""
+) -> Iterator[Figure]:
+    if sets := question_sets(folder, split):
+        if only not in ("", "evidence") and not (model and only in ("answers", "gate")):
+            raise UsageError("for question sets, --only takes evidence, or with --model answers or gate")
+        yield from documents_answers.measure(sets, model, only, baseline)
+    elif baseline or split:
+        raise UsageError(f"--baseline and --split need questions in {folder / QUESTIONS_FILE}, or in a subfolder's")
+    else:
+        yield from _measure_xquad(rounds, folder, model, only)
+
+
+def _measure_xquad(rounds: int, folder: Path, model: str, only: str) -> Iterator[Figure]:
     if only not in ("", "search", "scale", "answers", *_WITH_ENCODER) or (only == "answers" and not model):
         raise UsageError("--only takes search, scale, meaning, vectors, encoding, or with --model answers")
     if only not in ("scale", "vectors") and not (folder / "xquad.en.json").is_file():
-        raise UsageError("give a FOLDER with xquad.en.json and further files of github.com/google-deepmind/xquad")
+        raise UsageError(
+            "give a FOLDER with question sets, such as examples/clubs, "
+            "or with xquad.en.json and further files of github.com/google-deepmind/xquad"
+        )
     with Testbed() as bed:
         encoder = bed.folder / "encoder"
         if only in _WITH_ENCODER:

@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 import http.client
 import math
-import os
-import re
 import time
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import AsyncGenerator
+from contextlib import closing
 from dataclasses import replace
-from pathlib import Path
 from statistics import mean, median
 from typing import Final
 
@@ -19,12 +16,11 @@ from dcnr.data.text import load_tokenizer
 from dcnr.devtools.bench.harness import Figure, figure, paired_ratio
 from dcnr.devtools.bench.serve_load import NAME, PATIENCE_S, PROMPT, complete
 from dcnr.devtools.bench.serve_pools import PROMPTS, Pools, require_equal, respond
-from dcnr.errors import Unavailable
+from dcnr.devtools.bench.versions import running_up
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from dcnr.orchestrator.inference.latency import StageSpeed, predict
 from dcnr.orchestrator.inference.splitting import layout_of
-from dcnr.platform import children, processes
 from dcnr.roles.text_models import TextModels
 
 GOALS: Final = {250: 1.5, 1000: 1.75}
@@ -113,7 +109,8 @@ async def up(pools: Pools, rounds: int) -> AsyncGenerator[Figure]:
     for _ in range(rounds):
         texts = []
         for side, home, sources in (("baseline", "baseline", pools.baseline), ("dcnr", "stages-1", None)):
-            with _running_up(pools.home(home), sources) as address:
+            with running_up(pools.home(home), sources) as version:
+                address = version.gateway
                 _first_token(address, list(PROMPT))
                 timed = await asyncio.gather(*(asyncio.to_thread(_first_token, address, one) for one in prompts))
             texts.append([text for text, _ in timed])
@@ -122,25 +119,6 @@ async def up(pools: Pools, rounds: int) -> AsyncGenerator[Figure]:
     value = paired_ratio(*(list(map(mean, side)) for side in seconds.values()))
     against = f"mean seconds of {SIMULTANEOUS} prompts of {SIMULTANEOUS_TOKENS} tokens with {pools.baseline}"
     yield figure("first_token_simultaneous", value, "ratio", against, seconds, at_least=SIMULTANEOUS_GOAL)
-
-
-@contextmanager
-def _running_up(home: Path, sources: Path | None) -> Iterator[str]:
-    """Runs ``dcnr up`` with its default PNodes, and yields the address of its gateway. ``sources``: ``None`` = this version."""
-    environment = os.environ | {"XDG_STATE_HOME": str(home), "PYTHONUNBUFFERED": "1"}
-    if sources is not None:
-        environment["PYTHONPATH"] = str(sources.resolve())
-    arguments = "up", "--home", home, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"
-    process = children.start("dcnr.cli.main", arguments, environment)
-    try:
-        url = next(filter(None, (re.search(rb"http://(127\.0\.0\.1:\d+)", line) for line in process.stdout)), None)
-        if url is None:
-            raise Unavailable("`dcnr up` has ended without a gateway; its error is above")
-        yield url[1].decode()
-        processes.request_stop(process.pid)
-        process.wait()
-    finally:
-        children.end(process)
 
 
 def _first_token(address: str, prompt: list[int]) -> tuple[str, float]:

@@ -1,0 +1,56 @@
+"""Runs ``dcnr up`` and other commands of this version or of another one, for comparisons side by side."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from dcnr.errors import Unavailable, UsageError
+from dcnr.platform import children, processes
+
+_MAIN = "dcnr.cli.main"
+_NETWORK = re.compile(rb"network at (127\.0\.0\.1:\d+)")
+_GATEWAY = re.compile(rb"http://(127\.0\.0\.1:\d+)")
+
+
+@dataclass(frozen=True, slots=True)
+class RunningVersion:
+    """A local network of one version, with the addresses of its orchestrator and its gateway."""
+
+    network: str
+    gateway: str
+    environment: Mapping[str, str]
+
+    def run(self, *arguments: object) -> None:
+        """Runs a command of the same version on this network. Its exit code is ignored, and its errors go to standard error."""
+        command = children.command(_MAIN, *arguments, "--network", self.network)
+        subprocess.run(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=False)
+
+
+@contextmanager
+def running_up(home: Path, sources: Path | None, *options: object) -> Iterator[RunningVersion]:
+    """Runs ``dcnr up`` with a gateway. ``sources``: the folder ``src`` of another version; ``None`` = this version."""
+    environment = os.environ | {"XDG_STATE_HOME": str(home), "PYTHONUNBUFFERED": "1"}
+    if sources is not None:
+        if not (sources / "dcnr" / "cli").is_dir():
+            raise UsageError(f"expected the folder src of another version, found {sources}")
+        environment["PYTHONPATH"] = str(sources.resolve())
+    arguments = "up", "--home", home, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", *options
+    process = children.start(_MAIN, arguments, environment)
+    try:
+        printed = b""
+        while not ((network := _NETWORK.search(printed)) and (gateway := _GATEWAY.search(printed))):
+            line = process.stdout.readline()
+            if not line:
+                raise Unavailable("`dcnr up` has ended without a gateway; its error is above")
+            printed += line
+        yield RunningVersion(network[1].decode(), gateway[1].decode(), environment)
+        processes.request_stop(process.pid)
+        process.wait()
+    finally:
+        children.end(process)
