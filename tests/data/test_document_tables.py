@@ -4,19 +4,22 @@ import random
 
 import pytest
 
+from dcnr.data.documents.cell_colors import UNEXPLAINED
 from dcnr.data.documents.csv_reader import read_csv
+from dcnr.data.documents.markup import read_html, read_text
 from dcnr.data.documents.passages import TOKENS_MOST, Block, cut, tokens
-from dcnr.data.documents.tables import Cell, table_blocks
+from dcnr.data.documents.row_groups import UNGROUPED
+from dcnr.data.documents.tables import UNNAMED, Cell, table_blocks
 from dcnr.errors import InvalidData
 
 
-def table(text, caption=""):
+def table(text, caption="", doubts=None):
     """Rows end in ";" and cells in ",". "*" marks a header; each ">" spans one more column, and each "^" one more row."""
     rows = [
         [Cell(one.strip("*>^"), 1 + one.count("^"), 1 + one.count(">"), "*" in one) for one in row.split(",")]
         for row in text.split(";")
     ]
-    return table_blocks(rows, caption)
+    return table_blocks(rows, caption, doubts=doubts)
 
 
 CASES = {
@@ -61,6 +64,63 @@ CASES = {
 def test_rows_name_their_headers(case):
     given, expected = CASES[case]
     assert [block.text for block in table(given)] == expected.split(";")
+
+
+ROTA = ",1 May,2 May;Early,Ann,Ben;Late,Cy,Di"
+FEES = "*Who,*Fee,*Key;Men,200,50;Kids,90,20"
+CLUB = "*Who,*Count;*Tennis,;Men,20;Kids,9;*Hockey,;Men,15;Kids,6"
+TIMES = "Day,At,Who;Mon,17:00,Kids;,19:00,Men"
+LAST_LINES = {
+    "dates": (f"{ROTA};,8 May,9 May;Late,Ed,Flo", "Late | 8 May: Ed | 9 May: Flo", ""),
+    "keys begin again": (",Mo,Di;Früh,Ann,Ben;,Do,Fr;Früh,Cy,Ed", "Früh | Do: Cy | Fr: Ed", ""),
+    "weeks": ("Week 1,Fr,Sa;Bar,Al,Bo;Week 2,Fr,Sa;Bar,Cy,Ed", "Week 2: Bar | Fr: Cy | Sa: Ed", ""),
+    "bold header": (f"{FEES};*Room,*Hour,*Day;Hall,30,99", "Room: Hall | Hour: 30 | Day: 99", ""),
+    "after a gap": ("Who,Fee,Key;Men,9,5;;Room,Hour,Day;Hall,3,8", "Room: Hall | Hour: 3 | Day: 8", ""),
+    "years": ("*In,*2023,*2024;Fees,8,9;*Out,*2025,*2026;Rent,3,4", "Out: Rent | 2025: 3 | 2026: 4", ""),
+    "rounds": ("Who,1,2,3;Ann,0,0,1;Who,4,5,6;Ann,1,1,0", "Who: Ann | 4: 1 | 5: 1 | 6: 0", ""),
+    "two rows": (",1 May>;,am,pm;Bar,Al,Bo;,8 May>;,am,pm;Bar,Cy,Ed", "Bar | 8 May am: Cy | 8 May pm: Ed", ""),
+    "unmarked header": (f"{FEES};Room,Hour,Day;Hall,30,99", "Hall | 30 | 99", UNNAMED),
+    "bold words": ("*Role,*Name;Chair,Ann;*Boat,*Rack;Otter,Top", "Otter | Top", UNNAMED),
+    "only names": ("Kitchen,Maria,Paul;Parking,Ali,Lena;Till,Jon,Eva", "Till | Jon | Eva", UNNAMED),
+    "first column": ("*Course,Yoga,Judo;*Coach,Ann,Ben;*Fee,5,8", "Fee | 5 | 8", ""),
+    "words for prices": (f"{FEES};Guests,ask us,-;Dogs,5,1", "Who: Dogs | Fee: 5 | Key: 1", ""),
+    "one word twice": (f"{FEES};Guests,Ask,Ask;Dogs,5,1", "Who: Dogs | Fee: 5 | Key: 1", ""),
+    "bold amounts": (f"{FEES};*All,*1950,*2010;Dogs,5,1", "Who: Dogs | Fee: 5 | Key: 1", ""),
+    "total": (f"{CLUB};Club,50", "Who: Club | Count: 50", ""),
+    "subtotal": (f"{CLUB};*Both,*21", "Hockey | Who: Both | Count: 21", ""),
+    "after a subtotal": (f"{CLUB};Total,21;Guests,4", "Who: Guests | Count: 4", ""),
+    "bold row that is no sum": (f"{CLUB};*Goal,*70", "Who: Goal | Count: 70", UNGROUPED),
+    "gap in a section": (f"{CLUB};;Guests,4", "Who: Guests | Count: 4", UNGROUPED),
+    "day typed once": (f"{TIMES};Thu,16:00,Vets;,18:30,Women", "Day: Thu | At: 18:30 | Who: Women", ""),
+    "vacancy": ("*Who,*Job;Ann,Grill;,Tent;Ben,Till;,Cakes", "Job: Cakes", UNGROUPED),
+    "sum without a key": (f"{FEES};,290,70", "Fee: 290 | Key: 70", ""),
+}
+
+
+@pytest.mark.parametrize("case", LAST_LINES)
+def test_a_row_gets_only_its_own_labels_or_a_note(case):
+    given, expected, note = LAST_LINES[case]
+    doubts = set()
+    assert (table(given, doubts=doubts)[-1].text, "".join(doubts)) == (expected, note)
+
+
+def test_a_title_belongs_to_the_header_below_it():
+    blocks = table("Summer>;*Day,*From;Mon,9:00;Winter>;*Day,*From;Mon,10:00")
+    assert [block.caption for block in blocks if block.row] == ["Summer", "Winter"]
+
+
+def test_other_formats_name_the_doubts_of_their_tables():
+    assert read_text(b"Bar\tAl\tBo\nTill\tCy\tEd").note == UNNAMED
+    rows = f"{TIMES};<s>Tue</s>,20:00,Vets;Thu,16:00,Women".replace(";", "<tr><td>").replace(",", "<td>")
+    assert read_html(f"<table><tr><td>{rows}</table>".encode()).note == f"{UNGROUPED}; left out: struck text"
+
+
+@pytest.mark.parametrize(
+    ("colors", "note"), [("ww ww wr", UNEXPLAINED), ("ww rr ww ww", UNEXPLAINED), ("ww rr ww rr", ""), ("wr wr", "")]
+)
+def test_colors_that_single_out_cells_are_a_doubt(colors, note):
+    cells = {"w": "<td>5", "r": "<td bgcolor=red>5", " ": "<tr>"}
+    assert read_html(f"<table><tr><th>A<th>B<tr>{''.join(map(cells.get, colors))}</table>".encode()).note == note
 
 
 def test_absurd_spans_end_with_the_table():

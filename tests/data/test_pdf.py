@@ -76,6 +76,12 @@ def test_a_table_keeps_its_header_on_later_pages(rules, repeated):
     assert [(block.page, block.text) for block in blocks] == list(enumerate(ROTA_LINES, 1))
 
 
+def test_a_second_header_holds_on_later_pages():
+    second = [("Shift", "Friday", "Sunday"), ("Early", "Ed", "Flo")]
+    pages = [table(rows, "-|", top=200) for rows in (ROTA[:2], [ROTA[3], *second], [("Late", "Gus", "Hal")])]
+    assert texts(*pages)[-1] == "Shift: Late | Friday: Gus | Sunday: Hal"
+
+
 @pytest.mark.parametrize("count", [3, 12])
 @pytest.mark.parametrize("is_drawn_across", [False, True])
 def test_two_columns_of_prose_are_no_table(count, is_drawn_across):

@@ -13,6 +13,7 @@ from openpyxl.styles import Font, PatternFill
 from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH
 
 from dcnr.data.documents import sheets
+from dcnr.data.documents.cell_colors import UNEXPLAINED
 from dcnr.data.documents.doubts import COLORED_CELLS, WHITE_TEXT
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.number_formats import shown
@@ -63,6 +64,8 @@ FORMATTED = [
     (0.195, "0.0%", "19.5%"),
     (-1234.5, "#,##0.00\\ [$€-407]", "-1,234.50 €"),
     (-5, '"£"0;[Red]("£"0)', "(£5)"),
+    (-5, "0.00;[Red]0.00", "-5.00"),
+    (-5, '0;0 "owed"', "5 owed"),
     (0, '0;-0;"free"', "free"),
     (1, '[=1]0 "day";0 "days"', "1 day"),
     (7, ";;;", ""),
@@ -108,6 +111,8 @@ LAYOUTS = {
     "gap": ("Who,Fee;Ann,5;;Ben,6", "Who: Ann | Fee: 5;Who: Ben | Fee: 6"),
     "stacked": ("Who,Fee;Ann,5;;Boats;Boat,Price;Otter,2", "Who: Ann | Fee: 5;Boats;Boat: Otter | Price: 2"),
     "side by side": ("Who,Fee,,Boat,Price;Ann,5,,Otter,2", "Who: Ann | Fee: 5;Boat: Otter | Price: 2"),
+    "second header": (",1 May;Bar,Ann;Till,Cy;;,8 May;Bar,Ben", "Bar | 1 May: Ann;Till | 1 May: Cy;Bar | 8 May: Ben"),
+    "months side by side": ("Day,Who,,Day,Who;1.3.,Ann,,5.4.,Cy", "Day: 1.3. | Who: Ann;Day: 5.4. | Who: Cy"),
     "spacer": ("Who,Fee,,Key,Rack;Ann,5,,1,2", "Who: Ann | Fee: 5 | Key: 1 | Rack: 2"),
     "title and unit": ("Fees;;Who,Fee;Ann,5;All fees in EUR", "Fees;Who: Ann | Fee: 5;All fees in EUR"),
     "sections": ("Who,Fee;Gym;Kids,5;;Pool;Kids,6", "Gym | Who: Kids | Fee: 5;Pool | Who: Kids | Fee: 6"),
@@ -212,6 +217,40 @@ def test_colors_of_white_text_and_of_an_empty_cell_beside_it(fills, note):
             <table-cell-properties background-color="#{color}"/></style>"""
     row = ods_row('<table-cell style-name="A1"><p>Loft</p></table-cell>', '<table-cell style-name="B1"/>')
     assert read("a.xlsx", xlsx(book)) == read("a.ods", ods(f"<table>{row}</table>", styles)) == (["Loft"], note)
+
+
+@pytest.mark.parametrize("has_legend", [True, False])
+def test_a_legend_gives_colors_their_meaning(has_legend):
+    rows = [
+        ["Room", "Mon", "Tue"],
+        ["Hall", "#FF0000", "Yoga#00FF00"],
+        ["Loft", "Judo", "Chess"],
+        ["Gym", "Darts", "Golf"],
+    ]
+    if has_legend:
+        rows += [[], ["#FF0000", "closed"], ["#00FF00", "= full"]]
+    book, styles, table = Workbook(), "", ""
+    for number, row in enumerate(rows, 1):
+        cells = []
+        for column, content in enumerate(row, 1):
+            text, _, color = content.partition("#")
+            cell = book.active.cell(number, column, text or None)
+            cell.data_type, cell.fill = "s", PatternFill("solid", color or "FFFFFF")
+            styles += f"""<style name="{cell.coordinate}" family="table-cell">
+                <table-cell-properties background-color="#{color or "ffffff"}"/></style>"""
+            cells.append(f'<table-cell style-name="{cell.coordinate}">{text and f"<p>{text}</p>"}</table-cell>')
+        table += ods_row(*cells)
+    lines, note = read("a.xlsx", xlsx(book))
+    assert read("a.ods", ods(f"<table>{table}</table>", styles)) == (lines, note)
+    if has_legend:
+        assert (lines[0], note) == ("Room: Hall | Mon: closed | Tue: Yoga (full)", "")
+    else:
+        assert (lines[0], note) == ("Room: Hall | Tue: Yoga", f"{UNEXPLAINED}; {COLORED_CELLS}")
+
+
+def test_ods_keeps_a_sign_that_only_the_color_shows():
+    row = ods_row("Balance", '<table-cell value-type="float" value="-5"><p>5.00</p></table-cell>')
+    assert read("a.ods", ods(f"<table>{row}</table>"))[0] == ["Balance | -5.00"]
 
 
 @pytest.mark.parametrize(("locale", "is_foreign"), [("407", True), ("809", False), ("F800", False)])

@@ -15,8 +15,8 @@ _WIDE_GAP = re.compile(r"(?:\t| {3})\s*")
 _GAP = re.compile(r"[|\t]|  ")
 
 
-def aligned_table(text: str, *, is_monospaced: bool = True) -> list[Block]:
-    """Returns the blocks of a paragraph that is a table, and none for any other."""
+def aligned_table(text: str, *, is_monospaced: bool = True, doubts: set[str] | None = None) -> list[Block]:
+    """Returns the blocks of a paragraph that is a table, and none for any other. Adds to ``doubts``."""
     lines = [line for line in text.splitlines() if not _RULE.fullmatch(line)]
     caption = list(takewhile(lambda line: not _GAP.search(line.strip()), lines))
     lines = lines[len(caption) :]
@@ -31,7 +31,7 @@ def aligned_table(text: str, *, is_monospaced: bool = True) -> list[Block]:
         may_be_ragged = all(map(str.strip, rows[0][1:])) and min(map(len, rows)) > 1
         is_regular = may_be_ragged or len(set(map(len, rows))) == 1
         if is_regular and len(columns) >= _COLUMNS_LEAST and all(column[0].strip() for column in columns[1:]):
-            return table_blocks([list(map(Cell, row)) for row in rows], "\n".join(caption))
+            return table_blocks([list(map(Cell, row)) for row in rows], "\n".join(caption), doubts=doubts)
     return []
 
 

@@ -37,8 +37,10 @@ _NO_MARKUP = "\u200b"
 def read_text(data: bytes) -> Extracted:
     text, note = decoded(data)
     paragraphs = re.split(r"\n\s*\n", "\n".join(text.splitlines()))
-    blocks = [block for one in paragraphs for block in aligned_table(one) or [Block(one)]]
-    return Extracted(blocks, note=joined_note([note, *(column_doubt(one.text) for one in blocks)]))
+    blocks, doubts = [], {note}
+    for paragraph in paragraphs:
+        blocks += aligned_table(paragraph, doubts=doubts) or [Block(paragraph)]
+    return Extracted(blocks, note=joined_note([*doubts, *(column_doubt(one.text) for one in blocks)]))
 
 
 def read_rst(data: bytes) -> Extracted:

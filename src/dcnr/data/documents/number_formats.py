@@ -12,6 +12,9 @@ from decimal import ROUND_HALF_UP, Decimal
 from fractions import Fraction
 from functools import cache
 
+SIGN = re.compile(r"[-−–(▼]")
+"""What shows that a number is negative."""
+_COLOR = re.compile(r"(?i)\[(black|blue|cyan|green|magenta|red|white|yellow|color ?\d+)\]")
 _TOKEN = re.compile(r'(?is)"[^"]*"|[\\_*].|\[.*?\]|general|am/pm|a/p|e[+-]|y+|m+|d+|h+|s+|(?<=s)\.0+|.')
 _DATE_TOKEN = re.compile(r"(?i)[ymdhs]+|\[[hms]+\]")
 _CONDITION = re.compile(r"\[([<>=]+)(-?[\d.]+)\]")
@@ -29,8 +32,10 @@ def shown(value: float | str, code: str, epoch: datetime) -> str:
         if "@" not in sections[-1] and not sections[3:]:
             return value
         return "".join(value if token == "@" else _literal(token) for token in sections[-1])
+    is_negative = value < 0
     tokens, value = _section_for(value, [one for one in sections if "@" not in one] or [["General"]])
-    sign = "-" if value < 0 else ""
+    has_only_color = any(map(_COLOR.fullmatch, tokens)) and not SIGN.search("".join(map(_literal, tokens)))
+    sign = "-" if value < 0 or (is_negative and has_only_color) else ""
     places = [at for at, token in enumerate(tokens) if token in _PADDING]
     if not places and any(map(_DATE_TOKEN.fullmatch, tokens)):
         return sign + _date(abs(value), tokens, epoch)

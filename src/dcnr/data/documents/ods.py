@@ -9,7 +9,9 @@ from functools import partial
 from lxml.etree import _Element as Element
 
 from dcnr.data.documents import sheets
-from dcnr.data.documents.doubts import COLORED_CELLS, is_color_coded
+from dcnr.data.documents.cell_colors import Paint
+from dcnr.data.documents.doubts import cell_color
+from dcnr.data.documents.number_formats import SIGN
 from dcnr.data.documents.odt import Translator, is_struck
 from dcnr.data.documents.office import Package, Properties, tree, value
 from dcnr.data.documents.passages import Extracted
@@ -78,7 +80,7 @@ class _Spreadsheet:
         return sheet
 
     def _read_row(self, line: Element, rows: range, column_styles: dict[int, str], sheet: sheets.Sheet) -> None:
-        fills = []
+        paints = []
         for element, columns in _positions(line, "columns"):
             if element.tag != "table-cell":
                 continue
@@ -87,11 +89,13 @@ class _Spreadsheet:
             for column in columns if has_content else columns[:1]:
                 style = self._style(name or column_styles.get(column))
                 cell = self._cell(element, style) if has_content else Cell("")
-                fills.append((cell.text, style.get("fill", "")))
+                painted = range(column, column + 1) if has_content else columns
+                paints.append(Paint(painted, cell.text, style.get("fill", "")))
                 for row in rows if cell.text.strip() else ():
                     sheet.add(row, column, cell)
-        if is_color_coded(fills):
-            self._doubts.add(COLORED_CELLS)
+        if any(paint.text.strip() for paint in paints):
+            for row in rows:
+                sheet.paint(row, paints)
 
     def _cell(self, element: Element, style: Properties) -> Cell:
         paragraphs = [self._translator.html(one, style) for one in element.iterchildren("p", "h", "list")]
@@ -104,8 +108,11 @@ class _Spreadsheet:
                 self._doubts.add(sheets.UNFORMATTED)
             elif not text and element.get("formula"):
                 self._doubts.add(sheets.UNCOMPUTED)
+        if element.get("value", "").startswith("-") and re.search("[1-9]", text) and not SIGN.search(text):
+            text = f"-{text}"  # Only the color shows the sign.
         rows, columns = (max(1, integer(element.get(f"number-{axis}-spanned"))) for axis in _LIMITS)
-        return Cell(text, rows, columns, header=style.get("font-weight") == "bold")
+        color = cell_color(style.get("fill", ""), style.get("color", ""))
+        return Cell(text, rows, columns, style.get("font-weight") == "bold", color)
 
     def _text(self, html: str) -> str:
         if plain := _PLAIN.fullmatch(html):  # Rendering every cell would take many times as long.

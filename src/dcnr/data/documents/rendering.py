@@ -20,6 +20,7 @@ from dcnr.data.documents.doubts import (
     COLORED_CELLS,
     LEFT_OUT,
     WHITE_TEXT,
+    cell_color,
     is_color_coded,
     is_colored,
     is_white,
@@ -132,7 +133,7 @@ class _Renderer:
     def tabbed(self, paragraphs: list[Block]) -> list[Block]:
         """Returns paragraphs that have tabs as a table, if they are one."""
         text = "\n".join(one.text for one in paragraphs)
-        if table := aligned_table(text, is_monospaced=False):
+        if table := aligned_table(text, is_monospaced=False, doubts=self.doubts):
             return table
         self.doubts.add(column_doubt(text))
         return paragraphs
@@ -245,7 +246,8 @@ class _Renderer:
             for row in own_rows:
                 # An invalid row counts for the cells that span it.
                 rows.append(self._row(row, captions, is_on_top=not rows) if self._is_valid(row) else [])
-        return table_blocks(rows, clean("\n".join(captions)))
+        self.doubts.update(LEFT_OUT + kind for kind in self.left_out)
+        return table_blocks(rows, clean("\n".join(captions)), doubts=self.doubts)
 
     def _row(self, row: Element, captions: list[str], *, is_on_top: bool) -> list[Cell]:
         elements = [one for one in row if one.tag not in _NO_CONTENT]
@@ -266,7 +268,8 @@ class _Renderer:
             text = " ".join(_joined([one]) if one.row else one.text for one in names)
         else:
             text = _joined(flow.blocks)
-        return Cell(text, rows, integer(cell.get("colspan"), 1), is_header)
+        color = cell_color(self.styles[cell].get("background", ""))
+        return Cell(text, rows, integer(cell.get("colspan"), 1), is_header, color)
 
 
 def _is_hidden(style: Style) -> bool:

@@ -6,9 +6,10 @@ import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import groupby, pairwise
 
-from dcnr.data.documents.doubts import LEFT_OUT, joined_note
+from dcnr.data.documents.cell_colors import Paint, legend, meanings
+from dcnr.data.documents.doubts import COLORED_CELLS, LEFT_OUT, is_color_coded, is_colored, joined_note
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.table_headers import is_column_name, value_kind
 from dcnr.data.documents.tables import Cell, check_slots, table_blocks
@@ -27,6 +28,8 @@ UNFORMATTED = "some numbers or dates were read without their format"
 _DEFAULT_NAME = re.compile(r"(?i)(sheet|tabelle(nblatt)?|feuil(le)?|hoja|foglio|blad|planilha|arkusz|лист) ?\d*")
 _COMPARED_ROWS = 10
 """Number of rows at each end of a table that decide whether it goes on after an empty row."""
+_TOP_ROWS = 3
+"""Number of rows among which the header of a table is looked for when it stands beside another."""
 
 _Rows = list[tuple[int, dict[int, Cell]]]
 """Rows in ascending order: the number of each, and its cells by column."""
@@ -40,6 +43,8 @@ class Sheet:
     cells: dict[tuple[int, int], Cell] = field(default_factory=dict)
     hidden_rows: list[int] = field(default_factory=list)
     hidden_columns: list[int] = field(default_factory=list)
+    paints: dict[int, list[Paint]] = field(default_factory=dict)
+    """The fills of each row that has text. Of a row without colors, only as much is kept as tells it from a legend's."""
     _characters: int = 0
 
     def add(self, row: int, column: int, cell: Cell) -> None:
@@ -47,6 +52,10 @@ class Sheet:
             self._characters += len(cell.text) + len(" | ")
             check_size(self._characters)
             self.cells[row, column] = cell
+
+    def paint(self, row: int, paints: list[Paint]) -> None:
+        if written := [paint for paint in paints if paint.text.strip()]:
+            self.paints[row] = paints if any(is_colored(paint.fill) for paint in paints) else written[:2]
 
 
 def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
@@ -56,18 +65,38 @@ def extracted(sheets: list[Sheet], doubts: set[str]) -> Extracted:
     for sheet in sheets:
         if len(sheets) > 1 or not _DEFAULT_NAME.fullmatch(sheet.name):
             blocks.append(Block(sheet.name, level=1))
+        _read_colors(sheet, doubts)
         rows: dict[int, dict[int, Cell]] = {}
         for (row, column), cell in sorted(sheet.cells.items()):
             top, height = _visible(row, cell.rows, sheet.hidden_rows)
             left, width = _visible(column, cell.columns, sheet.hidden_columns)
             if height > 0 and width > 0:
-                rows.setdefault(top, {})[left] = Cell(cell.text.translate(BOXES), height, width, cell.header)
+                rows.setdefault(top, {})[left] = Cell(
+                    cell.text.translate(BOXES), height, width, cell.header, cell.color
+                )
             else:
                 doubts.add(HIDDEN)
         for band in _stacked(list(rows.items())):
             for side in _side_by_side(band):
-                blocks += [block for table in _stacked(side) for block in table_blocks(_dense(table))]
+                for table in _stacked(side):
+                    blocks += table_blocks(_dense(table), doubts=doubts)
     return Extracted(blocks, note=joined_note(doubts))
+
+
+def _read_colors(sheet: Sheet, doubts: set[str]) -> None:
+    """Writes into the cells what the sheet's legend says about their fills. Bold cells are headers, whose fills say nothing."""
+    entries = legend(sheet.paints)
+    colors, last_column = dict(entries.values()), max(column for _, column in sheet.cells)
+    for row, paints in sheet.paints.items():
+        if is_color_coded([(paint.text, paint.fill) for paint in paints if paint.fill not in colors]):
+            doubts.add(COLORED_CELLS)
+        if row in entries:
+            continue
+        for column, meaning in meanings(paints, colors, last_column):
+            cell = sheet.cells.get((row, column), Cell(""))
+            if not cell.header:
+                text = f"{cell.text} ({meaning})" if cell.text else meaning
+                sheet.add(row, column, cell._replace(text=text, color=""))
 
 
 def _visible(start: int, length: int, hidden: list[int]) -> tuple[int, int]:
@@ -141,7 +170,10 @@ def _side_by_side(rows: _Rows) -> Iterator[_Rows]:
         keys = [cells[start].text for _, cells in right if start in cells]
         has_keys = len(set(keys)) == len(right) > 1 and not any(map(value_kind, keys))
         has_own_rows = right[-1][0] > left[-1][0] or right[0][0] > left[:2][-1][0]
-        if len(_columns(left)) > 1 and (has_own_rows or (has_keys and start + 1 in runs)):
+        key_column = min(_columns(left), default=start)
+        tops = [(cells.get(key_column), cells.get(start)) for _, cells in rows[:_TOP_ROWS]]
+        repeats_name = any(name and name == other and not value_kind(name.text) for name, other in tops)
+        if len(_columns(left)) > 1 and (has_own_rows or ((has_keys or repeats_name) and start + 1 in runs)):
             yield left
             rows = right
     yield rows
@@ -153,7 +185,7 @@ def _within(rows: _Rows, columns: range) -> _Rows:
 
 
 def _dense(rows: _Rows) -> list[list[Cell]]:
-    """Returns rows as :func:`table_blocks` takes them: with the empty cells, and without the covered ones."""
+    """Returns rows as :func:`table_blocks` takes them: with the empty cells and rows, and without the covered cells."""
     numbers, columns = [number for number, _ in rows], sorted(_columns(rows))
     check_slots(len(rows) * len(columns))
     free_from = [0] * len(columns)
@@ -164,5 +196,10 @@ def _dense(rows: _Rows) -> list[list[Cell]]:
                 cell = cells.get(column, Cell(""))
                 bottom, right = bisect_left(numbers, number + cell.rows), bisect_left(columns, column + cell.columns)
                 free_from[left:right] = [bottom] * (right - left)
-                dense[top].append(Cell(cell.text, bottom - top, right - left, cell.header))
+                dense[top].append(Cell(cell.text, bottom - top, right - left, cell.header, cell.color))
+    runs = _runs({(number, cell.rows) for number, cells in rows for cell in cells.values()})
+    gaps = [top for top, (above, number) in enumerate(pairwise(numbers), 1) if runs[above] != runs[number]]
+    if len(gaps) < len(rows) / 2:  # More of them only space the rows.
+        for top in reversed(gaps):
+            dense.insert(top, [])
     return dense

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import pairwise
 from statistics import mode
 
@@ -13,8 +14,11 @@ from dcnr.people.words import any_of, fold_in_place, load
 _DEPTH_MOST = 4
 _NAME_CHARACTERS = 120
 """Length limit of a header cell that is not marked as one."""
-_SAMPLE_ROWS = 50
+SAMPLE_ROWS = 50
 """Number of rows with which a possible header is compared."""
+WORD_SHAPES = frozenset(("Word", "word"))
+"""The shapes of texts without digits."""
+_CACHED_SHAPES = 1024
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
 _WORDS = load("tables")
 _COLUMN_NAME = re.compile(rf"({'|'.join(_WORDS['columns'].split())}|(column|header) ?\d)s?")
@@ -34,6 +38,8 @@ class Slot:
     left: int = 0
     right: int = 0
     bottom: int = 0
+    top: int = 0
+    color: str = ""
 
 
 Row = list[Slot]
@@ -54,15 +60,20 @@ def is_marked(row: Row) -> bool:
     return all(slot.header for slot in filled(row[1:]) or row[:1])
 
 
+def follows_gap(row: Row, above: Row) -> bool:
+    """Whether the file has an empty row between two rows."""
+    return max(slot.top for slot in row) > max(slot.bottom for slot in above)
+
+
 def title_depth(grid: list[Row]) -> int:
     """Returns the number of rows above the header: those of one cell, and half-empty ones above a complete header."""
     start = next((number for number, row in enumerate(grid) if len(filled(row)) > 1), 0)
     if start and not grid[start - 1][0].text and all(texts(grid[start - 1][1:])):
         return start - 1  # The only name beside an empty corner.
     for number, row in enumerate(grid[start : start + _DEPTH_MOST], start):
-        if len(row) - row.count(EMPTY) <= max(2, len(row) / 2) < len(row):
+        if len(row) - row.count(EMPTY) <= max(2, len(row) / 2) < len(row) and not all(texts(row[1:])):
             continue
-        below = grid[number + 1 : number + _SAMPLE_ROWS]
+        below = grid[number + 1 : number + SAMPLE_ROWS]
         stands_out = is_marked(row) or (any(map(has_values, below)) and not has_values(row))
         if number > start and stands_out and row[0].text and not _subdivides(row, grid[number - 1]):
             return number
@@ -75,14 +86,17 @@ def has_values(row: Row) -> bool:
     return any(value_kind(slot.text) not in ("", "year") for slot in row)
 
 
-def header_depth(grid: list[Row]) -> int:
+def header_depth(grid: list[Row], *, begins_with_header: bool = False) -> int:
     """Returns the number of header rows, which is 0 for a table such as a key-value list."""
-    grid = grid[:_SAMPLE_ROWS]
+    grid = grid[:SAMPLE_ROWS]
     if any(sum(slot.text.endswith(":") for slot in filled(row)) > 1 for row in grid[1:_DEPTH_MOST]):
         return 0  # A form, which has labels in many rows.
     marks_differ = not all(map(is_marked, grid))
-    if len(grid) == 1 or not ((marks_differ and is_marked(grid[0])) or _reads_as_header(grid[0], grid[1:])):
+    is_known = begins_with_header or (marks_differ and is_marked(grid[0]))
+    if len(grid) == 1 or not (is_known or _reads_as_header(grid[0], grid[1:])):
         return 0
+    if not is_known and not is_marked(grid[0]) and all(row[0].header for row in grid):
+        return 0  # The header is the first column.
     depth = 1
     while depth < min(_DEPTH_MOST, len(grid) - 1):
         above, row, *below = grid[depth - 1 :]
@@ -96,6 +110,21 @@ def header_depth(grid: list[Row]) -> int:
             break
         depth += 1
     return depth
+
+
+def is_guessed_header(grid: list[Row]) -> bool:
+    """Whether only its position speaks for the first row as the header, as in a table of names."""
+    row, *below = grid[:SAMPLE_ROWS]
+    words = re.findall(r"[\w-]+", " ".join(texts(row)))
+    if is_marked(row) or not row[0].text or any(map(is_column_name, words)) or _is_series(row[-2].text, row[-1].text):
+        return False
+    for column, slot in enumerate(row):
+        values = texts(filled([other[column] for other in below]))
+        if not values or slot.text in values:
+            continue
+        if shape(slot.text) != mode(map(shape, values)) or value_kind(slot.text) or len(set(values)) <= len(values) / 2:
+            return False
+    return True
 
 
 def column_names(header: list[Row], width: int) -> list[str]:
@@ -124,7 +153,7 @@ def _reads_as_header(row: Row, below: list[Row]) -> bool:
         return False
     if len(row) != 2 or any(map(is_column_name, row[1].text.partition("(")[0].split()[-1:])):
         return True
-    if has_values(row) or fold_in_place(row[1].text) in _VALUE_WORDS:
+    if has_values(row) or is_value_word(row[1].text):
         return False
     values = texts(filled([other[1] for other in below]))
     if row[1].text not in values and len(set(values)) <= len(values) / 2:
@@ -139,6 +168,7 @@ def _has_data(row: Row, below: list[Row]) -> bool:
     if below and _is_series(row[0].text, below[0][0].text) and not any(map(is_column_name, texts(row[1:2]))):
         return True
     votes = 0
+    below = below[:1] + [other for other in below[1:] if not _may_be_next_header(row, other)]
     below = [other for other in below if texts(other) != texts(row)]
     for column, slot in enumerate(row):
         values = [other[column].text for other in below if other[column].text and other[column] is not slot]
@@ -149,13 +179,19 @@ def _has_data(row: Row, below: list[Row]) -> bool:
             continue  # Amounts that happen to look like years.
         if kind:  # "1 day" differs from "5 euros" and "8 euros".
             has_other_unit = len(units) == 1 < len(values) and re.sub(r"[\W\d]", "", slot.text) not in units
-            if not (value_kind(slot.text) or fold_in_place(slot.text) in _VALUE_WORDS):
+            if not (value_kind(slot.text) or is_value_word(slot.text)):
                 votes -= 1
             elif value_kind(slot.text) == kind and not has_other_unit:
                 votes += 1
         elif slot.text in values:
             votes += 1
     return votes > 0
+
+
+def _may_be_next_header(row: Row, other: Row) -> bool:
+    """Whether a later row has the same corner, or the same names beside one that counts on, as "Week 2" does."""
+    has_same_names = texts(row[1:]) == texts(other[1:]) and _is_series(row[0].text, other[0].text)
+    return has_same_names or row[0].text == other[0].text != ""
 
 
 def _is_series(first: str, second: str) -> bool:
@@ -169,6 +205,18 @@ def _is_series(first: str, second: str) -> bool:
 
 def is_column_name(text: str) -> bool:
     return bool(_COLUMN_NAME.fullmatch(fold_in_place(text)))
+
+
+def is_value_word(text: str) -> bool:
+    return fold_in_place(text) in _VALUE_WORDS
+
+
+@lru_cache(_CACHED_SHAPES)
+def shape(text: str) -> str:
+    """Returns a pattern that similar texts share, such as "Sat 7 Mar" and "Sun 15 Mar", or one of :data:`WORD_SHAPES`."""
+    if re.search(r"[\d@]", text):
+        return value_kind(f"0|{text}")  # The digit makes a value of any text.
+    return "Word" if text[:1].isalpha() and not text[:1].islower() else "word"
 
 
 def value_kind(text: str) -> str:

@@ -8,7 +8,10 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
+from dcnr.data.documents.cell_colors import UNEXPLAINED, has_color_code
 from dcnr.data.documents.passages import Block, clean
+from dcnr.data.documents.row_groups import Sections, with_keys
+from dcnr.data.documents.stacked_tables import Part, stacked_tables
 from dcnr.data.documents.table_headers import (
     EMPTY,
     Row,
@@ -16,7 +19,6 @@ from dcnr.data.documents.table_headers import (
     column_names,
     filled,
     has_values,
-    header_depth,
     is_marked,
     texts,
     title_depth,
@@ -25,6 +27,7 @@ from dcnr.errors import InvalidData
 from dcnr.people.documents import check_size
 from dcnr.people.sentences import CELL_SEPARATOR
 
+UNNAMED = "it is unclear whether a row of a table is a header, so the rows below it have no column names"
 SLOTS_MOST = 2_000_000
 """Limit of a table's rows times its columns."""
 _NOTE = re.compile(
@@ -42,12 +45,15 @@ class Cell(NamedTuple):
     rows: int = 1
     columns: int = 1
     header: bool = False
+    color: str = ""
 
 
-def table_blocks(rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 0) -> list[Block]:
+def table_blocks(
+    rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 0, doubts: set[str] | None = None
+) -> list[Block]:
     """Returns a table's caption and title rows as a paragraph, a block for each row, and the notes in its last rows.
 
-    As in HTML, ``rows`` leave out the cells that others cover. Raises :class:`InvalidData` if the table is too large.
+    As in HTML, ``rows`` leave out the cells that others cover. Adds to ``doubts``. Raises :class:`InvalidData` if the table is too large.
     """
     grid = _grid(rows)
     if all(len(filled(row)) == 1 for row in grid) and not any(map(is_marked, grid[:1])):  # A frame around prose.
@@ -56,17 +62,29 @@ def table_blocks(rows: Sequence[Sequence[Cell]], caption: str = "", page: int = 
     end = len(grid)
     while end > start + 1 and _is_note(grid[end - 1]):
         end -= 1
-    caption = clean("\n".join([caption, *(CELL_SEPARATOR.join(texts(filled(row))) for row in grid[:start])]))
+    doubts = set() if doubts is None else doubts
+    blocks = []
+    for part in stacked_tables(grid[:start], grid[start:end]):
+        blocks += _part_blocks(part, caption, page, doubts)
+    check_size(sum(len(block.text) for block in blocks))
+    blocks.append(Block("\n".join(filled(row)[0].text for row in grid[end:]), page=page))
+    return [block for block in blocks if block.text]
+
+
+def _part_blocks(part: Part, caption: str, page: int, doubts: set[str]) -> list[Block]:
+    if part.is_doubtful:
+        doubts.add(UNNAMED)
+    if has_color_code(part.rows[max(1, part.depth) :]):
+        doubts.add(UNEXPLAINED)
+    caption = clean("\n".join([caption, *(CELL_SEPARATOR.join(texts(filled(row))) for row in part.titles)]))
     blocks, size = [Block(caption, page=page)], 0
-    depth = header_depth(grid[start:end])
-    for number, line in enumerate(_lines(grid[start:end], depth), 1):
+    for number, line in enumerate(_lines(part.rows, part.depth, doubts), 1):
         size += len(line)
         check_size(size)
         blocks.append(Block(line, page=page, row=number, caption=caption))
-        if number == 1 and not depth and not has_values(grid[start]):
+        if number == 1 and not part.depth and (part.is_doubtful or not has_values(part.rows[0])):
             caption = f"{caption}\n{line}".strip()  # It may be a header after all, which later passages need.
-    blocks.append(Block("\n".join(filled(row)[0].text for row in grid[end:]), page=page))
-    return [block for block in blocks if block.text]
+    return blocks
 
 
 def check_slots(count: int) -> None:
@@ -85,7 +103,8 @@ def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:
             while column in slots:
                 column = slots[column].right
             text = re.sub(r"(?<=\d)\n(?=\d)", "; ", clean(cell.text)).replace("\n", " ")
-            slots[column] = Slot(text, cell.header, column, column + max(1, cell.columns), number + max(1, cell.rows))
+            right, bottom = column + max(1, cell.columns), number + max(1, cell.rows)
+            slots[column] = Slot(text, cell.header, column, right, bottom, number, cell.color)
         above = list(slots.values())
         check_slots(len(placed) * len(above))
         if any(clean(cell.text) for cell in cells):
@@ -125,7 +144,7 @@ def _dividers(body: list[Row]) -> list[bool]:
     ]
 
 
-def _lines(grid: list[Row], depth: int) -> Iterator[str]:
+def _lines(grid: list[Row], depth: int, doubts: set[str]) -> Iterator[str]:
     """Yields the lines of a table that begins with ``depth`` header rows."""
     names = column_names(grid[:depth], len(grid[0]))
     header = [texts(row) for row in grid[:depth]]
@@ -134,14 +153,15 @@ def _lines(grid: list[Row], depth: int) -> Iterator[str]:
     records = [row for row, divides in zip(body, is_divider, strict=True) if not divides]
     if any(name and not any(row[column].text for row in records) for column, name in enumerate(names)):
         yield CELL_SEPARATOR.join(filter(None, names))  # No row would name the empty column.
-    section: list[str] = []
+    keyed = iter(with_keys(records, doubts) if depth else records)
+    sections = Sections(doubts)
     for row, divides, next_divides in zip(body, is_divider, [*is_divider[1:], True], strict=False):
         if not divides:
-            yield CELL_SEPARATOR.join([*section, *_fields(row, names)])
+            yield CELL_SEPARATOR.join([*sections.name_of(row), *_fields(next(keyed), names)])
         elif (is_divider[0] or row[0].header) and not next_divides and len(row[0].text) <= _SECTION_CHARACTERS:
-            section = [row[0].text]
+            sections.begin([row[0].text])
         else:  # A remark, such as "Lunch break", says nothing about the rows below it.
-            section = []
+            sections.begin([])
             yield row[0].text
 
 

@@ -19,7 +19,8 @@ from openpyxl.utils.datetime import MAC_EPOCH, WINDOWS_EPOCH, from_ISO8601, to_e
 from openpyxl.utils.escape import unescape
 
 from dcnr.data.documents import sheets
-from dcnr.data.documents.doubts import COLORED_CELLS, WHITE_TEXT, is_color_coded, is_colored, is_white
+from dcnr.data.documents.cell_colors import Paint
+from dcnr.data.documents.doubts import WHITE_TEXT, cell_color, is_colored, is_white
 from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.office import ON, Package, check_entities
 from dcnr.data.documents.passages import Extracted
@@ -145,17 +146,16 @@ class _Workbook:
         return sheet
 
     def _read_row(self, element: Element, row: int, sheet: sheets.Sheet) -> None:
-        column, fills = 0, []
+        column, paints = 0, []
         for cell in element.iterchildren("{*}c"):
             column = coordinate_to_tuple(cell.get("r"))[1] if cell.get("r") else column + 1
             style = self._styles.get(int(cell.get("s", 0))) or _Style()
             if text := self._text(cell, style) if len(cell) else "":
-                sheet.add(row, column, Cell(text, header=style.bold))
+                sheet.add(row, column, Cell(text, header=style.bold, color=cell_color(style.fill, style.color)))
                 if is_white(style.color) and not is_colored(style.fill):
                     self._doubts.add(WHITE_TEXT)
-            fills.append((text, style.fill))
-        if is_color_coded(fills):
-            self._doubts.add(COLORED_CELLS)
+            paints.append(Paint(range(column, column + 1), text, style.fill))
+        sheet.paint(row, paints)
 
     def _text(self, cell: Element, style: _Style) -> str:
         kind, value, item = cell.get("t", "n"), cell.findtext("{*}v", ""), cell.find("{*}is")

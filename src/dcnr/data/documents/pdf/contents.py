@@ -92,11 +92,20 @@ def _continues(first: Table, second: Table) -> bool:
     return is_aligned and len(first.columns) == len(second.columns) > 0 and not has_new_header
 
 
-def continuation(first: list[list[Cell]], rows: list[list[Cell]], last: Block, page: int) -> list[Block]:
-    """Returns the blocks of ``rows``, which have the header of the rows on their table's ``first`` page, and follow ``last``."""
-    earlier = Counter(block.text for block in table_blocks(first))
+def continuation(
+    first: list[list[Cell]], rows: list[list[Cell]], last: Block, page: int, doubts: set[str]
+) -> list[Block]:
+    """Returns the blocks of ``rows``, which have the header of the rows on their table's ``first`` page, and follow ``last``.
+
+    If ``rows`` have a header of their own, they are added to ``first``, because later pages need it.
+    """
+    before, whole = table_blocks(first), table_blocks(first + rows, page=page, doubts=doubts)
+    earlier = Counter(block.text for block in before)
+    has_new_header = sum(block.row == 1 for block in whole) > sum(block.row == 1 for block in before)
+    if has_new_header:
+        first += rows
     blocks: list[Block] = []
-    for block in table_blocks(first + rows, page=page):
+    for block in whole:
         earlier[block.text] -= 1
         if earlier[block.text] < 0:
             blocks.append(block._replace(row=last.row + len(blocks) + 1) if block.row else block)

@@ -10,7 +10,7 @@ from pypdfium2 import raw
 
 from dcnr.data.documents.passages import BREAK, Block, Extracted
 from dcnr.data.documents.pdf.annotations import read_annotations
-from dcnr.data.documents.pdf.contents import UNCERTAIN, continuation, page_contents
+from dcnr.data.documents.pdf.contents import continuation, page_contents
 from dcnr.data.documents.pdf.graphics import Graphics, area
 from dcnr.data.documents.pdf.hyphenation import Hyphenation
 from dcnr.data.documents.pdf.layout import PAGE_BREAK_SHARE, Page, Table, TextLine, height, text_line
@@ -86,10 +86,10 @@ def _read_page(page: pypdfium2.PdfPage) -> Page:
 def _notes(pages: list[Page]) -> Iterator[str]:
     if empty := sum(not page.lines for page in pages):
         yield f"{empty} of its {len(pages)} pages have no text"
-    for doubt in (_UNMAPPED, _PICTURES, UNCERTAIN):
-        if numbers := [str(number) for number, page in enumerate(pages, 1) if doubt in page.doubts]:
-            more = f" and {len(numbers) - _PAGES_NAMED} more" if len(numbers) > _PAGES_NAMED else ""
-            yield f"{doubt} ({'pages' if len(numbers) > 1 else 'page'} {', '.join(numbers[:_PAGES_NAMED])}{more})"
+    for doubt in sorted(set[str]().union(*(page.doubts for page in pages))):
+        numbers = [str(number) for number, page in enumerate(pages, 1) if doubt in page.doubts]
+        more = f" and {len(numbers) - _PAGES_NAMED} more" if len(numbers) > _PAGES_NAMED else ""
+        yield f"{doubt} ({'pages' if len(numbers) > 1 else 'page'} {', '.join(numbers[:_PAGES_NAMED])}{more})"
 
 
 def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
@@ -106,10 +106,10 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
             if isinstance(item, Table):
                 own = [[one._replace(text=hyphenation.unwrap(one.text)) for one in row] for row in item.rows]
                 if item.is_continued:
-                    blocks += continuation(rows, own, blocks[-1], number)
+                    blocks += continuation(rows, own, blocks[-1], number, page.doubts)
                 else:
                     rows = own
-                    blocks += table_blocks(rows, page=number)
+                    blocks += table_blocks(rows, page=number, doubts=page.doubts)
                 continue
             text = hyphenation.unwrap(item.text).lstrip("•◦▪ ")
             size_rank = 1 + sum(other > item.size for other in sizes)
