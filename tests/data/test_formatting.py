@@ -33,7 +33,7 @@ PAGES = {
     "<style>.a {display:none} #b {display:block} @media print {p {display:none}}</style><p class=a>x<p class=a id=b>y": "y {hidden text}",
     "<p style='VISIBILITY: Hidden'>x <b style='visibility:visible'>y</b>": "y {hidden text}",
     "<style>sup {vertical-align: baseline}</style>10<sup>2</sup> CO<sub>2</sub> 1<sup>st</sup> 5<sup>a</sup>": "10² CO₂ 1st 5^(a)",
-    "<ol type=I start=48><li><s>x</s><li><p>a<ol type=a reversed><li>b<li>c</ol><li value=4>d": "XLIX. a / b. b / a. c / IV. d {struck text}",
+    "<ol type=I start=48><li><s>x</s><li><p>a<ol type=a reversed><li>b<li>c</ol><li value=4>d": "XLIX. a\n  b. b\n  a. c\nIV. d {struck text}",
     "<input type=radio checked>a<input type=checkbox>b<input placeholder=x><input type=hidden value=x><input value=5>": "[x] a [ ] b 5",
     "<select><option>a<option selected>b</select><ruby>東<rp>(</rp><rt>とう</rt></ruby> <font face=Symbol>m</font>g": "b 東(とう) μg",
     "<math><mn>3</mn><mfrac><mn>1</mn><mn>2</mn></mfrac><msup><mi>x</mi><mn>2</mn></msup></math>": "3 1/2 x²",
@@ -50,7 +50,7 @@ TEXTS = {
         "Use <script> or </script>.\n\n<style> and <name> *stay*, `<x>` too",
     ): "Use <script> or </script>. / <style> and <name> stay, <x> too",
     ("a.md", "- [x] 40[^1]\n\n[^1]: yearly"): "[x] 40[^1] / [^1]: yearly",
-    ("a.rst", "Rules\n\n.. a comment\n\na. Pay\n#. Row"): "Rules / a. Pay / b. Row",
+    ("a.rst", "Rules\n\n.. a comment\n\na. Pay\n#. Row"): "Rules / a. Pay\nb. Row",
     ("a.txt", "Rota\n\tMon\tTue\nEarly\t\tBen\nLate\tAnn\t"): "Rota / Early | Tue: Ben\nLate | Mon: Ann",
     ("a.txt", "Date:   3 May\nPlace:  Hall"): "Date: 3 May\nPlace: Hall",
 }
@@ -116,7 +116,7 @@ def test_docx_inherits_formatting_and_numbers_from_styles():
     heading, item = '<pStyle w:val="H"/>', '<numPr><ilvl w:val="1"/><numId w:val="1"/></numPr>'
     body = line("Fees", heading) + line("x", f'<pStyle w:val="Older"/>{item}') + line("Pay", item)
     body += line("", heading) + line("Row", item) + line("Rest", item.replace('Id w:val="1"', 'Id w:val="2"'))
-    expected = "<§ 1 Fees> 1b) Pay / <§ 2> 2a) Row / 2e) Rest {struck text}"
+    expected = "<§ 1 Fees> 1b) Pay / <§ 2> 2a) Row\n2e) Rest {struck text}"
     assert seen("a.docx", word(body, styles=styles, numbering=numbering)) == expected
 
 
@@ -160,7 +160,7 @@ def test_odt():
         </office:annotation></p></list-item></list>"""
     master = '<style:master-page style:name="Standard"><style:footer><p>Bank</p></style:footer></style:master-page>'
     assert seen("a.odt", open_document(body, styles, master=master)) == (
-        "[x] Paid / <§ I Fees> a) 55 [^1] / [^1]: Yearly / b) Row / Bank {comments, hidden text, struck text}"
+        "[x] Paid / <§ I Fees> a) 55 [^1]\n  [^1]: Yearly\nb) Row / Bank {comments, hidden text, struck text}"
     )
 
 
@@ -179,7 +179,7 @@ def test_pptx_is_read_as_it_is_presented():
     chart.add_series("x", [1])
     untitled.shapes.add_chart(XL_CHART_TYPE.PIE, 0, 0, 9, 9, chart)
     assert seen("a.pptx", saved(deck)) == (
-        "<Fees> Adults / 170 / Pupils / 60 / <Slide 3> Above / Below {charts, hidden slides, hidden text, speaker notes}"
+        "<Fees> Adults / - 170 / Pupils / - 60 / <Slide 3> Above / Below {charts, hidden slides, hidden text, speaker notes}"
     )
 
 

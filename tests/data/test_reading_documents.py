@@ -76,7 +76,7 @@ def test_html_has_the_text_that_a_reader_sees():
 def test_markdown_loses_its_markup_but_no_text():
     text = "---\nlayout: page\n---\n# Rules\n\n## Fees\n\n**Ten** [euros](a.html), `<b>`\n\n```\n# no heading\n```\n\n3. Pay\n4. Row"
     assert read("a.md", text.encode()).title == "Rules"
-    assert parts("a.md", text.encode()) == [("Fees", 0, "Ten euros, <b>\n\n# no heading\n\n3. Pay\n\n4. Row")]
+    assert parts("a.md", text.encode()) == [("Fees", 0, "Ten euros, <b>\n\n# no heading\n\n3. Pay\n4. Row")]
 
 
 def test_docx_has_its_tables_and_tracked_insertions_but_not_its_deletions():

@@ -115,6 +115,8 @@ class _Beginning:
         path, title = (fold_in_place(unicodedata.normalize("NFC", one)) for one in (document.name, document.title))
         self._folders, _, self._name = re.sub(r"\.[a-z]+\Z", "", path).rpartition("/")
         lines = [" ".join(folded[start:end].split()) for start, end in sentences(text)]
+        bulleted = {line.removeprefix("- ") for line in lines if line.startswith("- ")}
+        lines = [line.removeprefix("- ") for line in lines]
         if title != self._name or not lines:
             lines.insert(0, title)
         self._order = DateOrder(f"{path}\n\n{title}\n\n{folded}", path)
@@ -126,7 +128,7 @@ class _Beginning:
         for line in lines[:_SUBTITLE_LINES]:
             if line != title and _SENTENCE_END.search(line):
                 break
-            if line == title or not re.search(r"@|\D:|\A[-*•]", line):
+            if line == title or not (line in bulleted or re.search(r"@|\D:|\A[*•]", line)):
                 self._titles.append(line)
         self._opening = lines[: len(self._titles) + 2]  # With the first two sentences.
 

@@ -13,6 +13,7 @@ from markdown_it import MarkdownIt
 from dcnr.data.documents.aligned import aligned_table, column_doubt
 from dcnr.data.documents.decoding import decoded
 from dcnr.data.documents.doubts import joined_note
+from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.errors import InvalidData
@@ -40,7 +41,8 @@ def read_text(data: bytes) -> Extracted:
     blocks, doubts = [], {note}
     for paragraph in paragraphs:
         blocks += aligned_table(paragraph, doubts=doubts) or [Block(paragraph)]
-    return Extracted(blocks, note=joined_note([*doubts, *(column_doubt(one.text) for one in blocks)]))
+    note = joined_note([*doubts, *(column_doubt(block.text) for block in blocks)])
+    return Extracted(with_typed_lists(blocks, is_monospaced=True), note=note)
 
 
 def read_rst(data: bytes) -> Extracted:

@@ -14,7 +14,7 @@ from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, Properties,
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.tables import check_slots
-from dcnr.data.documents.typography import TICKED, UNTICKED, advance, bullet, in_font, integer, numeral
+from dcnr.data.documents.typography import BULLET, TICKED, UNTICKED, advance, bullet, in_font, integer, numeral
 
 _FIXED = {
     **UNREAD,
@@ -82,7 +82,7 @@ class Translator:
         match tag:
             case "p" | "h":
                 level = 1 + integer(element.get("outline-level"), 1) if tag == "h" else int("is-title" in style)
-                return paragraph(content, level, self._label(element, style))
+                return paragraph(content, level, self._label(element, style), len(_lists_around(element)))
             case "table-row":
                 return _repeated(
                     f"<tr>{content}</tr>", element.get("number-rows-repeated") if value(element, ".") else ""
@@ -134,9 +134,7 @@ class Translator:
         """Counts a heading or the first paragraph of a list's item, and returns its number."""
         item = element.getparent()
         if item.tag == "list-item" and not element.xpath("preceding-sibling::p|preceding-sibling::h"):
-            lists = [item.getparent()]
-            while lists[-1].getparent().tag in ("list-item", "list-header"):
-                lists.append(lists[-1].getparent().getparent())
+            lists = _lists_around(element)
             name = next(filter(None, (one.get("style-name") for one in lists)), style.get("list-style-name"))
             definition = self._definitions.get(("list-style", item.get("style-override", name)), self._outline)
             return self._number(definition, len(lists), self._list_counts(lists[-1]), item)
@@ -157,6 +155,8 @@ class Translator:
         levels = {} if definition is None else {integer(one.get("level")): one for one in definition}
         if depth not in levels:
             return ""
+        if levels[depth].tag == "list-level-style-image":
+            return BULLET
         level = levels[depth]
         advance(counts, depth, integer(level.get("start-value"), 1))
         counts[depth] = integer(item.get("start-value"), counts[depth])
@@ -168,6 +168,15 @@ class Translator:
             if depth - index < integer(level.get("display-levels"), 1):
                 numbers.append(numeral(count, levels[index].get("num-format", "").partition(",")[0]))
         return f"{level.get('num-prefix', '')}{'.'.join(filter(None, numbers))}{level.get('num-suffix', '')}"
+
+
+def _lists_around(element: Element) -> list[Element]:
+    """Returns the lists in which a paragraph stands, the innermost first."""
+    lists = []
+    while element.getparent().tag in ("list-item", "list-header"):
+        element = element.getparent().getparent()
+        lists.append(element)
+    return lists
 
 
 def is_struck(style: Properties) -> bool:

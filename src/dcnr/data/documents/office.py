@@ -85,10 +85,10 @@ def value(element: Element, path: str) -> str:
     return str(element.xpath(f"string({path})"))
 
 
-def paragraph(content: str, level: int = 0, label: str = "") -> str:
-    """Returns the HTML of a paragraph, or with a ``level`` from 1 of a heading. ``label``: its automatic number."""
+def paragraph(content: str, level: int = 0, label: str = "", depth: int = 0) -> str:
+    """Returns the HTML of a paragraph, or with a ``level`` from 1 of a heading. ``label`` and ``depth`` place it in a list."""
     tag = f"h{min(level, 10)}" if level > 0 else "p"
-    return f'<{tag} x-label="{escape(label)}">{content}</{tag}>'
+    return f'<{tag} x-label="{escape(label)}" x-depth="{depth}">{content}</{tag}>'
 
 
 def formatted(content: str, *, hidden: bool = False, white: bool, struck: bool, bold: bool, rise: int) -> str:

@@ -1,6 +1,9 @@
 """Cuts a document's text into passages of 200 to 300 tokens: at headings, then between paragraphs, then between sentences.
 
-Tables are cut between rows, and each of their passages repeats the caption and the notes.
+Tables are cut between rows, and each of their passages repeats the caption and the notes. Lists are cut between items.
+
+Each item of a list begins a line with its marker, indented by two spaces for each level of nesting. Its further lines are indented by
+two more, also where a passage begins with one. A list has no empty line, and one stands before and after it.
 """
 
 from __future__ import annotations
@@ -8,9 +11,9 @@ from __future__ import annotations
 import math
 import re
 import unicodedata
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import groupby
+from itertools import groupby, product
 from typing import NamedTuple
 
 from dcnr.people.documents import Passage
@@ -18,6 +21,7 @@ from dcnr.people.sentences import CELL_SEPARATOR
 from dcnr.people.token_estimate import TOKEN_BYTES, tokens
 
 TOKENS_LEAST, TOKENS_MOST = 200, 300
+_PASSAGE_CHARACTERS = TOKENS_MOST * TOKEN_BYTES
 HEADING_CHARACTERS = 200
 """Length limit of a heading. A longer one is treated as a paragraph."""
 _CONTEXT_TOKENS = 50
@@ -32,7 +36,13 @@ _INVISIBLE = re.compile(
     r"\x1b\[[\d;]*m|[\0-\x1f\x7f-\x9f\xad\u200b\u202a-\u202e\u2066-\u2069\ud800-\uf8ff\ufeff\ufffe\uffff]"
 )
 """Color codes, control characters, soft hyphens, overrides of the writing direction, and code points without a standard meaning."""
-_BOUNDARIES = (r"\n\n", r"[.!?…؟।][\"'”’»)]*\s|[。！？][”」』）]*", r"\n", r"[,;:]\s|[，、；]", r"\s", r"(?s).")
+_INDENT = "  "
+_DEPTH_MOST = 10
+"""Lists that are nested more deeply are not indented further."""
+_MARKER_CHARACTERS = 12
+"""A full stop among this many first characters of an item belongs to its number."""
+_SENTENCE_END = re.compile(r"[.!?…؟।][\"'”’»)]*\s|[。！？][”」』）]*")
+_BOUNDARIES = (r"\n\n", _SENTENCE_END.pattern, r"\n", r"[,;:]\s|[，、；]", r"\s", r"(?s).")
 """Patterns after which a passage may end, the best first."""
 
 
@@ -46,6 +56,11 @@ class Block(NamedTuple):
     """Number of a table's row, from 1; 0 for other blocks."""
     caption: str = ""
     """Caption of a row's table."""
+    depth: int = 0
+    """Nesting of the list's item to which the paragraph belongs, from 1; 0 outside of lists."""
+    begins_item: bool = False
+    """Whether the paragraph is the first of its item. Its text then begins with the marker."""
+    is_code: bool = False
 
 
 class _Part(NamedTuple):
@@ -89,7 +104,8 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
             if above and above.level >= block.level:
                 section = [above]  # A heading without text or subheadings would otherwise be in no passage.
             path = " › ".join(one.text for one in headings if one.text != title).replace("\n", " ")
-            for page, text in _packed(section) if any(one.row for one in section) else _pieces(section):
+            section = list(_without_skipped_levels(section))
+            for page, text, *_ in _packed(section) if any(one.row for one in section) else _pieces(section):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
             section = []
         if is_heading:
@@ -100,18 +116,28 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
     return tuple(passages)
 
 
-def _packed(section: list[Block]) -> Iterator[tuple[int, str]]:
-    """Yields page and text of the passages of a section with tables."""
+def _without_skipped_levels(section: list[Block]) -> Iterator[Block]:
+    """Yields the blocks with depths that count only the items which stand above them in the section."""
+    open_depths: list[int] = []
+    for block in section:
+        open_depths = [depth for depth in open_depths if depth <= block.depth]
+        if block.begins_item and block.depth not in open_depths:
+            open_depths.append(block.depth)
+        yield block._replace(depth=min(len(open_depths), _DEPTH_MOST)) if block.depth else block
+
+
+def _packed(section: list[Block]) -> Iterator[_Part]:
+    """Yields the passages of a section with tables."""
     page, text, below = 0, "", ""
     for part in _parts(section):
         if text and tokens(_joined(text, part.text, part.below)) <= TOKENS_MOST:
             text += part.separator + part.text
         else:
             if text:
-                yield page, _joined(text, below)
+                yield _Part(page, _joined(text, below))
             page, text = part.page, _joined(part.above, part.text)
         below = part.below
-    yield page, _joined(text, below)
+    yield _Part(page, _joined(text, below))
 
 
 def _joined(*paragraphs: str) -> str:
@@ -124,7 +150,7 @@ def _parts(section: list[Block]) -> Iterator[_Part]:
         positions = list(run)
         start, end = positions[0], positions[-1] + 1
         if table is None:
-            yield from (_Part(page, text) for page, text in _pieces(section[start:end]))
+            yield from _pieces(section[start:end])
             continue
         before = section[max(0, start - _CONTEXT_PARAGRAPHS - 1) : start]
         context = _joined(*reversed(_context(before[::-1])))
@@ -140,7 +166,7 @@ def _context(neighbors: list[Block], *, is_below: bool = False) -> list[str]:
     """Returns the short paragraphs on one side of a table that belong to it. They and ``neighbors`` begin with the nearest."""
     context: list[str] = []
     for block, beyond in zip(neighbors[:_CONTEXT_PARAGRAPHS], [*neighbors[1:], BREAK], strict=False):
-        if block.row or tokens(_joined(*context, block.text)) > _CONTEXT_TOKENS:
+        if block.row or (block.depth and beyond.depth) or tokens(_joined(*context, block.text)) > _CONTEXT_TOKENS:
             break
         # The only paragraph between two tables is the caption of the second. A sentence may also be a note on the first.
         if beyond.row and (context or (is_below and (beyond.caption or not block.text.endswith(".")))):
@@ -172,18 +198,77 @@ def _shortened(text: str, most_tokens: float) -> str:
     return text[: bisect_right(range(len(text)), most_tokens, key=lambda end: tokens(text[:end])) - 1]
 
 
-def _pieces(section: list[Block]) -> Iterator[tuple[int, str]]:
-    """Yields page and text of a section's passages. A paragraph that ends in no punctuation at the end of a page goes on."""
-    text, starts, start = "", [], 0
-    for before, block in zip([None, *section], section, strict=False):
-        if before:
-            text += " " if before.page != block.page and before.text[-1] not in '.!?"”。！？' else "\n\n"
-        starts.append(len(text))
-        text += block.text
+def _pieces(section: list[Block]) -> Iterator[_Part]:
+    """Yields the passages of a section without tables."""
+    text, starts = _laid_out(section)
+    units = sorted(_list_units(section, text, starts))
+    start = 0
     while start < len(text):
-        end = start + _length(text[start : start + _LOOKAHEAD_TOKENS * TOKEN_BYTES])
-        yield section[bisect_right(starts, start + 1) - 1].page, text[start:end].strip()
+        index = bisect_right(starts, start + 1) - 1
+        block = section[index]
+        indent = _INDENT * (block.depth - 1 if block.begins_item and start <= starts[index] else block.depth)
+        end = start + _length(indent + text[start : start + _LOOKAHEAD_TOKENS * TOKEN_BYTES]) - len(indent)
+        end = _outside_units(text, start, end, indent, units)
+        is_in_list = block.depth and start and "\n\n" not in text[start - 2 : start + 1]
+        yield _Part(block.page, indent + text[start:end].strip(), "\n" if is_in_list else "\n\n")
         start = end
+
+
+def _laid_out(section: list[Block]) -> tuple[str, list[int]]:
+    """Returns a section's text, and where each block begins. A paragraph that ends a page without punctuation goes on."""
+    text, starts = "", []
+    for before, block in zip([None, *section], section, strict=False):
+        indent = _INDENT * (block.depth - 1 if block.begins_item else block.depth)
+        if before:
+            may_go_on = not block.begins_item and (block.depth == before.depth or block.text[0].islower())
+            if may_go_on and before.page != block.page and before.text[-1] not in '.!?"”。！？':
+                text, indent = text + " ", ""
+            else:
+                text += "\n" if before.depth and block.depth else "\n\n"
+        starts.append(len(text))
+        text += indent + block.text.replace("\n", "\n" + _INDENT * block.depth)
+    return text, starts
+
+
+def _list_units(section: list[Block], text: str, starts: list[int]) -> Iterator[tuple[int, int]]:
+    """Yields the spans that should not be cut: lists, items, and the beginnings of both with what introduces them."""
+    edges = [*starts, len(text)]
+    for index, block in enumerate(section):
+        if not block.begins_item:
+            continue
+        sentence_end = _SENTENCE_END.search(text, edges[index] + _MARKER_CHARACTERS, edges[index + 1])
+        ends = [edges[index + 1], edges[_item_end(section, index)]]
+        ends += [sentence_end.end()] if sentence_end else []
+        beginnings = [edges[index]]
+        if index == 0 or section[index - 1].depth < block.depth:  # The first item of a list, or of a nested one.
+            after = next((at for at in range(index, len(section)) if section[at].depth < block.depth), len(section))
+            ends.append(edges[after])
+            if index:
+                beginnings.append(edges[index - 1])
+            if index and block.depth == 1:
+                stops = _SENTENCE_END.finditer(text, edges[index - 1], edges[index] - len("\n\n"))
+                beginnings += [stop.end() for stop in stops if stop.end() < edges[index] - len("\n\n")][-1:]
+        for start, end in product(beginnings, ends):
+            if end - start <= _PASSAGE_CHARACTERS and tokens(text[start:end].rstrip()) <= TOKENS_MOST:
+                yield start, end
+
+
+def _item_end(section: list[Block], index: int) -> int:
+    """Returns the index of the first block after an item and all that is nested in it."""
+    depth = section[index].depth
+    for at in range(index + 1, len(section)):
+        if section[at].depth < depth or (section[at].depth == depth and section[at].begins_item):
+            return at
+    return len(section)
+
+
+def _outside_units(text: str, start: int, end: int, indent: str, units: list[tuple[int, int]]) -> int:
+    """Moves the end of a passage to an edge of the outermost unit that it would cut. The passage begins with ``indent``."""
+    near = units[bisect_left(units, (end - _PASSAGE_CHARACTERS, 0)) : bisect_left(units, (end, 0))]
+    divided = [unit for unit in near if start <= unit[0] and end < unit[1]]
+    unit = max(divided, key=lambda span: (span[1], -span[0]), default=())
+    edges = [edge for edge in unit if tokens(indent) < tokens(indent + text[start:edge].strip()) <= TOKENS_MOST]
+    return max(edges, key=lambda edge: min(edge - start, len(text) - edge), default=end)
 
 
 def _length(text: str) -> int:

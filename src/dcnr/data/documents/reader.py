@@ -17,7 +17,7 @@ from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"
 _LIBRARIES = "pypdfium2", "lxml", "cssselect2", "docutils", "markdown_it", "charset_normalizer", "openpyxl"
-READER_VERSION = 2
+READER_VERSION = 3
 """Increment it when a file can give other passages or another date: ``dcnr documents add`` then reads unchanged files again."""
 FILE_BYTES = 128 << 20
 FORMATS = {

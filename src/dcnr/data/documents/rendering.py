@@ -1,7 +1,8 @@
 """Turns an HTML tree into the blocks that a browser shows. The readers of other formats translate their files into HTML.
 
 They may use more tags: ``x-footnote`` and ``x-box``, whose content follows the paragraph in which they stand, ``x-tab``, and
-``x-unread``, whose text names something that is not read. The attribute ``x-label`` is a paragraph's automatic number.
+``x-unread``, whose text names something that is not read. The attribute ``x-label`` is a paragraph's automatic number or
+bullet, and ``x-depth`` the nesting of the list's item to which it belongs.
 """
 
 from __future__ import annotations
@@ -27,9 +28,10 @@ from dcnr.data.documents.doubts import (
     joined_note,
 )
 from dcnr.data.documents.equations import linear
+from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
 from dcnr.data.documents.tables import Cell, table_blocks
-from dcnr.data.documents.typography import BOXES, TICKED, UNKNOWN, UNTICKED, in_font, integer, numeral, script
+from dcnr.data.documents.typography import BOXES, BULLET, TICKED, UNKNOWN, UNTICKED, in_font, integer, numeral, script
 from dcnr.people.sentences import CELL_SEPARATOR
 
 _HEADINGS = {f"h{level}": level for level in range(1, 11)}
@@ -49,6 +51,7 @@ _FAR_OUTSIDE = re.compile(r"-(999|\d{4})")
 _WORD_GAP = re.compile(r"(?<![-.\d])(([4-9]|\d\d+)p[xt]|(0?\.[3-9]|[1-9])[.\d]*r?em)")
 """A length of at least 4 pixels or 0.3 em."""
 _FOOTNOTE = re.compile(r"\[\^\d+\]: ")
+_CHECKBOX = re.compile(r"\s*\[[ xX]\]\s")
 _BOLD = re.compile(r"bold|[6-9]00")
 _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
 
@@ -57,22 +60,33 @@ _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
 class _Flow:
     """The text of a document, a cell or a footnote while it is collected."""
 
+    has_lists: bool
+    """False where the paragraphs become one line, as in a cell: items then have no bullet and no depth."""
     blocks: list[Block] = field(default_factory=list)
     line: str = ""
     level: int = 0
     label: str = ""
     """The number of a list's item, which waits for the item's first text."""
+    begins_item: bool = False
+    depths: list[int] = field(default_factory=lambda: [0])
+    """The depth in lists of each open element."""
+    is_code: bool = False
     floats: list[Block] = field(default_factory=list)
     """Footnotes and text boxes that follow the current paragraph."""
     boldness: set[bool] = field(default_factory=set)
     """Whether each piece of text is bold."""
 
     def end_paragraph(self) -> None:
+        depth = self.depths[-1] if self.has_lists and not self.level else 0
         if self.line.strip():
-            self.blocks.append(Block(f"{self.label} {self.line}".translate(BOXES).strip(" "), self.level))
-            self.label = ""
-        self.blocks += self.floats
-        self.line, self.floats = "", []
+            text = f"{self.label} {self.line}".translate(BOXES).strip(" ")
+            begins_item = self.begins_item and depth > 0
+            if begins_item and not self.label and not _CHECKBOX.match(text) and clean(text):
+                text = f"{BULLET} {text.lstrip()}"
+            self.blocks.append(Block(text, self.level, depth=depth, begins_item=begins_item, is_code=self.is_code))
+            self.label, self.begins_item = "", False
+        self.blocks += [block if block.row else block._replace(depth=block.depth + depth) for block in self.floats]
+        self.line, self.floats, self.is_code = "", [], False
 
 
 def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = "") -> Extracted:
@@ -81,12 +95,16 @@ def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = ""
     blocks = []
     for page, root in pages:
         renderer.styles = computed_styles(root)
-        for has_tabs, group in groupby(renderer.flow(root).blocks, lambda one: "\t" in one.text and not one.level):
+        for has_tabs, group in groupby(
+            renderer.flow(root, has_lists=True).blocks, lambda one: "\t" in one.text and not one.level
+        ):
             blocks += [one._replace(page=page) for one in (renderer.tabbed(list(group)) if has_tabs else group)]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
         renderer.left_out.add("unknown symbols")
     omissions = (LEFT_OUT + kind for kind in renderer.left_out)
-    return Extracted(blocks, title, joined_note([note, *renderer.doubts, *omissions]))
+    return Extracted(
+        with_typed_lists(blocks, is_monospaced=False), title, joined_note([note, *renderer.doubts, *omissions])
+    )
 
 
 class _Renderer:
@@ -97,9 +115,9 @@ class _Renderer:
         self._next_numbers: dict[Element, int] = {}
         self._footnote_count = 0
 
-    def flow(self, root: Element) -> _Flow:
+    def flow(self, root: Element, *, has_lists: bool = False) -> _Flow:
         """Collects the text of an element. It does not recurse, because unclosed tags nest deeply."""
-        flow = _Flow()
+        flow = _Flow(has_lists)
         opened: dict[Element, int] = {}  # The length of the line at which each shown element began.
         walk = etree.iterwalk(root, events=("start", "end"))
         for event, element in walk:
@@ -118,10 +136,12 @@ class _Renderer:
             self._separate(element, flow)
             opened[element] = len(flow.line)
             flow.level = _HEADINGS.get(element.tag, flow.level)
-            if label and not any(map(str.strip, element.itertext())):  # A number that stands alone, such as "§ 3".
-                flow.line += f"{label} "
-            else:
-                flow.label = f"{flow.label} {label}".strip()
+            flow.depths.append(_depth(element, flow.depths[-1], is_item=bool(label)))
+            number = "" if label == BULLET else label
+            if number and not any(map(str.strip, element.itertext())):  # A number that stands alone, such as "§ 3".
+                flow.line += f"{number} "
+            elif label:
+                flow.label, flow.begins_item = f"{flow.label} {number}".strip(), True
             flow.line += self._generated(element, "before")
             if element is not root and self._replace(element, flow):
                 walk.skip_subtree()
@@ -132,7 +152,7 @@ class _Renderer:
 
     def tabbed(self, paragraphs: list[Block]) -> list[Block]:
         """Returns paragraphs that have tabs as a table, if they are one."""
-        text = "\n".join(one.text for one in paragraphs)
+        text = "\n".join(block.text.removeprefix(f"{BULLET} " if block.begins_item else "") for block in paragraphs)
         if table := aligned_table(text, is_monospaced=False, doubts=self.doubts):
             return table
         self.doubts.add(column_doubt(text))
@@ -145,8 +165,9 @@ class _Renderer:
         self._separate(element, flow)
         if element.tag in _HEADINGS:
             flow.level = 0
-        if element.tag == "li" or element.get("x-label"):
-            flow.label = ""
+        if element.tag == "li" or element.get("x-label") or self.styles[element].get("display") == "list-item":
+            flow.label, flow.begins_item = "", False
+        flow.depths.pop()
 
     def _separate(self, element: Element, flow: _Flow) -> None:
         style = self.styles[element]
@@ -178,6 +199,7 @@ class _Renderer:
                 self.left_out.add("hidden text")
                 text = " "
             else:
+                flow.is_code = style.get("white-space") == "pre"
                 flow.boldness.add(bool(_BOLD.match(style.get("font-weight", ""))))
                 if is_white(style.get("color", "")) and not is_colored(style.get("background", "")):
                     self.doubts.add(WHITE_TEXT)  # It is kept, because a shape or picture may lie behind it.
@@ -193,7 +215,7 @@ class _Renderer:
         return literal[1].replace("\\", "") if literal else ""
 
     def _label(self, element: Element) -> str:
-        """Counts an item of a list, and returns its number, such as "3."."""
+        """Counts an item of a list, and returns its marker, such as "3." or a bullet."""
         style, parent = self.styles[element], element.getparent()
         if style.get("display") != "list-item":
             return str(element.get("x-label", ""))
@@ -202,8 +224,10 @@ class _Renderer:
             self._next_numbers[parent] = integer(parent.get("start"), 1 if step > 0 else len(parent.findall("li")))
         number = integer(element.get("value"), self._next_numbers[parent])
         self._next_numbers[parent] = number + step
-        firsts = [_NUMERALS[word] for word in style.get("list-style", "").split() if word in _NUMERALS]
-        return f"{numeral(number, firsts[0])}." if firsts else ""
+        words = style.get("list-style", "").split()
+        if firsts := [_NUMERALS[word] for word in words if word in _NUMERALS]:
+            return f"{numeral(number, firsts[0])}."
+        return "" if "none" in words else BULLET
 
     def _replace(self, element: Element, flow: _Flow) -> bool:
         """Writes an element that shows something else than its content in line. Returns False for any other."""
@@ -219,7 +243,7 @@ class _Renderer:
             case "table" if not _is_layout(element):
                 flow.blocks += self._table(element)
             case "x-box":
-                flow.floats += self.flow(element).blocks
+                flow.floats += self.flow(element, has_lists=flow.has_lists).blocks
             case "x-footnote":
                 self._footnote_count += 1
                 mark = f"[^{self._footnote_count}]"
@@ -270,6 +294,15 @@ class _Renderer:
             text = _joined(flow.blocks)
         color = cell_color(self.styles[cell].get("background", ""))
         return Cell(text, rows, integer(cell.get("colspan"), 1), is_header, color)
+
+
+def _depth(element: Element, outer: int, *, is_item: bool) -> int:
+    """Returns the depth in lists of an element whose parent has the depth ``outer``."""
+    if "x-depth" in element.attrib:
+        return integer(element.get("x-depth"))
+    # Editors also put a nested list beside the item to which it belongs.
+    is_beside_item = element.tag in ("ul", "ol") and element.getparent().tag in ("ul", "ol")
+    return outer + 1 if is_item or is_beside_item else outer
 
 
 def _is_hidden(style: Style) -> bool:

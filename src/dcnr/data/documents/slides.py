@@ -131,7 +131,7 @@ class _Slide:
         lines = _paragraphs(shape, styles) if role != "sldNum" else []
         if role in _TITLES:
             is_cover = self._number == 1 and role == "ctrTitle"
-            text = paragraph(" ".join(content for _, content in lines), 1 if is_cover else _SLIDE_LEVEL)
+            text = paragraph(" ".join(content for _, _, content in lines), 1 if is_cover else _SLIDE_LEVEL)
         else:
             text = _joined(lines) + "".join(map(_table, shape.iter("tbl")))
         return text + "".join(UNREAD[one.tag] for one in shape.iter(*UNREAD))
@@ -173,12 +173,12 @@ def _cell(element: Element, is_header: bool) -> str:
     return cell(_joined(_paragraphs(element, [])), rows, columns, fill, is_header)
 
 
-def _joined(lines: list[tuple[str, str]]) -> str:
-    return "".join(paragraph(content, label=label) for label, content in lines)
+def _joined(lines: list[tuple[str, int, str]]) -> str:
+    return "".join(paragraph(content, label=label, depth=depth) for label, depth, content in lines)
 
 
-def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, str]]:
-    """Returns label and HTML of the paragraphs of a shape or cell. ``list_styles`` begin with the one that prevails."""
+def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, int, str]]:
+    """Returns label, depth and HTML of the paragraphs of a shape or cell. ``list_styles`` begin with the one that prevails."""
     lines = []
     counts: dict[int, int] = {}
     sequences: dict[int, tuple[str, int]] = {}
@@ -198,10 +198,12 @@ def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, s
             first = next((first for name, first in _NUMERALS.items() if scheme.startswith(name)), "1")
             pattern = next((pattern for name, pattern in _PUNCTUATION.items() if scheme.endswith(name)), "{}.")
             label = pattern.format(numeral(counts[depth], first))
-        else:
+        elif marker.tag in ("buChar", "buBlip"):
             label = bullet(marker.get("char", ""), value(marker, "../buFont/@typeface"))
+        else:
+            label = ""
         defaults = [default for level in reversed(levels) for default in level.iterfind("defRPr")]
-        lines.append((label, "".join(_run(run, defaults) for run in one)))
+        lines.append((label, depth + 1 if label else depth, "".join(_run(run, defaults) for run in one)))
     return lines
 
 

@@ -7,6 +7,8 @@ from string import ascii_lowercase
 
 TICKED, UNTICKED = "☒", "☐"
 BOXES = str.maketrans(dict.fromkeys("☒☑🗹🗷⊠", "[x]") | {UNTICKED: "[ ]"})
+BULLET = "-"
+"""The marker of a list's item that has any ornament as its bullet."""
 UNKNOWN = "\ufffd"
 """Stands for a symbol whose meaning is unknown."""
 _PRIVATE_CODES = range(0xF000, 0xF100)
@@ -52,9 +54,9 @@ def in_font(text: str, font: str) -> str:
 
 
 def bullet(character: str, font: str) -> str:
-    """Returns a list's bullet if it is a tick, a cross or a box, and '' if it is an ornament."""
+    """Returns a list's bullet if it is a tick, a cross or a box, and otherwise :data:`BULLET`."""
     shown = in_font(character, font)
-    return shown if shown in "☐☒☑✓✔✗✘" else ""
+    return shown if shown and shown in "☐☒☑✓✔✗✘" else BULLET
 
 
 def script(text: str, sign: str) -> str:

@@ -11,6 +11,7 @@ from lxml.etree import _Element as Element
 
 from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
+from dcnr.data.documents.lists import Nesting
 from dcnr.data.documents.office import (
     OFF,
     PAGE_NUMBER,
@@ -83,6 +84,7 @@ class _Cell:
 class _Translator:
     def __init__(self, package: Package, related: dict[str, str]) -> None:
         self.numbering = Numbering(package.part(related.get("numbering", "")))
+        self._nesting = Nesting()
         self._unfinished = ""
         """A drop cap, or text before a deleted or hidden paragraph mark, which the next paragraph continues."""
         self._styles = resolved_styles(package.part(related.get("styles", "")))
@@ -141,13 +143,19 @@ class _Translator:
         is_removed = any(is_on(mark, one) for one in ("del", "moveFrom", "vanish")) and not is_on(mark, "specVanish")
         label = "" if is_removed else self.numbering.label(style)
         content, self._unfinished = self._unfinished, ""
+        nesting, self._nesting = self._nesting, Nesting()  # Footnotes and text boxes have their own lists.
         content += self._content(element, style)
+        self._nesting = nesting
         is_drop_cap = value(element, "pPr/framePr/@dropCap") in ("drop", "margin")
         if (is_removed or is_drop_cap) and element.xpath("following-sibling::*[1][self::p]"):
             self._unfinished = content
             return ""
         outline = integer(style.get("outlineLvl"), _BODY_TEXT_LEVEL)
-        return paragraph(content, 1 + outline - _TITLE_LEVEL if outline < _BODY_TEXT_LEVEL else 0, label)
+        if outline < _BODY_TEXT_LEVEL:
+            self._nesting = Nesting()
+            return paragraph(content, 1 + outline - _TITLE_LEVEL, label)
+        depth = self.numbering.depth(style, own, nesting, is_item=bool(label)) if content.strip() else 0
+        return paragraph(content, 0, label, depth)
 
     def _run(self, run: Element, inherited: Properties) -> str:
         own = properties(run, "rPr/*")

@@ -7,10 +7,15 @@ from collections import defaultdict
 
 from lxml.etree import _Element as Element
 
+from dcnr.data.documents.lists import Nesting
 from dcnr.data.documents.office import OFF, Properties, value
 from dcnr.data.documents.typography import advance, bullet, integer, numeral
 
 _VALUE_ATTRIBUTES = {"rFonts": "ascii", "shd": "fill"}
+_INDENTS = {"left": "indent", "start": "indent", "hanging": "hanging"}
+_CHARACTER_TWIPS = 100
+_LEVEL_TWIPS, _HANGING_TWIPS = 720, 360
+"""Word's usual indentation of a list's text for each level, and the distance by which the marker stands before it."""
 _NUMERALS = {
     **{"decimal": "1", "decimalFullWidth": "1", "decimalZero": "01", "decimalEnclosedCircle": "①", "none": ""},
     **{"lowerLetter": "a", "upperLetter": "A", "lowerRoman": "i", "upperRoman": "I"},
@@ -24,7 +29,12 @@ _NUMERALS = {
 def properties(element: Element, *paths: str) -> Properties:
     """Returns the values of the elements at ``paths`` by their tags."""
     elements = (one for path in paths for one in element.iterfind(path))
-    return {one.tag: one.get(_VALUE_ATTRIBUTES.get(one.tag, "val"), "on") for one in elements}
+    settings: Properties = {}
+    for setting in elements:
+        settings[setting.tag] = setting.get(_VALUE_ATTRIBUTES.get(setting.tag, "val"), "on")
+        if setting.tag == "ind":  # Each of its attributes is inherited on its own.
+            settings |= {_INDENTS[name]: twips for name, twips in setting.items() if name in _INDENTS}
+    return settings
 
 
 def is_on(settings: Properties, name: str) -> bool:
@@ -67,18 +77,34 @@ class Numbering:
             abstract = by_style.get(value(abstract, "numStyleLink/@val"), abstract)
             self._counts[key] = shared[abstract]
             self._levels[key] = {
-                integer(one.get("ilvl")): properties(one, "*", "rPr/*", "*/Fallback/*")
+                integer(one.get("ilvl")): properties(one, "*", "rPr/*", "pPr/ind", "*/Fallback/*")
                 for one in (*abstract.iter("lvl"), *instance.iter("lvl"))
             }
             for override in instance.iter("startOverride"):
                 self._restarts[key, integer(value(override, "../@ilvl"))] = integer(override.get("val"))
 
-    def label(self, paragraph: Properties) -> str:
-        """Counts a paragraph, and returns its number, such as "§ 3" or "2.1"."""
-        key = paragraph.get("numId", "")
-        levels = self._levels.get(key, {})
+    def depth(self, paragraph: Properties, own: Properties, nesting: Nesting, *, is_item: bool) -> int:
+        """Returns a paragraph's depth in a list. It follows the indentation, as a nested list may be the first level of another.
+
+        ``own`` are the properties that the paragraph does not inherit.
+        """
+        if not is_item:
+            return nesting.paragraph(integer(paragraph.get("indent")) / _CHARACTER_TWIPS)
+        levels, index = self._level(paragraph)
+        settings = paragraph | levels[index] | own
+        indent = integer(settings.get("indent"), _LEVEL_TWIPS * (index + 1))
+        return nesting.item((indent - integer(settings.get("hanging"), _HANGING_TWIPS)) / _CHARACTER_TWIPS, str(index))
+
+    def _level(self, paragraph: Properties) -> tuple[dict[int, Properties], int]:
+        """Returns the levels of a paragraph's list, and the index of its own."""
+        levels = self._levels.get(paragraph.get("numId", ""), {})
         linked = (depth for depth, level in levels.items() if level.get("pStyle", "") == paragraph.get("pStyle"))
-        depth = integer(paragraph.get("ilvl"), next(linked, 0))
+        return levels, integer(paragraph.get("ilvl"), next(linked, 0))
+
+    def label(self, paragraph: Properties) -> str:
+        """Counts a paragraph, and returns its bullet or number, such as "§ 3" or "2.1"."""
+        key = paragraph.get("numId", "")
+        levels, depth = self._level(paragraph)
         if depth not in levels:
             return ""
         level, counts = levels[depth], self._counts[key]
@@ -88,7 +114,8 @@ class Numbering:
         advance(counts, depth, integer(level.get("start")))
         counts |= continued | {depth: self._restarts.pop((key, depth), counts[depth])}
         if level.get("numFmt") == "bullet":
-            return bullet(level.get("lvlText", ""), level.get("rFonts", ""))
+            character = level.get("lvlText", "").strip()
+            return character and bullet(character, level.get("rFonts", ""))
 
         def number(placeholder: re.Match[str]) -> str:
             index = int(placeholder[1]) - 1

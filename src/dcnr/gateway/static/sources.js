@@ -87,8 +87,10 @@ export function Quotation({ source: { text, spans, marks = [], omitted = [] }, w
   }
   return runs.map(({ kind, words }, at) => {
     if (kind === "hidden" && words.trim()) {
-      if (at === 0) return "… ";
-      return words.includes("\n") && at < runs.length - 1 ? " …\n" : " … ";
+      // An item of a list keeps its indentation after a gap.
+      const lineStart = at < runs.length - 1 ? words.match(/\n *$/)?.[0] : undefined;
+      if (at === 0) return lineStart?.includes(" ") ? `…${lineStart}` : "… ";
+      return words.includes("\n") && at < runs.length - 1 ? ` …${lineStart ?? "\n"}` : " … ";
     }
     return kind === "marked" ? html`<mark>${words}</mark>` : words;
   });

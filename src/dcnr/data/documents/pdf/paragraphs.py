@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import pairwise
+from typing import NamedTuple
 
+from dcnr.data.documents.lists import GLYPH_BULLET, MARKER
 from dcnr.data.documents.passages import Block
+from dcnr.data.documents.pdf.bidi import is_right_to_left
 from dcnr.data.documents.pdf.hyphenation import Hyphenation, is_broken
-from dcnr.data.documents.pdf.layout import Table, TextLine
+from dcnr.data.documents.pdf.layout import Page, Table, TextLine, text_line
 
 _LEAST_LEADING_EM = 0.9
 """A distance between baselines up to this is not the line spacing, but comes from columns or superscripts."""
@@ -20,25 +24,36 @@ _WORD_SLACK_CHARACTERS = 2
 """Room that a word needs at the end of a line beyond its own characters."""
 _MARGIN_LINES = 3
 """Number of lines before and after a line from which its right margin is estimated."""
-_BULLETS = tuple("•◦▪●")
 _MENDING_BLOCKS = 5
 """Number of blocks in which the rest of a divided word is looked for."""
 
 
-def with_paragraphs(items: list[TextLine | Table]) -> Iterator[TextLine | Table]:
+class Paragraph(NamedTuple):
+    text: str
+    size: int
+    start: float
+    """Where the paragraph's marker or its outermost line begins. For right-to-left text, it is the negated right edge."""
+
+
+def with_paragraphs(items: list[TextLine | Table], page: Page) -> Iterator[Paragraph | Table]:
+    """Yields the paragraphs and tables of a page's ``items``."""
+    starts: dict[TextLine, float] = defaultdict(float)
+    for spans in page.lines:
+        line = text_line(spans)
+        starts[line] = -spans[-1].right if is_right_to_left(line.text) else spans[0].left
     lines: list[TextLine] = []
     for item in items:
         if isinstance(item, Table):
-            yield from _paragraphs(lines)
+            yield from _paragraphs(lines, starts)
             yield item
             lines = []
         else:
             lines.append(item)
-    yield from _paragraphs(lines)
+    yield from _paragraphs(lines, starts)
 
 
-def _paragraphs(lines: list[TextLine]) -> Iterator[TextLine]:
-    """Joins lines into paragraphs. One ends where the size changes, a gap follows, or the next word would have fit."""
+def _paragraphs(lines: list[TextLine], starts: dict[TextLine, float]) -> Iterator[Paragraph]:
+    """Joins lines into paragraphs. One ends where the size changes, a gap or an item follows, or the next word would have fit."""
     gaps = [(one.baseline - following.baseline) / (one.size or 1) for one, following in pairwise(lines)]
     leading = min((gap for gap in gaps if gap > _LEAST_LEADING_EM), default=0)
     start = 0
@@ -55,11 +70,25 @@ def _paragraphs(lines: list[TextLine]) -> Iterator[TextLine]:
             if (
                 gaps[index] < _PARAGRAPH_GAP * leading
                 and room < word_width
-                and not lines[index + 1].text.startswith(_BULLETS)
+                and not _begins_item(lines[index + 1], lines[start], line, starts)
             ):
                 continue
-        yield line._replace(text="\n".join(one.text for one in lines[start : index + 1]))
+        own = lines[start : index + 1]
+        edge = starts[own[0]] if MARKER.match(own[0].text) else min(starts[part] for part in own)
+        yield Paragraph("\n".join(part.text for part in own), line.size, edge)
         start = index + 1
+
+
+def _begins_item(line: TextLine, first: TextLine, last: TextLine, starts: dict[TextLine, float]) -> bool:
+    """Whether a line begins an item, or only happens to begin with a number or dash. ``first`` to ``last`` is the paragraph above."""
+    if not MARKER.match(line.text):
+        return False
+    if GLYPH_BULLET.match(line.text) or last.text.endswith(":"):
+        return True
+    slack, follows_stop = _CHARACTER_EM * line.size, last.text.endswith((".", ";"))
+    if MARKER.match(first.text):
+        return follows_stop or starts[line] < starts[first] + slack
+    return follows_stop and starts[line] < starts[last] - slack
 
 
 def mend_words(blocks: list[Block], hyphenation: Hyphenation) -> None:

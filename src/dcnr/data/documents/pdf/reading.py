@@ -8,6 +8,7 @@ from contextlib import closing
 import pypdfium2
 from pypdfium2 import raw
 
+from dcnr.data.documents.lists import typed_lists
 from dcnr.data.documents.passages import BREAK, Block, Extracted
 from dcnr.data.documents.pdf.annotations import read_annotations
 from dcnr.data.documents.pdf.contents import continuation, page_contents
@@ -26,6 +27,8 @@ PAGES = 2000
 """Most pages of a file."""
 _CHARACTERS_PER_VOTE = 20
 """The body's font size is the median over all lines, each counted once more for this many characters."""
+_CHARACTER_EM = 0.5
+"""Average width of a character, in which indentation is counted."""
 _PICTURE_SHARE = 0.03
 """Pictures that cover this share of a page, and have hardly any text on them, may be scans or screenshots, and are no logos."""
 _SCAN_CHARACTERS = 40
@@ -100,9 +103,10 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
     body, sizes = max(_body_size(lines), _body_size(prose)), {line.size for line in lines}  # Tables have smaller type.
     hyphenation = Hyphenation("\n".join(line.text for line in lines))
     blocks: list[Block] = []
+    indents: dict[int, float] = {}
     rows: list[list[Cell]] = []
     for number, (page, items) in enumerate(zip(pages, contents, strict=True), 1):
-        for item in with_paragraphs(items):
+        for item in with_paragraphs(items, page):
             if isinstance(item, Table):
                 own = [[one._replace(text=hyphenation.unwrap(one.text)) for one in row] for row in item.rows]
                 if item.is_continued:
@@ -111,7 +115,8 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
                     rows = own
                     blocks += table_blocks(rows, page=number, doubts=page.doubts)
                 continue
-            text = hyphenation.unwrap(item.text).lstrip("•◦▪ ")
+            whole = hyphenation.unwrap(item.text)
+            text = whole.lstrip("•◦▪ ")
             size_rank = 1 + sum(other > item.size for other in sizes)
             if item.size > body:
                 level = size_rank
@@ -119,11 +124,13 @@ def _blocks(pages: list[Page], outline: dict[str, int]) -> list[Block]:
                 level = size_rank + outline[text]
             else:
                 level = 0
-            blocks.append(Block(text, level, number))
+            indents[len(blocks)] = item.start / (_CHARACTER_EM * (body or 1))
+            blocks.append(Block(whole if text and not level else text, level, number))
         if _ends_early(page):
             blocks.append(BREAK)
     mend_words(blocks, hyphenation)
-    return [block._replace(text=block.text.translate(BOXES)) for block in blocks]
+    blocks = [block._replace(text=block.text.translate(BOXES)) for block in blocks]
+    return typed_lists((block, indents.get(at, 0)) for at, block in enumerate(blocks))
 
 
 def _body_size(lines: list[TextLine]) -> int:

@@ -1,0 +1,109 @@
+"""Recognizes lists that are typed or printed, and infers the nesting of lists from their indentation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from itertools import groupby
+
+from dcnr.data.documents.passages import Block
+from dcnr.data.documents.typography import BULLET
+
+_GLYPH = "[•◦▪●○■‣⁃➢➤►❖\uf0a7\uf0b7\uf0d8\uf076]"
+"""A character that is nothing but a bullet. The private code points are Word's bullets in Symbol and Wingdings."""
+GLYPH_BULLET = re.compile(rf"{_GLYPH}\s*(?=\S)")
+_BULLET = rf"{_GLYPH}\s*|(?:[-–·]|\*(?!.* \*))\s+"
+_NUMBER = r"\(?(?:\d{1,3}|[a-zA-Z]|[ivx]{2,4})\)|(?:\d{1,3}|[a-z]|[ivx]{2,4})\."
+_SIGN = r"\[[ xX]\]|[+☐☑☒✓✔✗✘]"
+"""A marker that has a meaning, and is kept."""
+MARKER = re.compile(rf"(?:(?P<bullet>{_BULLET})|(?:(?P<number>{_NUMBER})|{_SIGN})\s+)(?=\S)")
+_INNER_MARKER = re.compile(r"(?P<bullet>o\s+(?=[A-Z\d]))|(?P<number>\d\d?(?:\.\d\d?)+)\.?\s")
+"""A marker that only counts inside a list. Elsewhere it is rather a word, a time or an amount."""
+_SLACK_CHARACTERS = 1.5
+"""Indentations that differ by less are the same, as those of numbers that are aligned on the right."""
+_STEP_CHARACTERS = 16
+"""Text that begins farther to the right of a marker is centered, or in another column."""
+
+Indented = tuple[Block, float]
+"""A paragraph, and its indentation in characters."""
+
+
+class Nesting:
+    """The open items of a list, with the indentation of their markers in characters, and the markers' kinds."""
+
+    def __init__(self) -> None:
+        self._open: list[tuple[float, str]] = []
+
+    def item(self, indent: float, kind: str) -> int:
+        """Opens an item and returns its depth, from 1. Below a number, a new kind of marker nests even if it is not indented."""
+        self._close(indent, indent + _SLACK_CHARACTERS)
+        for at, (open_indent, open_kind) in enumerate(self._open):
+            if open_indent > indent - _SLACK_CHARACTERS and open_kind in (kind, BULLET):
+                del self._open[at:]
+                break
+        self._open.append((indent, kind))
+        return len(self._open)
+
+    def paragraph(self, indent: float) -> int:
+        """Returns the depth of the item to which a paragraph without a marker belongs; 0 if it ends the list."""
+        self._close(indent, indent - _SLACK_CHARACTERS)
+        return len(self._open)
+
+    def _close(self, indent: float, limit: float) -> None:
+        while self._open and not indent - _STEP_CHARACTERS <= self._open[-1][0] <= limit:
+            self._open.pop()
+
+
+def _split_at_items(block: Block, *, is_monospaced: bool) -> list[Indented]:
+    """Divides a paragraph whose lines are the items of a list. Only in monospaced text do leading spaces count."""
+    lines = block.text.strip("\n").expandtabs().split("\n")
+    indents = [len(line) - len(line.lstrip()) if is_monospaced else 0 for line in lines]
+    starts = [number for number, line in enumerate(lines) if MARKER.match(line.lstrip())]
+    if len(starts) <= 1 or not _may_be_typed_item(block):
+        return [(block, indents[0])]
+    for number in range(starts[-1] + 1, len(lines)):
+        if indents[number] <= indents[starts[-1]] and lines[number].lstrip()[:1].isupper():
+            starts.append(number)  # The text after the list, as opposed to a wrapped line.
+            break
+    pieces = []
+    for start, end in zip([0, *starts], [*starts, len(lines)], strict=True):
+        if start < end:
+            pieces.append((block._replace(text="\n".join(lines[start:end])), float(indents[start])))
+    return pieces
+
+
+def typed_lists(paragraphs: Iterable[Indented]) -> list[Block]:
+    """Marks the paragraphs that begin with a typed marker as items, and those that are indented below them as their parts."""
+    nesting = Nesting()
+    pairs: list[tuple[Block, Block]] = []
+    for block, indent in paragraphs:
+        text = block.text.lstrip()
+        marker = MARKER.match(text) or (_INNER_MARKER.match(text) if pairs and pairs[-1][1].depth else None)
+        if not _may_be_typed_item(block):
+            nesting, listed = Nesting(), block
+        elif marker:
+            kind = re.sub(r"[a-z]+", "a", re.sub(r"\d+", "1", (marker["number"] or BULLET).lower()))
+            text = f"{BULLET} {text[marker.end() :]}" if marker["bullet"] else text
+            listed = block._replace(text=text, depth=nesting.item(indent, kind), begins_item=True)
+        else:
+            listed = block._replace(depth=nesting.paragraph(indent))
+        pairs.append((block, listed))
+    blocks = []
+    for _, group in groupby(pairs, lambda pair: pair[1].depth > 0):
+        run = list(group)
+        # A single number or dash is rather a date, a heading or a signature.
+        is_list = sum(listed.begins_item for _, listed in run) > 1 or GLYPH_BULLET.match(run[0][0].text.lstrip())
+        blocks += [listed if is_list else block for block, listed in run]
+    return blocks
+
+
+def with_typed_lists(blocks: Iterable[Block], *, is_monospaced: bool) -> list[Block]:
+    """Marks the lists that are typed in the lines of ``blocks``."""
+    pieces: list[Indented] = []
+    for block in blocks:
+        pieces += _split_at_items(block, is_monospaced=is_monospaced)
+    return typed_lists(pieces)
+
+
+def _may_be_typed_item(block: Block) -> bool:
+    return not (block.level or block.row or block.depth or block.is_code)
