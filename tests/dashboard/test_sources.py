@@ -2,17 +2,17 @@
 
 import asyncio
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 
-from dcnr.people.documents import Passage
+from dcnr.people.documents import DocumentText, Passage
 from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
 from dcnr.protocol import messages as m
 from tests.dashboard.browser import shows
 from tests.dashboard.test_conversations import chat_page
 from tests.gateway.serving import Model
-from tests.gateway.test_people import Orchestrator
+from tests.gateway.test_people import ANA, Orchestrator
 from tests.retrieval.store import CLUB, Store
 
 pytestmark = pytest.mark.trial
@@ -178,6 +178,34 @@ async def goes_on_beyond_the_context(tab, model, club):
     assert sent == ["Be bri", "Pool 3", "Yes.", "Pool 4"]
 
 
+async def opens_a_linked_passage(tab, club):
+    rules = [Passage(title="Rules", text=f"Rule {number} is <b>short</b>.") for number in range(60)]
+    former = replace(rules[0], text="An earlier reading.")
+    document = DocumentText(name="rules.md", title="Rules", source_sha256="", passages=tuple(rules), former=(former,))
+    club.store.documents["rules"] = 99, "document-rules", document.to_bytes()
+    home = tab.page.url.partition("#")[0]
+    await tab.page.goto(f"{home}#/chat")
+    await replies(tab.page, f"[The list goes on](https://chat.example.org/#/documents/{rules[50].id})")
+    await tab.say("Which rules are there?")
+    async with tab.page.context.expect_page() as opened:
+        await tab.page.get_by_role("link", name="The list goes on").click()
+    page = await opened.value
+    linked = page.locator(".said[aria-current=true]")
+    assert await linked.inner_text() == rules[50].text
+    await page.wait_for_function("scrollY > 0")
+    assert 0 < (await linked.bounding_box())["y"] < 740 / 2
+    await shows(tab.page, "Which rules are there?")
+
+    await page.evaluate("localStorage.removeItem('dcnr-key')")
+    await page.goto(f"{home}?signed-out#/documents/{former.id}#:~:text=An")
+    await page.goto(f"{home}#key={ANA}")
+    await shows(page, "has been read in again", former.text, rules[0].text)
+    del club.store.documents["rules"]
+    await page.reload()
+    await shows(page, "This passage was removed")
+    assert await page.evaluate("localStorage.getItem('dcnr-link-target')") is None
+
+
 async def test_answers_cite_their_passages_and_a_long_conversation_goes_on():
     model, club = Model(says="", context=56_000, piece_tokens=50, go_on=asyncio.Event()), Club()
     club.store.add("spa", SAUNA, title="Spa", heading="Hours", date="2025")
@@ -189,3 +217,4 @@ async def test_answers_cite_their_passages_and_a_long_conversation_goes_on():
         await declines_above_many_passages(tab)
         await goes_on_beyond_the_context(tab, model, club)
         await attaches_to_a_bad_answer(tab, club)
+        await opens_a_linked_passage(tab, club)

@@ -22,6 +22,7 @@ from dcnr.completions.outputs import Check
 from dcnr.completions.ports import Prompt
 from dcnr.config import Limits
 from dcnr.data.chat.uploads import read_upload
+from dcnr.data.documents import reader
 from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.errors import UnknownName
 from dcnr.gateway.application import application
@@ -183,7 +184,8 @@ async def served(
     changed = replace(Limits(), **limits)
     home = TemporaryDirectory(ignore_cleanup_errors=True)
     people = calls and People(calls, read_upload, changed, Library(calls, Path(home.name)))
-    server = server_of(application(Network(model), access, changed, watched, people), changed, tls)
+    app = application(Network(model), access, changed, watched, people, read_document=reader.read_upload)
+    server = server_of(app, changed, tls)
     done = asyncio.Event()
     server.main_loop = done.wait  # uvicorn's own polls for the end.
     with home, socket.create_server(("127.0.0.1", port), backlog=1024) as listener:

@@ -843,6 +843,11 @@ export const CATALOG = {
   },
   "documents.omit": { en: "Leave them out", de: "Weglassen" },
   "documents.keep": { en: "Keep them", de: "Behalten" },
+  "documents.all": { en: "All documents", de: "Alle Dokumente" },
+  "documents.former_passage": {
+    en: "The document has been read in again since this passage was cited. Its current text follows below.",
+    de: "Das Dokument wurde neu eingelesen, seit diese Textstelle zitiert wurde. Sein aktueller Text folgt darunter.",
+  },
   "documents.none": { en: "There are none yet.", de: "Es gibt noch keine." },
   "documents.remove": { en: "Remove", de: "Entfernen" },
 

@@ -7,6 +7,7 @@ import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const KEY = "dcnr-key";
 const GATEWAYS = "dcnr-gateways";
+const TARGET = "dcnr-link-target";
 const SILENCE_MS = 20000; // The server sends something at least every 15 s.
 const RETRY_MS = [500, 1000, 2000, 5000];
 const RETRIES = 8;
@@ -23,6 +24,17 @@ export const gateways = {
   set: (urls = []) => storage.setText(GATEWAYS, urls.join(" ")),
 };
 
+// The fragment of a link to a passage, with its id. It may go on: Open WebUI appends a text fragment.
+export const PASSAGE_LINK = /#\/documents\/([0-9a-f]{32})\b/;
+
+// The passage that a link names, until it is shown. It is stored, because signing in may happen in another tab.
+export const linkTarget = {
+  keep: () => PASSAGE_LINK.test(location.hash) && storage.setText(TARGET, location.hash),
+  forget: () => storage.setText(TARGET),
+  // Replaces the address of a personal link or a join link by that of the passage, or else of the first view.
+  restore: () => history.replaceState(null, "", location.pathname + (storage.getText(TARGET) ?? "")),
+};
+
 export const key = {
   get: () => storage.getText(KEY) ?? "",
   set(value) {
@@ -37,7 +49,7 @@ export const key = {
     key.set(found[1]);
     // Those that a profile has named are newer than a link's.
     if (!gateways.get().length) gateways.set(new URLSearchParams(location.hash).getAll("standby"));
-    history.replaceState(null, "", location.pathname);
+    linkTarget.restore();
     return true;
   },
 };

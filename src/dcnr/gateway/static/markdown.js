@@ -1,5 +1,6 @@
 // A model's answer as Markdown. HTML and images in it stay text, and DOMPurify removes all but a few elements.
 
+import { PASSAGE_LINK } from "./live.js";
 import { CITATION, Cited } from "./sources.js";
 import { t } from "./texts.js";
 import { html, useMemo, useState } from "./vendor/htm-preact.js";
@@ -27,6 +28,9 @@ const ALLOWED = {
 DOMPurify.addHook("afterSanitizeAttributes", (node) => {
   if (node.tagName === "A") Object.assign(node, { target: "_blank", rel: "noopener noreferrer nofollow" });
   if (/[<>]/.test(node.getAttribute("href") ?? "")) node.removeAttribute("href");
+  // The browser keeps the key for this page's address, which may differ from the one in the gateway's links.
+  const [passage] = PASSAGE_LINK.exec(node.getAttribute("href") ?? "") ?? [];
+  if (passage) node.setAttribute("href", passage);
   if (node.className !== "verbatim") node.removeAttribute("class");
 });
 

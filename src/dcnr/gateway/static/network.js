@@ -2,7 +2,7 @@
 
 import { CommunityHeader, keepOnDevice } from "./app.js";
 import { Failure, failure, IsOperator } from "./failures.js";
-import { gateways, key, send, useAction, useLive } from "./live.js";
+import { gateways, key, linkTarget, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
 import { Card, Empty } from "./parts.js";
 import { Outage, SingleCopy, useOutage } from "./standbys.js";
@@ -146,6 +146,7 @@ function Page() {
   const [, redraw] = useState();
   const onKey = () => setAttempt((old) => old + 1);
   function onHashChange() {
+    linkTarget.keep();
     if (key.fromLink()) onKey();
     redraw({});
   }
@@ -157,6 +158,7 @@ function Page() {
     : html`<${Dashboard} attempt=${attempt} onKey=${onKey} />`;
 }
 
+linkTarget.keep();
 key.fromLink();
 keepOnDevice();
 render(html`<${Page} /><${SingleCopy} />`, document.getElementById("page"));

@@ -55,9 +55,9 @@ export const Table = ({ label, head, children }) => html`
     </table>
   </div>`;
 
-// Pagination: returns the first items, and a button for more. Drawing thousands every second would be slow.
-export function useSome(things, step) {
-  const [most, setMost] = useState(step);
+// Pagination: returns the `first` items, and a button for more. Drawing thousands every second would be slow.
+export function useSome(things, step, first = step) {
+  const [most, setMost] = useState(first);
   const more = html`
     <button class="more" onClick=${() => setMost(most + step)}>
       ${t("common.show_more_of", { count: things.length })}

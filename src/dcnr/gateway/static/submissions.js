@@ -37,13 +37,16 @@ const Addressing = ({ sentences }) => html`
     <span>${t("documents.addressing_hint")}</span>
   </div>`;
 
-// A document's passages as plain text. Lists only have the first one.
-export function DocumentText({ document: { name, title, passages, addressing, count: total = passages.length } }) {
+// A document's passages as plain text. Lists only have the first one. The `linked` one is highlighted, and in view.
+export function DocumentText({ document, linked }) {
+  const { name, title, passages, addressing, count: total = passages.length } = document;
+  const highlighted = useRef();
+  useEffect(() => void highlighted.current?.scrollIntoView(), []);
   const [wanted, setWanted] = useState("");
   const found = passages.filter(({ heading, text }) =>
     `${heading} ${text}`.toLowerCase().includes(wanted.toLowerCase()),
   );
-  const [shown, more] = useSome(found, PASSAGES_AT_ONCE);
+  const [shown, more] = useSome(found, PASSAGES_AT_ONCE, passages.indexOf(linked) + 1 + PASSAGES_AT_ONCE);
   const size = t(wanted ? "documents.passages_found" : "documents.passages", { count: total, found: found.length });
   return html`
     <div class="example">
@@ -57,10 +60,10 @@ export function DocumentText({ document: { name, title, passages, addressing, co
         html`<${Search} label=${t("documents.find")} value=${wanted} onInput=${setWanted} />`
       }
       ${shown.map(
-        ({ heading, page, ...source }) => html`
-          <div class="said">
-            <b>${[heading, page && t("sources.page", { page })].filter(Boolean).join(" · ")}</b>
-            <p dir="auto"><${Quotation} source=${source} /></p>
+        (passage) => html`
+          <div class="said" aria-current=${passage === linked} ref=${passage === linked ? highlighted : null}>
+            <b>${[passage.heading, passage.page && t("sources.page", passage)].filter(Boolean).join(" · ")}</b>
+            <p dir="auto"><${Quotation} source=${passage} /></p>
           </div>`,
       )}
       ${more}

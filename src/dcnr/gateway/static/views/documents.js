@@ -1,13 +1,14 @@
 // The community's documents: a search, the list, and the upload.
 
 import { Details, Failure } from "../failures.js";
-import { ask, key, send, useAction } from "../live.js";
+import { ask, key, PASSAGE_LINK, send, useAction } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
 import { checkSize, DocumentText, STATUS } from "../submissions.js";
 import { rich, t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { bytes, documentDate, moment, number } from "../words.js";
+import { LinkedPassage } from "./passage.js";
 
 const POLL_MS = 5000;
 const QUERY = t("documents.query");
@@ -133,7 +134,7 @@ function Listed({ one, onChanged }) {
     </details>`;
 }
 
-export function Documents({ me }) {
+function AllDocuments({ me }) {
   const [list, setList] = useState(null);
   const [said, setSaid] = useState("");
   const [load, loading] = useAction(async () => setList(await send("api/v1/documents")));
@@ -172,4 +173,9 @@ export function Documents({ me }) {
       ${more}
     <//>
     ${list && !me.nobody && html`<${Upload} me=${me} list=${list} onUploaded=${load} />`}`;
+}
+
+export function Documents({ me }) {
+  const [, id] = PASSAGE_LINK.exec(location.hash) ?? [];
+  return id ? html`<${LinkedPassage} key=${id} id=${id} />` : html`<${AllDocuments} me=${me} />`;
 }

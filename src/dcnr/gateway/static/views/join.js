@@ -3,7 +3,7 @@
 import { CommunityHeader } from "../app.js";
 import { storage } from "../drafts.js";
 import { Failure } from "../failures.js";
-import { ask, key, useAction } from "../live.js";
+import { ask, key, linkTarget, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
@@ -34,7 +34,7 @@ function keepNonce() {
 export function JoinPage({ secret, onKey }) {
   const [admits, setAdmits] = useState(false);
   function enter() {
-    history.replaceState(null, "", location.pathname);
+    linkTarget.restore();
     onKey();
   }
   // Without a name, it only checks the link.
