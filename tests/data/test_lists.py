@@ -110,6 +110,17 @@ def test_what_counts_as_a_list(name, data, expected):
     assert text_of(name, data) == expected
 
 
+def test_an_odt_list_that_is_indented_below_another_is_nested():
+    styles = '<style:style style:name="P" style:family="paragraph"><paragraph-properties margin-left="1.27cm"/></style:style>'
+    body = ""
+    for name, margin in {"Outer": "0.25in", "Inner": "0.5in"}.items():
+        level = f'<list-level-style-bullet level="1" bullet-char="•"><alignment margin-left="{margin}"/></list-level-style-bullet>'
+        styles += f'<list-style style:name="{name}">{level}</list-style>'
+        body += f'<list text:style-name="{name}"><list-item><p>{name}</p></list-item></list>'
+    data = open_document(body + '<p text:style-name="P">More</p><p>Done.</p>', styles)
+    assert text_of("a.odt", data) == "- Outer\n  - Inner\n    More\n\nDone."
+
+
 def test_a_date_in_an_item_is_found():
     assert document_date(read("a.md", "# Minutes\n\n- Date: 18 March 2025\n- Present: Ann")) == "2025-03-18"
     assert document_date(read("a.md", "# Board\n\n- 18 March 2025\n- Boathouse")) == "2025-03-18"

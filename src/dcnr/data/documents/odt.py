@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from functools import cache
 from html import escape
@@ -10,6 +11,7 @@ from lxml.etree import _Element as Element
 
 from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
+from dcnr.data.documents.lists import Nesting
 from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, Properties, cell, formatted, paragraph, tree, value
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
@@ -27,6 +29,9 @@ _TAGS = {"table": "table", "table-header-rows": "thead", "note-body": "x-footnot
 _TAGS |= dict.fromkeys(("text-box", "custom-shape", "rect", "ellipse"), "x-box")
 _FAMILIES = {"p": "paragraph", "h": "paragraph", "span": "text", "a": "text"}
 _RISES = {"super": 1, "sub": -1}
+_CHARACTERS_PER_UNIT = {"in": 14.4, "cm": 5.67, "mm": 0.567, "pt": 0.2}
+_HANGING_CHARACTERS = 3.6
+"""The usual distance by which a marker stands before its text."""
 
 
 def read_odt(data: bytes) -> Extracted:
@@ -58,6 +63,10 @@ class Translator:
         self._controls = {one.get("id"): one for one in parts[-1].iterfind("body/text/forms//*[@id]")}
         self._counts: dict[object, dict[int, int]] = defaultdict(dict)
         """The counters of each list by its element, its id and its style; None has those of the headings."""
+        self._nestings: dict[Element, Nesting] = defaultdict(Nesting)
+        """The open items of each element that has lists, such as the body or a text box."""
+        self._outer_depths: dict[Element, int] = {}
+        """The number of items below which each outermost list is indented."""
 
     def html(self, element: Element, style: Properties) -> str:
         tag = element.tag
@@ -82,7 +91,7 @@ class Translator:
         match tag:
             case "p" | "h":
                 level = 1 + integer(element.get("outline-level"), 1) if tag == "h" else int("is-title" in style)
-                return paragraph(content, level, self._label(element, style), len(_lists_around(element)))
+                return paragraph(content, level, *self._place(element, style))
             case "table-row":
                 return _repeated(
                     f"<tr>{content}</tr>", element.get("number-rows-repeated") if value(element, ".") else ""
@@ -108,6 +117,8 @@ class Translator:
             seen.add(name)
             for one in self._definitions[family, name].iter("style", "text-properties"):
                 style = dict(one.attrib) | style
+            for margin in self._definitions[family, name].xpath("paragraph-properties/@margin-left"):
+                style.setdefault("margin-left", margin)
             for fill in filter(is_colored, self._definitions[family, name].xpath("*/@background-color")):
                 style.setdefault("fill", fill)
             name = self._definitions[family, name].get("parent-style-name", "")
@@ -130,12 +141,24 @@ class Translator:
             rise=_RISES.get(position, integer(position)),
         )
 
-    def _label(self, element: Element, style: Properties) -> str:
-        """Counts a heading or the first paragraph of a list's item, and returns its number."""
+    def _place(self, element: Element, style: Properties) -> tuple[str, int]:
+        """Counts a paragraph, and returns its label and its depth in a list. A list that is indented below another is nested in it."""
+        lists = _lists_around(element)
+        name = next(filter(None, (part.get("style-name") for part in lists)), style.get("list-style-name"))
+        label, depth = self._label(element, style, lists, name), len(lists)
+        nesting = self._nestings[(lists[-1] if lists else element).getparent()]
+        if not lists:
+            return label, nesting.paragraph(_characters(style.get("margin-left"))) if value(element, ".") else 0
+        if label and depth == 1:
+            definition = self._definitions.get(("list-style", name), element)
+            indent = _characters(value(definition, "*[@level=1]//@margin-left"))
+            self._outer_depths[lists[-1]] = nesting.item(max(0, indent - _HANGING_CHARACTERS), BULLET) - 1
+        return label, self._outer_depths.get(lists[-1], 0) + depth
+
+    def _label(self, element: Element, style: Properties, lists: list[Element], name: str | None) -> str:
+        """Counts a heading or the first paragraph of an item, and returns its number. ``name`` is the style of its ``lists``."""
         item = element.getparent()
         if item.tag == "list-item" and not element.xpath("preceding-sibling::p|preceding-sibling::h"):
-            lists = _lists_around(element)
-            name = next(filter(None, (one.get("style-name") for one in lists)), style.get("list-style-name"))
             definition = self._definitions.get(("list-style", item.get("style-override", name)), self._outline)
             return self._number(definition, len(lists), self._list_counts(lists[-1]), item)
         if element.tag == "h" and element.get("is-list-header") != "true" and style.get("list-style-name") != "":
@@ -168,6 +191,12 @@ class Translator:
             if depth - index < integer(level.get("display-levels"), 1):
                 numbers.append(numeral(count, levels[index].get("num-format", "").partition(",")[0]))
         return f"{level.get('num-prefix', '')}{'.'.join(filter(None, numbers))}{level.get('num-suffix', '')}"
+
+
+def _characters(length: str | None) -> float:
+    """Returns a length such as "0.5in" in characters; 0 if it has another form."""
+    parts = re.fullmatch(r"(\d*\.?\d+)(\w+)", length or "")
+    return float(parts[1]) * _CHARACTERS_PER_UNIT.get(parts[2], 0) if parts else 0
 
 
 def _lists_around(element: Element) -> list[Element]:

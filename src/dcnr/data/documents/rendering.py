@@ -89,21 +89,28 @@ class _Flow:
         self.line, self.floats, self.is_code = "", [], False
 
 
-def render(pages: Iterable[tuple[int, Element]], title: str = "", note: str = "") -> Extracted:
-    """Returns the text of trees, each of which comes with its page number. Adds to ``note`` what was left out."""
+def render(
+    pages: Iterable[tuple[int, Element]], title: str = "", note: str = "", *, has_lists: bool = True
+) -> Extracted:
+    """Returns the text of trees, each of which comes with its page number. Adds to ``note`` what was left out.
+
+    Without ``has_lists``, the items of lists are plain paragraphs, as a cell needs them.
+    """
     renderer = _Renderer()
     blocks = []
     for page, root in pages:
         renderer.styles = computed_styles(root)
         for has_tabs, group in groupby(
-            renderer.flow(root, has_lists=True).blocks, lambda one: "\t" in one.text and not one.level
+            renderer.flow(root, has_lists=has_lists).blocks, lambda one: "\t" in one.text and not one.level
         ):
             blocks += [one._replace(page=page) for one in (renderer.tabbed(list(group)) if has_tabs else group)]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):
         renderer.left_out.add("unknown symbols")
     omissions = (LEFT_OUT + kind for kind in renderer.left_out)
     return Extracted(
-        with_typed_lists(blocks, is_monospaced=False), title, joined_note([note, *renderer.doubts, *omissions])
+        with_typed_lists(blocks, is_monospaced=False) if has_lists else blocks,
+        title,
+        joined_note([note, *renderer.doubts, *omissions]),
     )
 
 
