@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import math
+import re
+from collections.abc import Iterator
 from functools import cache
 from html import escape
-from itertools import groupby
 
 from lxml.etree import _Element as Element
 
@@ -14,6 +14,7 @@ from dcnr.data.documents.equations import linear
 from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, paragraph, table, tree, value
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
+from dcnr.data.documents.slide_layout import TextBox, arranged, bands, is_doubtful
 from dcnr.data.documents.typography import advance, bullet, in_font, integer, numeral
 
 _TITLES = "title", "ctrTitle"
@@ -24,8 +25,13 @@ _BACKDROPS = "//bgPr|//pic|//spPr/solidFill|//spPr/gradFill|//sp/style"
 _NUMERALS = {"alphaLc": "a", "alphaUc": "A", "romanLc": "i", "romanUc": "I", "circleNum": "①"}
 _PUNCTUATION = {"ParenBoth": "({})", "ParenR": "{})", "Plain": "{}"}
 _X, _Y = "x", "y"
-_Boxes = dict[Element, dict[str, range]]
-"""The extents of shapes along both axes."""
+_FOOTERS = "ftr", "dt", "sldNum"
+_LABEL_CHARACTERS = 60
+"""Length limit of a text that may be the heading of another."""
+_DEFAULT_SIZE = 1800
+"""PowerPoint's default font size, in hundredths of a point."""
+_TYPED_GAP = re.compile(r"\t\s*| {4,}")
+_MIXED = "it is unclear which text belongs to which heading on slide {}"
 
 
 def read_pptx(data: bytes) -> Extracted:
@@ -34,7 +40,7 @@ def read_pptx(data: bytes) -> Extracted:
     presentation, slides = package.part(path, expected="notesSz"), package.related(path)
     template = cache(package.part)
     size = {axis: integer(value(presentation, f"sldSz/@c{axis}")) for axis in (_X, _Y)}
-    pages = []
+    pages, doubtful = [], []
     seen: set[Element] = set()
     for number, entry in enumerate(presentation.iterfind("sldIdLst/sldId"), 1):
         path = slides[entry.get("id")]
@@ -57,7 +63,9 @@ def read_pptx(data: bytes) -> Extracted:
         if any(one.xpath(_BACKDROPS) for one in (root, *templates)):
             page.set("bgcolor", "unknown")
         pages.append((number, page))
-    extracted = render(pages, package.title())
+        if slide.is_doubtful:
+            doubtful.append(str(number))
+    extracted = render(pages, package.title(), _MIXED.format(", ".join(doubtful)) if doubtful else "")
     blocks: list[Block] = []
     for block in extracted.blocks:
         if blocks and block.page != blocks[-1].page and not block.level:  # It does not belong under the last title.
@@ -69,37 +77,43 @@ def read_pptx(data: bytes) -> Extracted:
 class _Slide:
     def __init__(self, layout: Element, master: Element, size: dict[str, int], number: int) -> None:
         self._layout, self._master, self._size, self._number = layout, master, size, number
+        self.is_doubtful = False
 
     def shapes(self, shapes: list[Element]) -> str:
-        """Translates the shapes of a slide or group: the title first, and the others in reading order."""
-        titles = [one for one in shapes if _role(one) in _TITLES]
-        texts = [one for one in shapes if one not in titles and value(one, ".//t")]
-        others = [one for one in shapes if one not in titles and not value(one, ".//t")]
-        body = self._arranged({one: self._extents(one) for one in texts})
-        return "".join([*map(self._shape, titles), body, *map(self._shape, others)])
+        """Translates the shapes of a slide or group: the title first, the footers last, and the others in reading order."""
+        titles, boxes, others = "", [], ""
+        for shape in self._ungrouped(shapes):
+            if _role(shape) in _TITLES:
+                titles += self._shape(shape)
+            elif _role(shape) in _FOOTERS or not value(shape, ".//t[normalize-space()]") or self._is_hidden(shape):
+                others += self._shape(shape)
+            else:
+                boxes.append(self._box(shape, self._shape(shape)))
+        ordered = arranged(boxes)
+        self.is_doubtful |= is_doubtful(ordered)
+        return titles + "".join(box.html for box in ordered) + others
 
-    def _arranged(self, boxes: _Boxes) -> str:
-        """Translates shapes by recursive XY-cut: columns of paragraphs from the left, but single lines row by row."""
-        are_lines = all(len(one.findall(".//p")) == 1 and _role(one) != "body" for one in boxes)
-        rows, columns = _bands(boxes, _Y), _bands(boxes, _X)
-        if are_lines and len(rows) > 1:
-            runs = groupby(rows, lambda row: len(row) > 1)
-            return "".join(self._grid(list(run)) for _, run in runs)
-        for bands in (columns, rows):
-            if len(bands) > 1:
-                return "".join(map(self._arranged, bands))
-        return "".join(map(self._shape, sorted(boxes, key=lambda one: (boxes[one][_Y].start, boxes[one][_X].start))))
+    def _ungrouped(self, shapes: list[Element]) -> Iterator[Element]:
+        """Yields shapes, and the members of groups that are no cards, because they have only headings or only texts."""
+        has_texts = any(len(shape.xpath("(.|.//sp)/txBody/p[2]")) for shape in shapes)
+        for shape in shapes:
+            members = shape.xpath(_SHAPES) if shape.tag == "grpSp" and not self._is_hidden(shape) else []
+            boxes = [self._box(member) for member in members if value(member, ".//t")]
+            is_uniform = len({(box.is_label, box.emphasis) for box in boxes}) == 1
+            if is_uniform and (has_texts or len(bands(boxes, "y")) == 1):
+                yield from self._ungrouped(members)
+            else:
+                yield shape
 
-    def _grid(self, rows: list[_Boxes]) -> str:
-        """Translates rows of shapes, as a table if they form columns, such as prices below their names."""
-        columns = _bands({shape: box for row in rows for shape, box in row.items()}, _X)
-        if len(rows) == 1 or len(columns) == 1 or len(columns) != max(map(len, rows)):
-            return "".join(map(self._arranged, rows))
-        lines = []
-        for row in rows:
-            contents = ("".join(self._shape(one) for one in row if one in column) for column in columns)
-            lines.append("".join(f"<td>{content}</td>" for content in contents))
-        return table(lines)
+    def _box(self, shape: Element, html: str = "") -> TextBox:
+        text, extents = "".join(shape.xpath(".//t/text()")).strip(), self._extents(shape)
+        is_single = len(shape.xpath(".//p[.//t[normalize-space()]]")) == 1
+        has_marker = any(label for label, _, _ in _paragraphs(shape, self._list_styles(shape)))
+        is_label = is_single and not has_marker and len(text) <= _LABEL_CHARACTERS
+        emphasis = integer(value(shape, ".//rPr/@sz"), _DEFAULT_SIZE), _is_set(shape, ".//rPr/@b")
+        columns = len(_TYPED_GAP.split(text)) if is_label else integer(value(shape, "txBody/bodyPr/@numCol"), 1)
+        is_line = is_single and _role(shape) != "body"
+        return TextBox(html, extents[_X], extents[_Y], is_line, is_label, emphasis, columns)
 
     def _lineage(self, shape: Element) -> list[Element]:
         """Returns a shape, and the placeholders of the layout and the master from which it inherits."""
@@ -111,24 +125,35 @@ class _Slide:
         return [shape, *in_layout, *self._master.xpath("//sp[*/nvPr/ph/@type=$role]", role=role)]
 
     def _extents(self, shape: Element) -> dict[str, range]:
+        """Returns a shape's extents on the slide. Each group around it has its own coordinates."""
         frames = (frame for one in self._lineage(shape) for frame in one.xpath("(.|spPr|grpSpPr)/xfrm"))
-        frame = next(frames, shape)
-        starts = {axis: integer(value(frame, f"off/@{axis}")) for axis in (_X, _Y)}
-        return {axis: range(start, start + integer(value(frame, f"ext/@c{axis}"))) for axis, start in starts.items()}
+        frame, extents = next(frames, shape), {}
+        for axis in (_X, _Y):
+            start, length = _extent(frame, "off", "ext", axis)
+            for group in reversed(shape.xpath("ancestor::grpSp/grpSpPr/xfrm[chOff]")):
+                outer_start, outer_length = _extent(group, "off", "ext", axis)
+                inner_start, inner_length = _extent(group, "chOff", "chExt", axis)
+                scale = outer_length / inner_length if inner_length else 1
+                start, length = round(outer_start + scale * (start - inner_start)), round(scale * length)
+            extents[axis] = range(start, start + length)
+        return extents
+
+    def _is_hidden(self, shape: Element) -> bool:
+        extents = self._extents(shape).items()
+        is_outside = any(extent.stop < 0 or extent.start > self._size[axis] > 0 for axis, extent in extents)
+        return is_outside or _is_set(shape, "*/cNvPr/@hidden")
+
+    def _list_styles(self, shape: Element) -> list[Element]:
+        styles = [style for one in self._lineage(shape) for style in one.iterfind("txBody/lstStyle")]
+        return styles + (self._master.findall("txStyles/bodyStyle") if _role(shape) == "body" else [])
 
     def _shape(self, shape: Element) -> str:
-        is_outside = shape.getparent().tag == "spTree" and any(
-            extent.stop < 0 or extent.start > self._size[axis] > 0 for axis, extent in self._extents(shape).items()
-        )
-        if is_outside or _is_set(shape, "*/cNvPr/@hidden"):
+        if self._is_hidden(shape):
             return f'<span hidden="">{escape(value(shape, ".//t"))}</span>'
         if shape.tag == "grpSp":
             return self.shapes(shape.xpath(_SHAPES))
-        role, lineage = _role(shape), self._lineage(shape)
-        styles = [style for one in lineage for style in one.iterfind("txBody/lstStyle")]
-        if role == "body":
-            styles += self._master.findall("txStyles/bodyStyle")
-        lines = _paragraphs(shape, styles) if role != "sldNum" else []
+        role = _role(shape)
+        lines = _paragraphs(shape, self._list_styles(shape)) if role != "sldNum" else []
         if role in _TITLES:
             is_cover = self._number == 1 and role == "ctrTitle"
             text = paragraph(" ".join(content for _, _, content in lines), 1 if is_cover else _SLIDE_LEVEL)
@@ -147,16 +172,9 @@ def _is_set(element: Element, path: str) -> bool:
     return value(element, path) in ON
 
 
-def _bands(boxes: _Boxes, axis: str) -> list[_Boxes]:
-    """Divides shapes at every gap along an axis."""
-    bands: list[_Boxes] = []
-    end = -math.inf
-    for shape in sorted(boxes, key=lambda one: boxes[one][axis].start):
-        extent = boxes[shape][axis]
-        if extent.start >= end:
-            bands.append({})
-        bands[-1][shape], end = boxes[shape], max(end, extent.stop)
-    return bands
+def _extent(frame: Element, offset: str, size: str, axis: str) -> tuple[int, int]:
+    """Returns the start and the length along an axis that two children of a transform state."""
+    return integer(value(frame, f"{offset}/@{axis}")), integer(value(frame, f"{size}/@c{axis}"))
 
 
 def _table(element: Element) -> str:
