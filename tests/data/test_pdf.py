@@ -1,10 +1,12 @@
 """A PDF gives what its pages show."""
 
+import math
 import re
 
 import pytest
 
 from dcnr.data.documents.pdf import read_pdf
+from dcnr.data.documents.pdf.tilt import CROOKED
 from tests.data.document_files import lines, pdf, stream
 
 pytestmark = pytest.mark.portable
@@ -60,6 +62,42 @@ def test_empty_and_wrapped_cells_keep_their_columns(rules):
 def test_rotated_pages(turn, rotation):
     struck = at(60, 100, "40 55") + rule(60, 103, 71, 103)
     assert texts(f"{turn} cm {table(ROTA, '-|', top=400)}{struck}", page=f"/Rotate {rotation}") == [*ROTA_LINES, "55"]
+
+
+RENTS = ["Plot Rent Water Key", "Small 120 30 20", "Medium 180 45 30", "Large 260 60 40"]
+
+
+def recognized(degrees, layer="rotated", rows=RENTS, top=700):
+    """A scan's text layer, whose second row was guessed larger if it is tilted."""
+    cos, sin = math.cos(math.radians(degrees)), math.sin(math.radians(degrees))
+    matrix = f"{cos:f} {sin:f} {-sin:f} {cos:f}" if layer == "rotated" else "1 0 0 1"
+    words = []
+    for number, row in enumerate(rows):
+        size = 11 if degrees and number == 1 else 10
+        for column, word in enumerate(row.split()):
+            x, y = 130 * column, -15 * number
+            place = f"{60 + x * cos - y * sin:f} {top + x * sin + y * cos:f}"
+            words.append((column, f"BT 3 Tr /F {size} Tf {matrix} {place} Tm ({word} ) Tj ET\n"))
+    if layer == "level columns":
+        words.sort(key=lambda word: word[0])
+    return "".join(content for _, content in words)
+
+
+@pytest.mark.parametrize("layer", ["rotated", "level", "level columns"])
+@pytest.mark.parametrize("degrees", [0.5, -1, 4])
+def test_each_page_of_a_tilted_scan_reads_as_a_straight_one(degrees, layer):
+    straight = texts(PICTURE + recognized(0))
+    assert straight[-1] == "Plot: Large | Rent: 260 | Water: 60 | Key: 40"
+    assert texts(PICTURE + recognized(degrees, layer), PICTURE + recognized(-degrees, layer)) == straight * 2
+
+
+def test_a_scan_whose_lines_are_not_parallel_has_a_note():
+    assert CROOKED in read_pdf(pdf(PICTURE + recognized(2) + recognized(-1, top=400))).note
+
+
+def test_tilted_print_keeps_its_rules_and_hides_what_is_covered():
+    hidden = at(400, 100, "Secret") + "395 95 90 20 re f " + at(60, 200, "40 55") + rule(60, 203, 71, 203)
+    assert texts(f"0.9994 0.0349 -0.0349 0.9994 0 0 cm {table(ROTA, '-|')}{hidden}") == [*ROTA_LINES, "55"]
 
 
 def test_a_missing_rule_merges_cells():

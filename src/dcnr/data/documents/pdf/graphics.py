@@ -44,10 +44,12 @@ class _Area(NamedTuple):
 
 
 class Graphics:
-    """The shapes of a page. ``upright`` turns its coordinates into those of :mod:`~.layout`."""
+    """The shapes of a page. ``upright`` turns its coordinates into those of :mod:`~.layout`, and ``tilted`` restores the tilt."""
 
-    def __init__(self, page: pypdfium2.PdfPage) -> None:
-        self.upright = pypdfium2.PdfMatrix().rotate(page.get_rotation())
+    def __init__(self, page: pypdfium2.PdfPage, tilt_degrees: float = 0) -> None:
+        rotated = pypdfium2.PdfMatrix().rotate(page.get_rotation())
+        self.upright, self.tilted = rotated.rotate(tilt_degrees), pypdfium2.PdfMatrix().rotate(tilt_degrees, ccw=True)
+        self._rendered_box = Box(*rotated.on_rect(*page.get_bbox()))
         self.box = Box(*self.upright.on_rect(*page.get_bbox()))
         self.horizontal: list[Rule] = []
         self.vertical: list[Rule] = []
@@ -87,8 +89,13 @@ class Graphics:
         """Whether the rendered page has only one color in the place of a word."""
         pixels, stride, scale = self._rendered
         inset = (word.right - word.left) / 5  # Neighbors may reach into its box.
-        left, right = (max(0, int((x - self.box.left) * scale)) for x in (word.left + inset, word.right - inset))
-        top, bottom = (int((self.box.top - y) * scale) for y in (word.baseline + word.size * 2 / 3, word.baseline))
+        box = Box(
+            *self.tilted.on_rect(
+                word.left + inset, word.baseline, word.right - inset, word.baseline + word.size * 2 / 3
+            )
+        )
+        left, right = (max(0, int((x - self._rendered_box.left) * scale)) for x in (box.left, box.right))
+        top, bottom = (int((self._rendered_box.top - y) * scale) for y in (box.top, box.bottom))
         shown = b"".join(pixels[row * stride + left : row * stride + right + 1] for row in range(top, bottom + 1))
         return bool(shown) and max(shown) - min(shown) < _LEAST_CONTRAST
 

@@ -1,4 +1,4 @@
-"""The parts of a page. Coordinates are in points, and grow to the right and upwards when the page's text is upright."""
+"""The parts of a page. Coordinates are in points, and grow to the right and upwards when the page's text is upright and level."""
 
 from __future__ import annotations
 
@@ -74,6 +74,7 @@ class Page:
     vertical: list[Rule]
     box: Box
     doubts: set[str]
+    is_tilted_scan: bool = False
 
 
 class TextLine(NamedTuple):

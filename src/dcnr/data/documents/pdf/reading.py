@@ -18,6 +18,7 @@ from dcnr.data.documents.pdf.layout import PAGE_BREAK_SHARE, Page, Table, TextLi
 from dcnr.data.documents.pdf.lines import page_lines
 from dcnr.data.documents.pdf.margins import drop_running_lines
 from dcnr.data.documents.pdf.paragraphs import mend_words, with_paragraphs
+from dcnr.data.documents.pdf.tilt import CROOKED, even_sizes, page_tilt
 from dcnr.data.documents.pdf.words import Words, upright_text
 from dcnr.data.documents.tables import Cell, table_blocks
 from dcnr.data.documents.typography import BOXES
@@ -47,6 +48,7 @@ def read_pdf(data: bytes) -> Extracted:
         raise InvalidData(
             "it has no text, like a scan: run text recognition (OCR) on it first", reason_code="file_without_text"
         )
+    even_sizes(pages)
     blocks = _blocks(pages, outline)
     notes = list(_notes(pages))
     if has_xfa:
@@ -74,7 +76,8 @@ def _open(data: bytes) -> pypdfium2.PdfDocument:
 def _read_page(page: pypdfium2.PdfPage) -> Page:
     with closing(page):  # It closes its text, too.
         text = upright_text(page)
-        graphics = Graphics(page)
+        tilt = page_tilt(text)
+        graphics = Graphics(page, tilt.degrees)
         fields, struck = read_annotations(page, graphics.upright)
         words = Words(text, graphics, struck)
         lines = page_lines(words, fields, graphics)
@@ -83,7 +86,10 @@ def _read_page(page: pypdfium2.PdfPage) -> Page:
         on_top = (one for line in lines for one in line if any(box.contains(*one.center) for box in graphics.pictures))
         if sum(len(one.text) for one in on_top) < _SCAN_CHARACTERS:
             doubts.add(_PICTURES)
-    return Page(lines, graphics.horizontal, graphics.vertical, graphics.box, doubts)
+    if tilt.is_crooked:
+        doubts.add(CROOKED)
+    is_tilted_scan = bool(lines and tilt.degrees and tilt.is_recognized)
+    return Page(lines, graphics.horizontal, graphics.vertical, graphics.box, doubts, is_tilted_scan)
 
 
 def _notes(pages: list[Page]) -> Iterator[str]:

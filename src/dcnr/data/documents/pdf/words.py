@@ -63,7 +63,7 @@ class _Style(NamedTuple):
 def upright_text(page: pypdfium2.PdfPage) -> pypdfium2.PdfTextPage:
     """Rotates a page so that most of its text is upright, and returns the text."""
     text, matrix, angles = page.get_textpage(), raw.FS_MATRIX(), []
-    for index in _samples(text):
+    for index in samples(text):
         raw.FPDFText_GetMatrix(text, index, matrix)
         angles.append(round(math.degrees(math.atan2(matrix.b, matrix.a)) / 90) % 4 * 90)
     if not angles or mode(angles) == page.get_rotation():
@@ -72,7 +72,8 @@ def upright_text(page: pypdfium2.PdfPage) -> pypdfium2.PdfTextPage:
     return page.get_textpage()
 
 
-def _samples(text: pypdfium2.PdfTextPage) -> list[int]:
+def samples(text: pypdfium2.PdfTextPage) -> list[int]:
+    """Returns the indices of some drawn characters from all over a page."""
     count = text.count_chars()
     return [at for at in range(0, count, 1 + count // _SAMPLES) if not raw.FPDFText_IsGenerated(text, at)]
 
@@ -92,7 +93,7 @@ class Words:
         self._box, self._matrix = raw.FS_RECTF(), raw.FS_MATRIX()
         self._x, self._y = ctypes.c_double(), ctypes.c_double()
         self._name = (ctypes.c_ushort * _NAME_BYTES)()
-        self._is_rotated = bool(text.page.get_rotation())
+        self._is_rotated = graphics.upright != pypdfium2.PdfMatrix()
         self._characters: str = text.get_text_range()
         if len(self._characters) != text.count_chars():  # Control characters and surrogates shift the indices.
             codes = (raw.FPDFText_GetUnicode(text.raw, at) for at in range(text.count_chars()))
@@ -100,8 +101,8 @@ class Words:
 
     def are_unmapped(self) -> bool:
         """Whether the fonts do not say which characters many of the glyphs are."""
-        samples = _samples(self._text)
-        is_frequent = sum(map(self._is_unmapped, samples)) > _UNMAPPED_SHARE * len(samples)
+        indices = samples(self._text)
+        is_frequent = sum(map(self._is_unmapped, indices)) > _UNMAPPED_SHARE * len(indices)
         return is_frequent or any(one.search(self._characters) for one in (_UNMAPPED_LETTER, _MISMAPPED_KASHIDA))
 
     def _is_unmapped(self, index: int) -> bool:
@@ -218,7 +219,11 @@ class Words:
         )
 
     def _has_text(self, x: float, y: float, size: float) -> bool:
-        point = pypdfium2.PdfMatrix().rotate(self._text.page.get_rotation(), ccw=True).on_point(x, y)
+        point = (
+            pypdfium2.PdfMatrix()
+            .rotate(self._text.page.get_rotation(), ccw=True)
+            .on_point(*self._graphics.tilted.on_point(x, y))
+        )
         return self._text.get_index(*point, 2 * size, size) is not None
 
     def _extent(self, index: int) -> tuple[float, float]:
