@@ -38,6 +38,8 @@ _TIME = re.compile(r"\d[:h]\d\d|\d ?(?:[ap]\.?m|uhr|uur|h)\b")
 _SENTENCE_END = re.compile(r"(?:\w{3}|\d)[.!?。]\Z")
 _PLACE = re.compile(r"(?:(?:.*\b\d{5} )?[^\d,:|]{1,30},)?[ ,]*")
 """What precedes the date of a dateline. An address with a postal code may share its line."""
+_LINK_TARGET = re.compile(r" \(https?://\S+\)")
+"""A date in the target of a link is that of another page."""
 _FIELD_SEPARATOR = re.compile(r" [|·•—-] |[;(]")
 
 
@@ -103,7 +105,7 @@ def _first_pages(document: DocumentText) -> str:
         above = headings
         if len(text) > _EVIDENCE_CHARACTERS:
             break
-    return text[:_EVIDENCE_CHARACTERS]
+    return _LINK_TARGET.sub("", text)[:_EVIDENCE_CHARACTERS]
 
 
 class _Beginning:

@@ -12,7 +12,18 @@ from lxml.etree import _Element as Element
 from dcnr.data.documents.doubts import is_colored, is_white
 from dcnr.data.documents.equations import linear
 from dcnr.data.documents.lists import Nesting
-from dcnr.data.documents.office import PAGE_NUMBER, UNREAD, Package, Properties, cell, formatted, paragraph, tree, value
+from dcnr.data.documents.office import (
+    PAGE_NUMBER,
+    UNREAD,
+    Package,
+    Properties,
+    cell,
+    formatted,
+    link,
+    paragraph,
+    tree,
+    value,
+)
 from dcnr.data.documents.passages import Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.tables import check_slots
@@ -105,6 +116,8 @@ class Translator:
                 return escape(linear(embedded)) if embedded.tag == "math" else UNREAD["object-ole"]
             case "fieldmark" | "fieldmark-start":
                 return escape(_form_value(element))
+            case "a":
+                return link(content, element.get("href", ""))
             case "page-number":
                 return PAGE_NUMBER + content
         return f"<{_TAGS[tag]}>{content}</{_TAGS[tag]}>" if tag in _TAGS else content

@@ -41,7 +41,10 @@ class Package:
         self._names = {unquote(name).replace("\\", "/").lower(): name for name in self._archive.namelist()}
 
     def part(self, path: str, expected: str = "", skipped: bytes = b"") -> Element:
-        """Returns a part's root, which is empty if it is missing. Raises :class:`InvalidData` unless it has ``expected``."""
+        """Returns a part's root, which is empty if it is missing. Raises :class:`InvalidData` unless it has ``expected``.
+
+        The links of Open XML get their target as ``href``.
+        """
         root = etree.fromstring(self.read(path, skipped) or b"<missing/>", _PARSER)
         check_entities(root)
         for element in root.iter("*"):
@@ -52,6 +55,11 @@ class Package:
                     element.set(key.rpartition("}")[2], value)
         if expected and root.find(expected) is None:
             raise InvalidData("it is damaged, or not what its extension says")
+        if links := root.xpath("//hyperlink[@id]|//hlinkClick[@id]"):
+            targets = self.targets(path)
+            for element in links:
+                fragment = f"#{element.get('anchor')}" if element.get("anchor") else ""
+                element.set("href", targets.get(element.get("id"), "") + fragment)
         return root
 
     def read(self, path: str, skipped: bytes = b"") -> bytes:
@@ -68,6 +76,11 @@ class Package:
             for one in self.part(f"{folder}/_rels/{name}.rels")
             for key in (one.get("Id"), posixpath.basename(one.get("Type", "")))
         }
+
+    def targets(self, path: str) -> dict[str, str]:
+        """Returns the targets of an Open XML part's relationships as they are written, by id."""
+        folder, name = posixpath.split(path)
+        return {entry.get("Id"): entry.get("Target", "") for entry in self.part(f"{folder}/_rels/{name}.rels")}
 
     def title(self) -> str:
         return str(self.part(self.related("").get("core-properties", "meta.xml")).findtext(".//title", ""))
@@ -99,6 +112,10 @@ def formatted(content: str, *, hidden: bool = False, white: bool, struck: bool, 
         if applies and content:
             content = f"<{tag}>{content}</{tag}>"
     return f'<span hidden="">{content}</span>' if hidden else content
+
+
+def link(content: str, url: str) -> str:
+    return f'<a href="{escape(url)}">{content}</a>' if url else content
 
 
 def cell(content: str, rows: int, columns: int, fill: str, is_header: bool = False) -> str:

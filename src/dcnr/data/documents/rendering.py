@@ -1,8 +1,8 @@
 """Turns an HTML tree into the blocks that a browser shows. The readers of other formats translate their files into HTML.
 
-They may use more tags: ``x-footnote`` and ``x-box``, whose content follows the paragraph in which they stand, ``x-tab``, and
-``x-unread``, whose text names something that is not read. The attribute ``x-label`` is a paragraph's automatic number or
-bullet, and ``x-depth`` the nesting of the list's item to which it belongs.
+They may use more tags: ``x-footnote`` and ``x-box``, whose content follows the paragraph in which they stand, ``x-tab``,
+``x-link``, which ends a link and has its ``href``, and ``x-unread``, whose text names something that is not read. The attribute
+``x-label`` is a paragraph's automatic number or bullet, and ``x-depth`` the nesting of the list's item to which it belongs.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from dcnr.data.documents.doubts import (
     joined_note,
 )
 from dcnr.data.documents.equations import linear
+from dcnr.data.documents.links import Links
 from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
 from dcnr.data.documents.tables import Cell, table_blocks
@@ -52,6 +53,8 @@ _WORD_GAP = re.compile(r"(?<![-.\d])(([4-9]|\d\d+)p[xt]|(0?\.[3-9]|[1-9])[.\d]*r
 """A length of at least 4 pixels or 0.3 em."""
 _FOOTNOTE = re.compile(r"\[\^\d+\]: ")
 _CHECKBOX = re.compile(r"\s*\[[ xX]\]\s")
+_LINK_CONTEXT_CHARACTERS = 500
+"""A link's target is not written if it stands among this many characters before it."""
 _BOLD = re.compile(r"bold|[6-9]00")
 _UNKNOWN_SYMBOL = re.compile(f"[{UNKNOWN}\ue000-\uf8ff]")
 
@@ -96,7 +99,8 @@ def render(
 
     Without ``has_lists``, the items of lists are plain paragraphs, as a cell needs them.
     """
-    renderer = _Renderer()
+    pages = list(pages)
+    renderer = _Renderer([root for _, root in pages])
     blocks = []
     for page, root in pages:
         renderer.styles = computed_styles(root)
@@ -115,12 +119,17 @@ def render(
 
 
 class _Renderer:
-    def __init__(self) -> None:
+    def __init__(self, roots: list[Element]) -> None:
         self.styles: dict[Element, Style] = {}
         self.left_out: set[str] = set()
         self.doubts: set[str] = set()
         self._next_numbers: dict[Element, int] = {}
         self._footnote_count = 0
+        urls, characters = [], 0
+        for root in roots:
+            urls += root.xpath("(.//a|.//x-link)/@href")
+            characters += sum(map(len, root.xpath(".//text()[not(parent::script or parent::style)]")))
+        self._links = Links(urls, characters, self.doubts)
 
     def flow(self, root: Element, *, has_lists: bool = False) -> _Flow:
         """Collects the text of an element. It does not recurse, because unclosed tags nest deeply."""
@@ -169,6 +178,12 @@ class _Renderer:
         flow.line += self._generated(element, "after")
         if sign := _SCRIPTS.get(self.styles[element].get("vertical-align", "")):
             flow.line = flow.line[:start] + script(flow.line[start:], sign)
+        if _ends_link(element) and not flow.level:  # Every passage of a section would repeat the target in a heading.
+            text = flow.line.rstrip()
+            suffix = self._links.suffix(
+                element.get("href", ""), text[-_LINK_CONTEXT_CHARACTERS:] + (element.tail or "")
+            )
+            flow.line = text + suffix + flow.line[len(text) :]
         self._separate(element, flow)
         if element.tag in _HEADINGS:
             flow.level = 0
@@ -310,6 +325,15 @@ def _depth(element: Element, outer: int, *, is_item: bool) -> int:
     # Editors also put a nested list beside the item to which it belongs.
     is_beside_item = element.tag in ("ul", "ol") and element.getparent().tag in ("ul", "ol")
     return outer + 1 if is_item or is_beside_item else outer
+
+
+def _ends_link(element: Element) -> bool:
+    """Whether an element is the last part of a link that has text. Editors divide a link where its formatting changes."""
+    if element.tag != "a":
+        return bool(element.tag == "x-link")
+    following = element.getnext()
+    goes_on = following is not None and not element.tail and following.get("href") == element.get("href")
+    return bool(element.xpath("normalize-space()")) and not (goes_on and following.xpath("normalize-space()"))
 
 
 def _is_hidden(style: Style) -> bool:

@@ -11,7 +11,7 @@ from lxml.etree import _Element as Element
 
 from dcnr.data.documents.doubts import is_white
 from dcnr.data.documents.equations import linear
-from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, paragraph, table, tree, value
+from dcnr.data.documents.office import OFF, ON, UNREAD, Package, cell, formatted, link, paragraph, table, tree, value
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
 from dcnr.data.documents.slide_layout import TextBox, arranged, bands, is_doubtful
@@ -158,7 +158,9 @@ class _Slide:
             is_cover = self._number == 1 and role == "ctrTitle"
             text = paragraph(" ".join(content for _, _, content in lines), 1 if is_cover else _SLIDE_LEVEL)
         else:
-            text = _joined(lines) + "".join(map(_table, shape.iter("tbl")))
+            text = link(_joined(lines), value(shape, "*/cNvPr/hlinkClick/@href")) + "".join(
+                map(_table, shape.iter("tbl"))
+            )
         return text + "".join(UNREAD[one.tag] for one in shape.iter(*UNREAD))
 
 
@@ -236,10 +238,11 @@ def _run(run: Element, defaults: list[Element]) -> str:
         one if one.isprintable() or one.isspace() else in_font(one, symbols) for one in run.findtext("t", "")
     )
     color = value(run, "rPr/solidFill/*[not(*)]/@val")
-    return formatted(
+    content = formatted(
         escape(in_font(text, value(run, "rPr/latin/@typeface"))),
         white=color == "bg1" or is_white(color),
         struck=style.get("strike", "noStrike") != "noStrike",
         bold=style.get("b", "0") not in OFF,
         rise=integer(style.get("baseline")),
     )
+    return link(content, value(run, "rPr/hlinkClick/@href"))

@@ -20,6 +20,7 @@ from dcnr.data.documents.office import (
     Properties,
     cell,
     formatted,
+    link,
     paragraph,
     table,
     tree,
@@ -95,6 +96,8 @@ class _Translator:
         }
         self._fields: list[str | None] = []
         """The code of each open field, or None once its result has begun."""
+        self._link_ends: list[str] = []
+        """What follows the result of each open field."""
 
     def html(self, element: Element, style: Properties) -> str:
         match element.tag:
@@ -113,8 +116,11 @@ class _Translator:
                 return escape(in_font(chr(int(element.get("char", "20"), 16)), element.get("font", "")))
             case "fldChar" | "instrText":
                 return self._field(element)
+            case "hyperlink":
+                return link(self._content(element, style), element.get("href", ""))
             case "fldSimple":
-                return _field_text(element.get("instr", ""), len(element) > 0) + self._content(element, style)
+                code = element.get("instr", "")
+                return _field_text(code, len(element) > 0) + self._content(element, style) + _link_end(code)
             case "sdt" if is_on(properties(element, "sdtPr/*"), "showingPlcHdr"):
                 return ""
             case "sdt" if element.find("sdtPr/checkbox") is not None and len(value(element, "sdtContent").strip()) <= 1:
@@ -178,6 +184,7 @@ class _Translator:
         kind = element.get("fldCharType")
         if kind == "begin":
             self._fields.append("")
+            self._link_ends.append("")
             return _form_value(element)
         if not self._fields:
             return ""
@@ -187,6 +194,9 @@ class _Translator:
             return ""
         if kind == "separate":
             self._fields.append(None)
+            self._link_ends[-1] = _link_end(code or "")
+        elif (link_end := self._link_ends.pop()) and not any(self._fields):
+            return link_end
         return _field_text(code, kind == "separate") if code and not any(self._fields) else ""
 
     def _table(self, element: Element) -> str:
@@ -240,6 +250,12 @@ def _form_value(field: Element) -> str:
     menu = properties(field, "ffData/ddList/*")
     chosen = integer(menu.get("result", menu.get("default")))
     return escape(value(field, f"ffData/ddList/listEntry[{chosen + 1}]/@val"))
+
+
+def _link_end(code: str) -> str:
+    """Returns the end of a link if a field's code is one, and otherwise ''."""
+    target = re.match(r'\s*HYPERLINK\s+"?([^"\s]+)"?(?:\s+\\l\s+"([^"]+))?', code)
+    return f'<x-link href="{escape("#".join(filter(None, target.groups())))}"/>' if target else ""
 
 
 def _field_text(code: str, has_result: bool) -> str:

@@ -21,6 +21,7 @@ from openpyxl.utils.escape import unescape
 from dcnr.data.documents import sheets
 from dcnr.data.documents.cell_colors import Paint
 from dcnr.data.documents.doubts import WHITE_TEXT, cell_color, is_colored, is_white
+from dcnr.data.documents.links import Links
 from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.office import ON, Package, check_entities
 from dcnr.data.documents.passages import Extracted
@@ -40,6 +41,7 @@ _FORMATS = {
 """The built-in number formats by id. Those that follow the reader's country have no currency, and an unambiguous date."""
 _FOREIGN_NAMES = re.compile(r"(?i)\[\$-(?!\w*09\]|F800|en|x-).*(mmm|ddd)")
 """A date format with names in a stated language. The ids of English end in 09, and F800 is the reader's language."""
+_LINK_FORMULA = re.compile(r'(?i)HYPERLINK\("([^"]+)"\s*,')
 _WHITES = {"theme": "0"}, {"indexed": "1"}, {"indexed": "9"}
 _UNREAD = {"drawing": sheets.DRAWINGS, "ctrlProp": sheets.DRAWINGS, "comments": sheets.COMMENTS}
 """The doubt for each type of a sheet's related parts."""
@@ -83,6 +85,7 @@ class _Workbook:
     def __init__(self, data: bytes) -> None:
         self._package = package = Package(data, "XLSX")
         self._doubts: set[str] = set()
+        self._links = Links((), 0, self._doubts)  # A row's link is one of its values, however many rows there are.
         path = package.related("").get("officeDocument", "")
         self._root, self._parts = package.part(path, expected="sheets"), package.related(path)
         self._strings = package.part(self._parts.get("sharedStrings", "")).findall("si")
@@ -122,7 +125,10 @@ class _Workbook:
     def _sheet(self, name: str, path: str) -> sheets.Sheet:
         sheet, row = sheets.Sheet(name=name), 0
         source = io.BytesIO(self._package.read(path, skipped=_EMPTY_ROWS))
-        parser = etree.iterparse(source, tag=("{*}row", "{*}col", "{*}mergeCell"), resolve_entities=False)
+        parser = etree.iterparse(
+            source, tag=("{*}row", "{*}col", "{*}mergeCell", "{*}hyperlink"), resolve_entities=False
+        )
+        targets = self._package.targets(path)
         for _, element in parser:
             is_hidden = element.get("hidden") in ON or element.get("ht", element.get("width")) == "0"
             if element.tag.endswith("row"):
@@ -131,6 +137,11 @@ class _Workbook:
                     sheet.hidden_rows.append(row)
                 if next(element.iter("{*}v", "{*}is", "{*}f"), None) is not None:
                     self._read_row(element, row, sheet)
+            elif element.tag.endswith("hyperlink"):
+                place = coordinate_to_tuple(element.get("ref").partition(":")[0])
+                url = targets.get(element.xpath("string(@*[local-name()='id'])"), "")
+                if cell := sheet.cells.get(place):
+                    sheet.cells[place] = cell._replace(text=cell.text + self._links.suffix(url, cell.text))
             elif is_hidden:
                 sheet.hidden_columns += range(
                     int(element.get("min")), min(int(element.get("max")), sheets.COLUMNS_MOST) + 1
@@ -151,6 +162,8 @@ class _Workbook:
             column = coordinate_to_tuple(cell.get("r"))[1] if cell.get("r") else column + 1
             style = self._styles.get(int(cell.get("s", 0))) or _Style()
             if text := self._text(cell, style) if len(cell) else "":
+                if formula := _LINK_FORMULA.match(cell.findtext("{*}f", "")):
+                    text += self._links.suffix(formula[1], text)
                 sheet.add(row, column, Cell(text, header=style.bold, color=cell_color(style.fill, style.color)))
                 if is_white(style.color) and not is_colored(style.fill):
                     self._doubts.add(WHITE_TEXT)

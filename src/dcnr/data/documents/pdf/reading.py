@@ -16,6 +16,7 @@ from dcnr.data.documents.pdf.graphics import Graphics, area
 from dcnr.data.documents.pdf.hyphenation import Hyphenation
 from dcnr.data.documents.pdf.layout import PAGE_BREAK_SHARE, Page, Table, TextLine, height, text_line
 from dcnr.data.documents.pdf.lines import page_lines
+from dcnr.data.documents.pdf.link_targets import Link, read_links, write_targets
 from dcnr.data.documents.pdf.margins import drop_running_lines
 from dcnr.data.documents.pdf.paragraphs import mend_words, with_paragraphs
 from dcnr.data.documents.pdf.tilt import CROOKED, even_sizes, page_tilt
@@ -40,7 +41,8 @@ _PICTURES = "text in pictures is not read"
 
 def read_pdf(data: bytes) -> Extracted:
     with closing(_open(data)) as document:
-        pages = [_read_page(page) for page in document]
+        links: list[list[Link]] = []
+        pages = [_read_page(page, links) for page in document]
         outline = {one.get_title().strip(): one.level + 1 for one in document.get_toc()}
         title, has_xfa = document.get_metadata_value("Title"), document.get_formtype() == raw.FORMTYPE_XFA_FULL
         attachments = document.count_attachments()
@@ -49,8 +51,9 @@ def read_pdf(data: bytes) -> Extracted:
             "it has no text, like a scan: run text recognition (OCR) on it first", reason_code="file_without_text"
         )
     even_sizes(pages)
+    link_doubts = write_targets(pages, links)
     blocks = _blocks(pages, outline)
-    notes = list(_notes(pages))
+    notes = [*_notes(pages), *sorted(link_doubts)]
     if has_xfa:
         notes.append("its XFA form is not read: print it to a new PDF")
     if attachments:
@@ -73,7 +76,8 @@ def _open(data: bytes) -> pypdfium2.PdfDocument:
     return document
 
 
-def _read_page(page: pypdfium2.PdfPage) -> Page:
+def _read_page(page: pypdfium2.PdfPage, links: list[list[Link]]) -> Page:
+    """Returns a page, and appends the list of its links to ``links``."""
     with closing(page):  # It closes its text, too.
         text = upright_text(page)
         tilt = page_tilt(text)
@@ -81,6 +85,7 @@ def _read_page(page: pypdfium2.PdfPage) -> Page:
         fields, struck = read_annotations(page, graphics.upright)
         words = Words(text, graphics, struck)
         lines = page_lines(words, fields, graphics)
+        links.append(read_links(text, graphics.upright))
         doubts = {_UNMAPPED} if words.are_unmapped() else set()
     if lines and sum(map(area, graphics.pictures)) > _PICTURE_SHARE * area(graphics.box):
         on_top = (one for line in lines for one in line if any(box.contains(*one.center) for box in graphics.pictures))
