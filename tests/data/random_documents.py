@@ -189,6 +189,7 @@ WRITERS = {
     ".rst": as_rst,
     ".md": as_markdown,
     ".html": as_html,
+    ".eml": lambda document: b"Subject: Club\nContent-Type: text/html; charset=utf-8\n\n" + as_html(document),
     ".docx": as_docx,
     ".odt": partial(as_open_document, kind="text"),
     ".pptx": as_pptx,

@@ -40,7 +40,9 @@ app = typer.Typer(help="Manage the documents that the model answers from.", no_a
 def add(
     paths: Annotated[
         list[Path],
-        typer.Argument(exists=True, help="Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS, or folders."),
+        typer.Argument(
+            exists=True, help="Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, EML, CSV, XLSX or ODS, or folders."
+        ),
     ],
     prune: Annotated[bool, typer.Option("--prune", help="Remove the documents whose files have vanished.")] = False,
     yes: Annotated[
@@ -53,7 +55,7 @@ def add(
     import asyncio
 
     from dcnr.data.documents.folders import Origins
-    from dcnr.data.documents.reader import FORMATS, READER_VERSION, Reader, read_bytes
+    from dcnr.data.documents.reader import ADVICE, FORMATS, READER_VERSION, Reader, read_bytes
 
     paths, reader, counts = [Path(os.path.abspath(path)) for path in paths], Reader(), Counter[str]()
 
@@ -77,7 +79,8 @@ def add(
                     progress("Reading", done, len(files))
                 try:
                     if path.suffix.lower() not in FORMATS and path not in paths:
-                        report(name, "skipped", "not a supported format: save it as PDF, DOCX or XLSX")
+                        advice = "not a supported format: save it as PDF, DOCX or XLSX"
+                        report(name, "skipped", ADVICE.get(path.suffix.lower(), advice))
                         continue
                     data, known = read_bytes(path), stored.get(name)
                     same_file = known is not None and known.source_sha256 == hashlib.sha256(data).hexdigest()

@@ -11,7 +11,7 @@ import json
 import sys
 from pathlib import PurePosixPath
 
-from dcnr.data.documents import csv_reader, markup, ods, odt, pdf, slides, word, xlsx
+from dcnr.data.documents import csv_reader, mail, markup, ods, odt, pdf, slides, word, xlsx
 from dcnr.data.documents.passages import HEADING_CHARACTERS, clean, cut
 from dcnr.data.documents.reader import FORMATS
 from dcnr.errors import InvalidData
@@ -23,6 +23,7 @@ _READERS = {
     "markdown": markup.read_markdown,
     "html": markup.read_html,
     "rst": markup.read_rst,
+    "mail": mail.read_mail,
     "docx": word.read_docx,
     "odt": odt.read_odt,
     "pptx": slides.read_pptx,
@@ -38,6 +39,8 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
     """Returns a note, and the serialized document. Raises :class:`InvalidData`, and whatever a library raises for a damaged file."""
     path = PurePosixPath(name)
     kind = FORMATS[path.suffix.lower()]
+    if kind == "text" and mail.is_mail(data):
+        kind = "mail"
     blocks, title, note = _READERS[kind](data)
     check_size(sum(len(one.text.strip()) for one in blocks))
     if (first := next((one for one in blocks if clean(one.text)), None)) is None:

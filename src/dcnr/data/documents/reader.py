@@ -24,10 +24,15 @@ FORMATS = {
     **dict.fromkeys((".txt", ".text"), "text"),
     **dict.fromkeys((".md", ".markdown"), "markdown"),
     **dict.fromkeys((".html", ".htm", ".xhtml"), "html"),
-    **{".pdf": "pdf", ".docx": "docx", ".odt": "odt", ".pptx": "pptx", ".rst": "rst"},
+    **{".pdf": "pdf", ".docx": "docx", ".odt": "odt", ".pptx": "pptx", ".rst": "rst", ".eml": "mail"},
     **{".csv": "csv", ".tsv": "csv", ".xlsx": "xlsx", ".xlsm": "xlsx", ".ods": "ods"},
 }
 """The format by file extension."""
+ADVICE = {
+    ".msg": "Outlook's format is not read: save the message as EML or HTML",
+    ".mbox": "a whole mailbox is not read: save each message as EML",
+}
+"""What to do with a file whose format is not read, by extension."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -41,9 +46,10 @@ class Reader:
 
     async def read(self, name: str, data: bytes) -> tuple[DocumentText, str]:
         """Returns a file's document, and a note on doubts. Raises :class:`InvalidData` with the cause, but without the name."""
-        if PurePosixPath(name).suffix.lower() not in FORMATS:
+        if (extension := PurePosixPath(name).suffix.lower()) not in FORMATS:
             raise InvalidData(
-                "expected text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS, with its usual extension",
+                ADVICE.get(extension)
+                or "expected text, Markdown, HTML, PDF, DOCX, ODT, PPTX, EML, CSV, XLSX or ODS, with its usual extension",
                 reason_code="file_format",
             )
         if missing := [module for module in _LIBRARIES if find_spec(module) is None]:

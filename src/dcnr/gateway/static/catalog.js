@@ -259,8 +259,8 @@ export const CATALOG = {
       "hochladen.",
   },
   "failure.file_format": {
-    en: "This kind of file cannot be read. Save it as PDF, DOCX or text, and upload that.",
-    de: "Diese Art von Datei lässt sich nicht lesen. Speichere sie als PDF, DOCX oder Text und lade sie dann hoch.",
+    en: "This kind of file cannot be read. Save it as PDF, DOCX or text, or an e-mail as EML or HTML, and upload that.",
+    de: "Diese Dateiart ist nicht lesbar. Lade sie als PDF, DOCX oder Text hoch, eine E-Mail als EML oder HTML.",
   },
   "failure.file_unreadable": {
     en: "This file could not be read: it is damaged or too complex. Save it again, in another format or in parts.",
@@ -934,8 +934,8 @@ export const CATALOG = {
       "wichtig sind.",
   },
   "upload.formats": {
-    en: "Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX or ODS of up to {size}",
-    de: "Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, CSV, XLSX oder ODS bis {size}",
+    en: "Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, EML, CSV, XLSX or ODS of up to {size}",
+    de: "Text, Markdown, HTML, PDF, DOCX, ODT, PPTX, EML, CSV, XLSX oder ODS bis {size}",
   },
   "upload.for_review": { en: "Upload for review", de: "Zur Prüfung hochladen" },
   "upload.submit": { en: "Upload", de: "Hochladen" },
