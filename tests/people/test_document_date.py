@@ -85,6 +85,15 @@ CASES = [
     ("a.md", "AGM, 20 February 2027", "Leeds, 5 January 2027\n\nAll are invited.", "2027-01-05"),
     ("a.md", "AGM, 20 February 2027", "The fee was raised.", "2027-02-20"),
     ("a.md", "Leeds, 5 January 2027", "Dear members,\n\nPlease join us next week.", "2027-01-05"),
+    ("a.md", "Statuts", "Le code, tel qu'adopté par la loi du 23 mars 2019, s'applique.", ""),
+    # A typo, which the weekday and the name reveal.
+    ("2026-01-14 Treffen.md", "Treffen", "Mittwoch, 14. Januar 2025", "2026-01-14"),
+    ("2026/a.md", "Minutes, Wednesday 14 January 2025", "Hello.", "2026-01-14"),
+    ("2026-02-11.md", "Minutes, Wednesday 11 January 2026", "Hello.", "2026-02-11"),
+    ("2026-01-14.md", "Minutes, Tuesday 14 January 2025", "Hello.", "2025-01-14"),
+    ("2026-01-14.md", "Minutes, 14 January 2025", "Hello.", "2025-01-14"),
+    ("scan 2026-03-04.md", "Minutes, Wednesday 14 January 2025", "Hello.", "2025-01-14"),
+    ("2026-02.md", "Minutes, Monday 31 January 2026", "Hello.", "2026-01-31"),
     # The order of day and month.
     ("a.md", "Quote", "Aggiornamento: 05/02/2025\n\n180 €", "2025-02-05"),
     ("a.md", "Minutes 03/07/2025", "Hello.", "2025"),

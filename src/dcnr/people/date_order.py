@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import datetime
 import re
 
-from dcnr.people.dates import WEEKDAYS, Date, DateMention, find_dates
+from dcnr.people.dates import Date, DateMention, find_dates, names_weekday
 from dcnr.people.words import any_of, load
 
 _WORDS = load("dates")
@@ -48,7 +47,7 @@ class DateOrder:
             return Date(mention.year) if could_swap and self._doubts_periods else readings[0]
         before = line[max(0, mention.start - _WEEKDAY_CHARACTERS) : mention.start]
         for supported in (
-            [one for one in readings if one.year and re.search(WEEKDAYS[datetime.date(*one).weekday()], before)],
+            [one for one in readings if names_weekday(before, one)],
             [one for one in readings if self._certain & {one, one._replace(year=0)}],
             [one for one in readings if one.month in self._named_months],
         ):

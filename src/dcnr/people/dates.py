@@ -106,6 +106,11 @@ def find_dates(text: str) -> list[DateMention]:
     return mentions
 
 
+def names_weekday(text: str, date: Date) -> bool:
+    """Whether a folded text has the weekday of a date. One that is partial or does not exist has none."""
+    return all(date) and _exists(date) and bool(re.search(WEEKDAYS[datetime.date(*date).weekday()], text))
+
+
 def _exists(date: Date) -> bool:
     try:
         datetime.date(date.year or _LEAP_YEAR, date.month, date.day or 1)

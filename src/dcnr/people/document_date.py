@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dcnr.people.date_order import DateOrder
-from dcnr.people.dates import WEEKDAYS, YEAR, Date, find_dates
+from dcnr.people.dates import WEEKDAYS, YEAR, Date, find_dates, names_weekday
 from dcnr.people.documents import DocumentText
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.people.words import any_of, fold_in_place, load
@@ -66,7 +66,8 @@ class _Dated(NamedTuple):
 
 def document_date(document: DocumentText) -> str:
     """Returns "YYYY-MM-DD", "YYYY-MM" or "YYYY", or "" if the document does not tell its date."""
-    candidates = list(_Beginning(document).candidates())
+    beginning = _Beginning(document)
+    candidates = list(beginning.candidates())
     last_amended = max((date for source, date in candidates if source == _Source.ISSUED), default=None)
 
     def rank(candidate: tuple[_Source, Date]) -> tuple[_Source, bool]:
@@ -84,6 +85,8 @@ def document_date(document: DocumentText) -> str:
             date = date._replace(day=0)
         if date.year in (0, best.year) and best.month in (0, date.month) and not best.day:
             best = date._replace(year=best.year)
+    named = [date for source, date in candidates if source in (_Source.NAME, _Source.FOLDER)]
+    best = beginning.without_typo(best, named)
     return "-".join(f"{part:02}" for part in best if part)
 
 
@@ -171,6 +174,16 @@ class _Beginning:
             for dated in reversed(list(self._dates(text))):
                 if not _has("foreign", _last_words(dated.before)) and not self._is_event(dated):
                     yield source, dated.date
+
+    def without_typo(self, date: Date, named: list[Date]) -> Date:
+        """Corrects one part of a date that contradicts its weekday, if a ``named`` date of the file or its folders fits that."""
+        before = " ".join(_last_words(dated.before) for dated in self._days if dated.date == date)
+        for other in (date, *named):
+            mended = Date(*(theirs or own for theirs, own in zip(other, date, strict=True)))
+            changed_parts = sum(theirs != own for theirs, own in zip(mended, date, strict=True))
+            if changed_parts <= 1 and names_weekday(before, mended):
+                return mended
+        return date
 
     def _dates(self, line: str) -> Iterator[_Dated]:
         """Yields the dates of a line, and its years if no date has one."""
