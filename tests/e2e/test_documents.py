@@ -3,6 +3,8 @@
 import asyncio
 import io
 import json
+import re
+from dataclasses import replace
 
 import aiohttp
 import pytest
@@ -125,6 +127,22 @@ def test_a_date_is_found_corrected_and_kept_by_newer_readers(run, tmp_path, monk
     assert [one["date"] for one in run("documents", "list", "--json")] == [""]
 
 
+def test_documents_that_cannot_be_reread_are_named(run, local, tmp_path):
+    with dcnr.connect(local.address) as net:
+        net.add_document(edition("Oars."), reader=READER_VERSION - 1)
+        keys = [net.add_person(f"Uploader {number}").key for number in range(3)]
+    for name, reader in (("old.md", 0), ("new.md", READER_VERSION)):
+        text = replace(edition(name, file=name), name=name).to_bytes()
+        id = asyncio.run(send(local.address, m.UploadDocument(key=keys[0], text=text, reader=reader)))["id"]
+        for key in keys[1:]:
+            asyncio.run(send(local.address, m.ReviewSubmission(key=key, submission=id, approve=True)))
+    for output in (run("documents", "list"), run("documents", "add", write(tmp_path / "club", {"a.md": "Keys."}))):
+        files, uploads = (line for line in output.splitlines() if line.startswith("Older readers"))
+        assert files.endswith("again: fees.md")
+        assert re.search(r"again: \d+ \(old.md\)$", uploads)
+    assert "again: fees.md" not in run("documents", "add", write(tmp_path, {"fees.md": "Oars."}) / "fees.md")
+
+
 def test_a_long_document_that_has_changed_keeps_its_former_passages(run, local):
     rules = [f"Rule {number} applies." for number in range(120)]
     first, second = edition(*rules), edition(" ".join(rules[1:]), file="second")
@@ -156,7 +174,7 @@ def test_pruning_spares_documents_of_another_machine_or_folder_with_the_same_nam
     assert [origins.vanished(tmp_path / folder / "notes") for folder in ("mine", "usb")] == [[], ["notes/b.md"]]
 
 
-async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(run):
+async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(run, local):
     (ana,) = await asyncio.to_thread(run, "people", "add", "Ana", "--json")
     headers = {"Authorization": f"Bearer {ana['key']}", "Content-Type": "application/octet-stream"}
 
@@ -172,7 +190,12 @@ async def test_a_large_pdf_is_uploaded_for_review_and_a_larger_one_is_refused(ru
         assert (await upload(bytes(LIMITS.document_upload_bytes + 1)))[0] == 413
     assert await asyncio.to_thread(run, "documents", "list", "--json") == []
     (cem,) = await asyncio.to_thread(run, "people", "add", "Cem", "--json")
-    assert (await call(cem, "api/v1/review", documents=True))[1]["next"]["document"]["addressing"] == [ADDRESSING]
+    waiting = (await call(cem, "api/v1/review", documents=True))[1]["next"]
+    assert waiting["document"]["addressing"] == [ADDRESSING]
+    for reviewer in (cem, *await asyncio.to_thread(run, "people", "add", "Cleo", "--json")):
+        await send(local.address, m.ReviewSubmission(key=reviewer["key"], submission=waiting["id"], approve=True))
+    (listed,) = await asyncio.to_thread(run, "documents", "list", "--json")
+    assert listed["reader"] == READER_VERSION
 
 
 async def test_a_producer_keeps_the_sentences_that_address_the_assistant(run, local, tmp_path):

@@ -73,6 +73,7 @@ def add(
         origins = Origins(state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json", stored)
         files = {name: file for path in paths for name, file in origins.named(path)}
         origins.save()
+        handled = set(files)
         try:
             for done, (name, path) in enumerate(files.items()):
                 if progress:
@@ -100,17 +101,33 @@ def add(
         finally:
             runner.run(reader.aclose())
         for name in dict.fromkeys(name for path in paths if path.is_dir() for name in origins.vanished(path)):
+            handled.add(name)
             if prune:
                 report(name, "removed", _holding(_delete(net, stored[name])))
             else:
                 report(name, "vanished", "--prune removes its document")
     warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
+    _name_outdated(document for document in listed.documents if document.uploaded or document.name not in handled)
     readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged"))
     if readable and not listed.encoder and not listed.encoder_off:
         with open_client(network) as net:
             offer_encoder(net, may_ask=not stored and sys.stdin.isatty(), yes=yes)
     if counts["failed"] or not (readable or counts["removed"]):
         raise typer.Exit(1)
+
+
+def _name_outdated(documents: Iterable[DocumentInfo]) -> None:
+    """Names the documents that older readers have read, and tells how to have them read again."""
+    from dcnr.data.documents.reader import READER_VERSION
+
+    outdated = [document for document in documents if 0 < document.reader < READER_VERSION]
+    if added := ", ".join(document.name for document in outdated if not document.uploaded):
+        warn(f"Older readers have read these documents. Give their files to `dcnr documents add` again: {added}")
+    if uploads := ", ".join(f"{document.number} ({document.name})" for document in outdated if document.uploaded):
+        warn(
+            "Older readers have read these uploads, whose files are not kept. Remove each with `dcnr documents remove NUMBER`, "
+            f"and then upload or add its file again: {uploads}"
+        )
 
 
 def _addressing(document: DocumentText) -> str:
@@ -153,6 +170,7 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
         print_table(("number", "name", "date", "passages", "text", "added"), rows)
         if kept := ", ".join(one.name for one in documents if one.keeps_addressing):
             warn(f"Sentences that address the assistant are kept in: {kept}")
+        _name_outdated(documents)
     else:
         warn("There are no documents yet: `dcnr documents add FOLDER` adds some.")
 

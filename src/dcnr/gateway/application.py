@@ -48,10 +48,12 @@ def application(
     default_model: str = "",
     read_document: documents.ReadDocument | None = None,
     url: str = "",
+    reader_version: int = 0,
 ) -> Starlette:
     """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints.
 
     ``default_model``: the model for requests that name none; '' = ``current``. ``url``: the address in links; '' = the public URL.
+    ``reader_version``: the version of the readers that ``read_document`` uses.
     """
     personal = [
         *models.ROUTES,
@@ -63,7 +65,7 @@ def application(
     ]
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
-        personal += documents.routes(read_document) if read_document else ()
+        personal += documents.routes(read_document, reader_version) if read_document else ()
     routes = [*personal, *monitoring.ROUTES, *(contributions.PRODUCER_ROUTES if people else ())]
     if watched is not None:
         files = StaticFiles("index.html")

@@ -34,7 +34,7 @@ def _with_omitted(document: dict[str, Any]) -> dict[str, Any]:
     return document | {"title": shown_label(document["title"]), "passages": passages}
 
 
-def routes(read: ReadDocument) -> tuple[Route, ...]:
+def routes(read: ReadDocument, reader_version: int) -> tuple[Route, ...]:
     reading = asyncio.Lock()
 
     async def listing(request: Request, fields: Fields) -> dict[str, Any]:
@@ -57,7 +57,7 @@ def routes(read: ReadDocument) -> tuple[Route, ...]:
         async with reading:
             document, note = await read(request.query_params.get("name", "").rpartition("/")[2], await request.body())
             date = await asyncio.to_thread(document_date, document)
-        message = m.UploadDocument(key=key_of(request), text=document.to_bytes(), date=date)
+        message = m.UploadDocument(key=key_of(request), text=document.to_bytes(), date=date, reader=reader_version)
         return await people_of(request).calls.document(message) | {"note": note}
 
     return (

@@ -29,6 +29,8 @@ class UploadDocument(Message):
     text: bytes
     date: str = ""
     """The date that was found in the document, as in :class:`DocumentInfo`."""
+    reader: int = 0
+    """Version of the readers that have made the text; 0 = the first, or the gateway is too old to tell."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

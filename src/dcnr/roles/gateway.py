@@ -96,7 +96,7 @@ async def serve_gateway(
     the gateway is its process's only role, so it handles signals and reports to a supervising parent."""
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.completions.sandboxes.chat_templates import ChatTemplates
-    from dcnr.data.documents.reader import read_upload
+    from dcnr.data.documents.reader import READER_VERSION, read_upload
     from dcnr.gateway.application import application
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
@@ -132,6 +132,7 @@ async def serve_gateway(
             people=people,
             default_model=model,
             read_document=read_upload,
+            reader_version=READER_VERSION,
             url=url,
         )
         server = server_of(app, tls=tls)

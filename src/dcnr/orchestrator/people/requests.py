@@ -137,8 +137,8 @@ class People:
                 return await self._moderation.moderate(message)
             case m.AddDocument(text=text, date=date, by=by, reader=reader):
                 return await self._documents.add(text, date, by=by, reader=reader)
-            case m.UploadDocument(key=key, text=text, date=date):
-                return await self._documents.add(text, date, author=await self._author(key))
+            case m.UploadDocument(key=key, text=text, date=date, reader=reader):
+                return await self._documents.add(text, date, author=await self._author(key), reader=reader)
             case m.SetDocumentDate():
                 return await self._documents.set_date(message)
             case m.KeepAddressing():

@@ -3298,14 +3298,16 @@ class AddDocument(_message.Message):
     def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ..., date: _Optional[str] = ...) -> None: ...
 
 class UploadDocument(_message.Message):
-    __slots__ = ("key", "text", "date")
+    __slots__ = ("key", "text", "date", "reader")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     key: str
     text: bytes
     date: str
-    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ...) -> None: ...
+    reader: int
+    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ...) -> None: ...
 
 class ListDocuments(_message.Message):
     __slots__ = ("revision", "after")
