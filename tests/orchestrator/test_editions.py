@@ -65,6 +65,37 @@ def test_a_changed_file_keeps_only_the_former_passages_that_it_still_has(reread,
     assert [one.text for one in stored(orchestrator).former] == kept
 
 
+ROWS = "Rota\n\nDay: Monday | Who: Ana\nDay: Friday | Who: Ben"
+LINK = "Sign (https://example.org/a_(b)) here."
+
+
+@pytest.mark.parametrize(
+    ("cited", "edited", "is_kept"),
+    [
+        ("Oars. Boats.", ["Keys. Oars.", "Boats. Lamps."], True),
+        ("Allowed:\nDogs.\nForbidden:\nCats.", ["Allowed:\nCats.\nForbidden:\nDogs."], False),
+        (ROWS, ["Rota\n\nDay: Monday | Who: Ana", "Rota\n\nDay: Friday | Who: Ben"], True),
+        (ROWS, ["Rota\n\nDay: Monday | Who: Ben\nDay: Friday | Who: Ana"], False),
+        (LINK, [f"Keys. {LINK}"], True),
+        (LINK, ["Sign (https://example.org/c) here."], False),
+    ],
+)
+def test_a_passage_that_an_edit_only_cuts_differently_stays(cited, edited, is_kept):
+    orchestrator = Orchestrator({})
+    orchestrator.ask(add(edition(cited)))
+    orchestrator.ask(add(edition(*edited, file="second")))
+    assert [passage.text for passage in stored(orchestrator).former] == [cited] * is_kept
+
+
+@pytest.mark.parametrize(("row", "is_kept"), [("Friday: Ben | Hall: 2", True), ("Friday: Cem | Hall: 2", False)])
+def test_a_row_with_the_header_of_earlier_readers_stays_until_an_edit_touches_its_words(row, is_kept):
+    orchestrator, first = Orchestrator({}), "Monday: Ana | Hall: 1"
+    orchestrator.ask(add(edition(first, "Monday: Ben | Hall: 2", "Oars.")))
+    orchestrator.ask(add(edition(first, "Friday: Ben | Hall: 2", "Oars."), 2))
+    orchestrator.ask(add(edition(first, row, "Boats.", file="second"), 2))
+    assert [passage.text for passage in stored(orchestrator).former] == ["Monday: Ben | Hall: 2"] * is_kept
+
+
 @pytest.mark.parametrize("head_start", range(3))
 def test_two_producers_who_read_a_file_again_at_once_lose_no_passage(head_start):
     objects, again = {}, add(edition("New."), 2)
@@ -79,7 +110,7 @@ def test_two_producers_who_read_a_file_again_at_once_lose_no_passage(head_start)
 def test_an_upload_has_a_date_and_no_passages_that_its_reviewers_do_not_see():
     objects = {}
     orchestrator = Orchestrator(objects).add("Ana", "Ben", "Cem")
-    text = replace(edition("Oars."), former=edition("Unseen.").passages).to_bytes()
+    text = replace(edition("Oars."), former=edition("Unseen.").passages, inherited=(("Unseen", 0, 5, 0),)).to_bytes()
     assert "expected a date" in orchestrator.ask(m.UploadDocument(key="Ana", text=text, date="soon")).reason
     id = orchestrator.ask(m.UploadDocument(key="Ana", text=text, date="2025-03"))["id"]
     for reviewer in ("Ben", "Cem"):

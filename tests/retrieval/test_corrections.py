@@ -157,6 +157,14 @@ async def test_a_correction_gives_way_to_a_newer_document_about_the_matter(tmp_p
         assert club.correct("Cem") == (await find(PARAPHRASE)).id
 
 
+async def test_a_correction_about_tomorrow_does_not_last(tmp_path):
+    club = Club()  # Its clock is in 1970.
+    club.correct()
+    club.correct("Cem", chosen="95 euros, from tomorrow. [2]")
+    async with club.finder(tmp_path) as find:
+        assert await find(QUESTION) is None
+
+
 @asynccontextmanager
 async def posting(club):
     async with served(Model(), KEYED, None, club) as url, aiohttp.ClientSession() as session:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from dcnr.errors import InvalidData
 from dcnr.training.chat import HAS_PASSAGES, UNMARKED_INSTRUCTION
@@ -33,6 +33,12 @@ PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _DATE = re.compile(r"([0-9]{4})(?:-([0-9]{2}))?(?:-([0-9]{2}))?")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""
+_LINK_TARGET = re.compile(r"(?i)\s\((?:https?://|[+0][\d-]{6}|[^\s()@]+@)(?:[^\s()]|\([^\s()]*\))+\)")
+"""A web address, phone number or e-mail address in parentheses, as readers write it after the text of a link."""
+_BULLETS = re.compile(r"(?m)^[ \t]*(?:[-–*·o] )+|[•◦▪●○■‣⁃➢➤►❖]")
+LINE_WITH_LIST = re.compile(r"\S.*(?:\n\n?(?: +|- |\(?\w{1,3}[.)] ).*)*")
+"""A line, with the list that follows it."""
+_STATEMENT_END = re.compile(r"""\n|[.!?…؟।]["'”’»)]*\s|[。！？]""")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +58,15 @@ class Passage:
         return hashlib.sha256(f"{self.title}\0{self.heading}\0{self.text}".encode()).hexdigest()[:32]
 
 
+class Inherited(NamedTuple):
+    """A span of the passage with the id ``passage`` that the document has had since an edition of the time ``unix_s``."""
+
+    passage: str
+    start: int
+    end: int
+    unix_s: float
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DocumentText:
     """A document as the store has it."""
@@ -63,7 +78,9 @@ class DocumentText:
     """Hash of the file, by which an unchanged one is recognized without parsing it."""
     passages: tuple[Passage, ...]
     former: tuple[Passage, ...] = ()
-    """Passages that earlier readers have made of the file. Examples may cite them, but they are neither searched nor listed."""
+    """Passages of earlier editions whose text the file still has. Examples may cite them, but they are neither searched nor listed."""
+    inherited: tuple[Inherited, ...] = ()
+    """The text that is older than this edition."""
 
     @property
     def citable(self) -> tuple[Passage, ...]:
@@ -78,6 +95,8 @@ class DocumentText:
         value = self.to_json() | more
         if self.former:  # Otherwise the field is left out, because a document's id is the hash of this JSON.
             value["former"] = [asdict(one) for one in self.former]
+        if self.inherited:
+            value["inherited"] = self.inherited
         return json.dumps(value, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
 
     @staticmethod
@@ -88,11 +107,15 @@ class DocumentText:
             name, title, source = (_text(value, key, LABEL_CHARACTERS) for key in ("name", "title", "source_sha256"))
             passages = tuple(_passage(title, one) for one in value["passages"])
             former = tuple(_passage(_text(one, "title", LABEL_CHARACTERS), one) for one in value.get("former", ()))
-        except (ValueError, TypeError, KeyError, RecursionError) as error:
+            spans = value.get("inherited", ())
+            inherited = tuple(Inherited(str(id), int(start), int(end), float(time)) for id, start, end, time in spans)
+        except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
             raise InvalidData(f"the document is malformed: {error}") from error
         if not name or not passages:
             raise InvalidData("expected a document with a name and text")
-        return DocumentText(name=name, title=title, source_sha256=source, passages=passages, former=former)
+        return DocumentText(
+            name=name, title=title, source_sha256=source, passages=passages, former=former, inherited=inherited
+        )
 
 
 def _passage(title: str, value: Any) -> Passage:
@@ -153,3 +176,22 @@ def without_passages(message: str) -> str:
     for instruction in (PASSAGES_INSTRUCTION, UNMARKED_INSTRUCTION):
         message = message.rpartition(instruction + _QUESTION)[2]
     return message
+
+
+def statements_of(text: str) -> list[str]:
+    """Returns the lines and sentences of a text, plain. They do not depend on where a passage is cut."""
+    parts = _STATEMENT_END.sub("\\g<0>\n", _LINK_TARGET.sub("", text)).split("\n")
+    return list(filter(None, map(plain_text, parts)))
+
+
+def plain_text(text: str) -> str:
+    """Returns a text without what readers render differently: bullets, the targets of links, and whitespace."""
+    return " ".join(_BULLETS.sub(" ", _LINK_TARGET.sub("", text)).split())
+
+
+def link_targets(text: str) -> list[str]:
+    return [target.strip() for target in _LINK_TARGET.findall(text)]
+
+
+def word_set(text: str) -> set[str]:
+    return set(re.findall(r"\w+", text))

@@ -9,20 +9,24 @@ import re
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.errors import DCNRError
 from dcnr.people.citations import without_citations
 from dcnr.people.corrections import QUESTION_CHARACTERS
 from dcnr.people.document_calls import Calls, list_documents
-from dcnr.people.documents import CITATION
+from dcnr.people.documents import CITATION, DocumentText
+from dcnr.people.editions import Ages
 from dcnr.people.examples import RatedExample
+from dcnr.people.excerpts import Span
+from dcnr.people.sentences import sentences
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
 from dcnr.retrieval.paraphrases import Matcher, mentions
 from dcnr.retrieval.question import read_question
+from dcnr.retrieval.relative_time import is_outdated
 
 _PATIENCE_S = 2.0
 """Time for which a request waits for an orchestrator to confirm the corrections."""
@@ -48,6 +52,8 @@ class Corrections:
     def __init__(self, calls: Calls, library: Library) -> None:
         self._calls, self._library = calls, library
         self._known: dict[str, m.CorrectionInfo] = {}
+        self._ages: dict[str, Ages] = {}
+        """The ages of the texts of documents that were stored after a correction, by their ids."""
 
     async def find(self, messages: Sequence[Mapping[str, Any]], sources: Sequence[Source]) -> Correction | None:
         """Returns the newest correction for the last message, whose content is a text. ``sources``: what search has found for it."""
@@ -57,6 +63,10 @@ class Corrections:
             return None
         with suppress(DCNRError, TimeoutError):
             for one in await self._matching(last["content"], await self._in_force()):
+                if is_outdated(
+                    one.question, one.answer, datetime.date.fromtimestamp(one.unix_s), datetime.date.today()
+                ):
+                    return None
                 if correction := await self._with_sources(one):
                     return None if await self._gives_way(one, correction, sources) else correction
         return None
@@ -97,23 +107,36 @@ class Corrections:
         return Correction(one.id, one.question, answer, datetime.date.fromtimestamp(one.unix_s).isoformat(), sources)
 
     async def _gives_way(self, one: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:
-        """Whether a source about the matter was added after the correction, and is not dated before what that rests on."""
+        """Whether text about the matter first appeared after the correction, and is not dated before what that rests on."""
         async with asyncio.timeout(_PATIENCE_S):
             added_unix_s = {it.id: it.unix_s for it in (await list_documents(self._calls)).documents}
         if any(it.document not in added_unix_s for it in correction.sources):  # The library may have missed a removal.
             return True
         basis = min(max((it.date for it in correction.sources), default="") or correction.date, correction.date)
+        self._ages = {id: ages for id, ages in self._ages.items() if id in added_unix_s}
         for source in sources:
-            is_new = added_unix_s.get(source.document, 0) > one.unix_s and source.passage.id not in one.passages
+            stored_unix_s = added_unix_s.get(source.document, 0)
+            is_later = stored_unix_s > one.unix_s and source.passage.id not in one.passages
             # A date without day or month, and a missing one, compare as equal to the days that they may mean.
             is_recent = source.date >= basis[: len(source.date)]
-            if is_new and is_recent and await self._is_about(correction, source, is_best=source is sources[0]):
-                return True
+            if is_later and is_recent:
+                news = _written_after(one.unix_s, source, await self._ages_of(source.document, stored_unix_s))
+                if news.spans and await self._is_about(correction, news, is_best=source is sources[0]):
+                    return True
         return False
+
+    async def _ages_of(self, document: str, stored_unix_s: float) -> Ages:
+        """Reads a document once. Raises :class:`InvalidData` if its text is lost."""
+        if (ages := self._ages.get(document)) is None:
+            async with asyncio.timeout(_PATIENCE_S):
+                reply = await self._calls.expect(m.ReadDocuments(ids=(document,)), m.DocumentTexts)
+            text = await asyncio.to_thread(DocumentText.from_bytes, reply.texts[0])
+            ages = self._ages[document] = Ages(text, stored_unix_s)
+        return ages
 
     async def _is_about(self, correction: Correction, source: Source, *, is_best: bool) -> bool:
         """Whether an excerpt has most of the question's words, or is the best source and near the correction in meaning."""
-        text = f"{source.passage.heading}\n{source.excerpt.text or source.passage.text}"
+        text = f"{source.passage.heading}\n{source.excerpt.text}"
         answer = without_citations(correction.answer)
         lacks_number = re.search(r"\d", answer) and not re.search(r"\d", text)
         if mentions(f"{source.passage.title}\n{text}", correction.question) and (is_best or not lacks_number):
@@ -135,6 +158,17 @@ class Corrections:
         except (DCNRError, TimeoutError):
             return []
         return sorted(known.values(), key=lambda one: -one.number)
+
+
+def _written_after(unix_s: float, source: Source, ages: Ages) -> Source:
+    """Returns a source with the sentences of its excerpt that appeared after ``unix_s``, or else with those of its passage."""
+    id = source.passage.id
+
+    def is_new(span: Span) -> bool:
+        return max(ages.appeared_unix_s(id, span[0]), ages.appeared_unix_s(id, span[1] - 1)) > unix_s
+
+    spans = tuple(filter(is_new, source.spans)) or tuple(filter(is_new, sentences(source.passage.text)))
+    return replace(source, spans=spans)
 
 
 def _refers_back(question: str) -> bool:

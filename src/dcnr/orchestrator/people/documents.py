@@ -15,8 +15,8 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import moderation
 from dcnr.people.directory import Person
 from dcnr.people.document_calls import READ_DOCUMENTS
-from dcnr.people.documents import DOCUMENT_BYTES, DocumentText, Passage, check_date, check_size
-from dcnr.people.editions import FIRST_READER, Details, former_passages
+from dcnr.people.documents import DOCUMENT_BYTES, DocumentText, check_date, check_size
+from dcnr.people.editions import FIRST_READER, Details, Succession
 from dcnr.people.examples import EXAMPLE_BYTES
 from dcnr.people.log import Entry
 from dcnr.people.submissions import APPROVED, Submission, Submissions, approvals_needed, authored
@@ -26,8 +26,10 @@ PRODUCER = Person(id="", name="")
 """The author of the documents that producers add."""
 _PAGE = 2000
 """Documents in one reply: at most 3 MB."""
+_BATCH_STEPS = 25
+"""Passages that are compared with another edition without a pause: some 50 ms in the longest document."""
 _BATCH_PAUSE_S = 0.001
-"""Pause after a batch of former passages, in which the state machine handles other events."""
+"""Pause after a batch of passages, in which the state machine handles other events."""
 
 
 class StoredDocuments:
@@ -56,8 +58,8 @@ class StoredDocuments:
         await self._moderation.refuse_beside_older("documents cannot be added")
         state, reader = await submissions.fresh(), max(reader, FIRST_READER)
         previous = None if author.id else state.documents.get((False, document.name))
-        # A sender's own former passages are dropped, because no reviewer would see them.
-        document = replace(document, former=await self._former(previous, document, reader))
+        # What a sender claims to inherit is dropped, because no reviewer would see it.
+        document = await self._succeeding(previous, replace(document, former=(), inherited=()), reader)
         id, data = state.text_of(document, author.id)
         if new := id not in state.by_id:
             if author.id:
@@ -95,20 +97,23 @@ class StoredDocuments:
         reply = {"id": id, "number": added.number, "new": new, "status": added.status, "approvals": approvals}
         return reply | {"replaced": bool(replaced), "datasets": datasets}
 
-    async def _former(self, previous: Submission | None, document: DocumentText, reader: int) -> tuple[Passage, ...]:
+    async def _succeeding(self, previous: Submission | None, document: DocumentText, reader: int) -> DocumentText:
+        """Returns a document with what it inherits from the edition that it replaces."""
         if previous is None:
-            return ()
+            return document
         text, state = await self._submissions.text(previous.id), await self._submissions.log.fresh()
         if text is None:  # It is lost, or another request has just replaced it.
             current = state.documents.get((False, document.name))
-            return () if current is previous else await self._former(current, document, reader)
+            return document if current is previous else await self._succeeding(current, document, reader)
+        stored = DocumentText.from_bytes(text)
+        if stored.to_json() == document.to_json():  # A repeated request must lead to the same id.
+            return stored
         same_reader = state.details[previous.id].reader == reader
-        batches = former_passages(DocumentText.from_bytes(text), document, same_reader=same_reader)
-        former = next(batches)
-        for batch in batches:
-            former += batch
-            await self._effects.pause(_BATCH_PAUSE_S)
-        return tuple(former)
+        succession = Succession(stored, previous.unix_s, document, same_reader=same_reader)
+        for step, _ in enumerate(succession.steps(), 1):
+            if step % _BATCH_STEPS == 0:
+                await self._effects.pause(_BATCH_PAUSE_S)
+        return succession.document
 
     async def set_date(self, message: m.SetDocumentDate) -> dict[str, Any]:
         check_date(message.date)
