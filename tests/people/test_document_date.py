@@ -105,6 +105,17 @@ CASES = [
     ("a.md", "Acta 03/07/2025", "El coro aprueba las cuentas del año.", "2025-07-03"),
     ("minutes 03.07.2025.md", "", "Pay by 3/25/2025.", "2025"),
     ("25-03-07.md", "", "Hello.", ""),
+    # A name with periods may begin with the year, too.
+    ("19.05.31ca-pv.md", "Mai", "réunion du 31 Mai à Liège", "2019-05-31"),
+    ("19.03.17ca-pv.md", "Mars", "réunion du 17 Mars\n\nLes comptes de 2017 sont clos.", "2019-03-17"),
+    ("19.07.15ca-pv.md", "Juillet", "La braderie 2019 aura lieu.", "2019-07-15"),
+    ("19.07.15ca-pv.md", "", "Bonjour.", ""),
+    ("19.07.15ca-pv.md", "", "Les comptes de 2015 et 2019.", ""),
+    ("2025/Protokoll 07.03.25.md", "", "Hallo.", "2025-03-07"),
+    ("Protokoll vom 07.03.25.md", "", "Hallo.", "2025-03-07"),
+    ("Protokoll 07.03.98.md", "", "Hallo.", "1998-03-07"),
+    ("Protokoll 07.03.25.md", "", "Nächste Sitzung: 04.04.25", "2025-03-07"),
+    ("Protokoll 07.03.25.md", "", "Der Haushalt 2025 steht. " * 9 + "Zahlt bis 25. März.", "2025-03-07"),
 ]
 
 

@@ -10,7 +10,7 @@ from functools import cache
 from itertools import pairwise
 from typing import NamedTuple
 
-from dcnr.people.date_order import DateOrder
+from dcnr.people.date_order import DateOrder, dates_in_name
 from dcnr.people.dates import WEEKDAYS, YEAR, Date, find_dates, names_weekday
 from dcnr.people.documents import DocumentText
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
@@ -124,7 +124,8 @@ class _Beginning:
         lines = [line.removeprefix("- ") for line in lines]
         if title != self._name or not lines:
             lines.insert(0, title)
-        self._order = DateOrder(f"{path}\n\n{title}\n\n{folded}", path)
+        evidence = folded if title == self._name else f"{title}\n\n{folded}"
+        self._order = DateOrder(evidence, path, set(map(int, _BARE_YEAR.findall(f"{path}\n\n{evidence}"))))
         self._days = [one for line in lines for one in self._dates(line) if one.date.day][:_EVIDENCE_DAYS]
         self._lines = lines = lines[:_FIRST_LINES]
         self._title_dates = list(self._dates(title))
@@ -187,7 +188,7 @@ class _Beginning:
 
     def _dates(self, line: str) -> Iterator[_Dated]:
         """Yields the dates of a line, and its years if no date has one."""
-        mentions = find_dates(line)
+        mentions = list(dates_in_name(line)) if line in (self._name, self._folders) else find_dates(line)
         spans = [(one.start, one.end, self._order.resolve(one, line)) for one in mentions]
         if not any(one.year for one in mentions):
             spans += [(*year.span(), Date(int(year[0]))) for year in _BARE_YEAR.finditer(line)]
