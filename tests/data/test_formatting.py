@@ -8,6 +8,7 @@ from pptx.enum.chart import XL_CHART_TYPE
 from dcnr.data.documents import archives
 from dcnr.data.documents.doubts import WHITE_TEXT
 from dcnr.data.documents.extraction import extract
+from dcnr.data.documents.row_groups import UNGROUPED
 from dcnr.errors import InvalidData
 from dcnr.people.documents import DocumentText
 from tests.data.document_files import saved
@@ -145,7 +146,8 @@ def test_docx_cells_stay_in_their_columns():
         f"<trPr><del/></trPr>{cell('x')}",
     ]
     data = word(f"<tbl><tr>{'</tr><tr>'.join(rows)}</tr></tbl>")
-    assert seen("a.docx", data) == "Who: Ann | Day: Mon | Fee: 1\nDay: Mon | Fee: 2"
+    # The file does not say whether the second fee is Ann's.
+    assert seen("a.docx", data) == f"Who: Ann | Day: Mon | Fee: 1\nDay: Mon | Fee: 2 {{{UNGROUPED}}}"
 
 
 def test_odt():

@@ -14,7 +14,7 @@ from dcnr.people.words import any_of, fold_in_place, load
 
 UNGROUPED = "it is unclear to which group some rows of a table belong, so they name none"
 _TOTAL = re.compile(any_of(load("tables")["totals"]))
-_AMOUNT = re.compile(r"[^\d-]*(-?)\D*(\d+(?:[,.' ]\d{3})*)(?:[.,](\d\d?))?\D*")
+_AMOUNT = re.compile(r"[^\d-]*+(-?)\D*+(\d+(?:[,.' ]\d{3})*)(?:[.,](\d\d?))?\D*")
 _TIME = re.compile(r"(\d\d?)[:.h](\d\d)\b")
 
 
@@ -39,6 +39,7 @@ class Sections:
         self._doubts = doubts
         self._name: list[str] = []
         self._last: Row = []
+        self._keys: set[str] = set()
         self._sums, self._earlier_sums = Counter[int](), Counter[int]()
 
     def begin(self, name: list[str]) -> None:
@@ -46,15 +47,18 @@ class Sections:
         self._earlier_sums.update(self._sums)
         self._name, self._last, self._sums = name, [], Counter()
 
-    def name_of(self, row: Row) -> list[str]:
-        """Returns the name of the section to which the next row belongs, if there is one."""
+    def name_of(self, row: Row, *, is_last: bool) -> list[str]:
+        """Returns the name of the section to which the next row belongs, if any. ``is_last``: no row of that section follows."""
         name, last = self._name, self._last
         if not name:
             return []
         amounts, all_sums = _amounts(row), self._earlier_sums.copy()
         all_sums.update(self._sums)
         is_total = bool(last and any(self._earlier_sums.values())) and _is_sum(amounts, all_sums)
-        if not is_total and not (last and _is_set_apart(row, last)):
+        # Round prices often happen to be the sum of those above them.
+        may_be_total = is_total and is_last and row[0].text not in self._keys
+        if not may_be_total and not (last and _is_set_apart(row, last)):
+            self._keys.add(row[0].text)
             self._sums.update(amounts)
             self._last = row
             return name

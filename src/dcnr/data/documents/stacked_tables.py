@@ -14,6 +14,7 @@ from dcnr.data.documents.table_headers import (
     filled,
     follows_gap,
     header_depth,
+    is_column_name,
     is_guessed_header,
     is_marked,
     is_value_word,
@@ -24,6 +25,8 @@ from dcnr.data.documents.table_headers import (
 
 _ROWS_BELOW = 2
 """Number of rows below a possible header with which it is compared."""
+_PAIR = 2
+"""Number of columns in a table of keys and values."""
 
 
 class Part(NamedTuple):
@@ -44,19 +47,18 @@ class _Verdict(Enum):
 def stacked_tables(titles: list[Row], grid: list[Row]) -> Iterator[Part]:
     """Yields the tables of a grid. ``titles`` are the rows above it."""
     depth = header_depth(grid)
-    if not depth:
+    if not depth or len(grid[0]) == 1:
         yield Part(titles, grid, depth)
         return
-    start, has_title = 0, bool(titles)
+    start, top, has_title = 0, depth, bool(titles)
     is_doubtful = depth == 1 and is_guessed_header(grid)
     table = _Table(grid[:depth])
     for number in range(depth, len(grid) - 1):
         if number < start + depth:
             continue
         verdict = table.judge(grid[number - 1], grid[number], grid[number + 1 : number + 1 + _ROWS_BELOW])
-        top = number
-        while top > start + depth and table.repeats_header(grid[top - 1]):
-            top -= 1
+        if number == start + depth or not table.repeats_header(grid[number - 1]):
+            top = number  # Otherwise a new header would begin with the rows that it shares with the last one.
         is_titled = top > start + depth and _is_title(grid[top - 1], grid[top - 2], has_title=has_title)
         if is_titled and table.repeats_header(grid[number]):
             verdict = _Verdict.HEADER
@@ -131,14 +133,18 @@ class _Table:
             return _Verdict.HEADER
         if shared > 1 or (is_bold and (pro or has_title or follows_gap(row, above))) or (has_gap and pro > 1):
             return _Verdict.HEADER
-        return _Verdict.DOUBTFUL if pro or is_bold or has_gap else _Verdict.DATA
+        # In a wider table, one word among numbers is a value such as "Postponed", unless more speaks for a header.
+        has_name = shared or any(map(is_column_name, texts(row)))
+        may_be_header = pro > 1 or (pro and (has_name or has_title or len(filled(below[0])) <= _PAIR))
+        return _Verdict.DOUBTFUL if may_be_header or is_bold or has_gap else _Verdict.DATA
 
     def _counts_on(self, row: Row) -> bool:
         """Whether a row has consecutive years above which there are none, or numbers that follow those of the header."""
-        count, earlier = _count(row), _count(self._header[-1])
+        count = _count(row)
         if len(count) > 1 and value_kind(row[1].text) == "year" and value_kind(self.first_row[1].text) != "year":
             return True
-        if not (count and earlier) or (len(count) == 1 and value_kind(row[1].text) != "year"):
+        earlier = _count(self._header[-1]) if count else count
+        if not earlier or (len(count) == 1 and value_kind(row[1].text) != "year"):
             return False
         return count.start in (earlier.start, earlier.stop) or count.stop == earlier.start
 
@@ -149,7 +155,10 @@ class _Table:
             return 0
         if text in self._texts[column]:
             return -1
-        own, following = shape(text), [shape(other[column].text) for other in below if other[column].text]
+        own = shape(text)
+        if column and own in shapes and own not in WORD_SHAPES:  # Most cells of a long table end here.
+            return -1
+        following = [shape(other[column].text) for other in below if other[column].text]
         is_like_name = own in map(shape, names or filter(None, self._header_texts[-1]))
         values = sum(count for seen, count in shapes.items() if seen not in WORD_SHAPES)
         has_values = values > shapes.total() / 2

@@ -19,7 +19,12 @@ SAMPLE_ROWS = 50
 WORD_SHAPES = frozenset(("Word", "word"))
 """The shapes of texts without digits."""
 _CACHED_SHAPES = 1024
+_NUMBER_KIND = "9"
 _UNIT = re.compile(r"[(\[]\D+[)\]]|(in )?([€$£¥%]|EUR|USD|GBP|CHF|[Ee]uros?|[kcm]?[gml]|min|h|°[CF]|kWh?|m[²³])(/\w+)?")
+_YEAR = re.compile(r"(19|20)\d\d")
+_VALUE = re.compile(r"([A-Z]{3} )?\W*\d")
+_NUMBER = re.compile(r"-?\d+([,.' ]\d{3})*([.,]\d+)?")
+_LETTERS = re.compile(r"[^\W\d]+")
 _WORDS = load("tables")
 _COLUMN_NAME = re.compile(rf"({'|'.join(_WORDS['columns'].split())}|(column|header) ?\d)s?")
 _VALUE_WORDS = frozenset(_WORDS["values"].split())
@@ -106,7 +111,9 @@ def header_depth(grid: list[Row], *, begins_with_header: bool = False) -> int:
         has_units = all(_UNIT.fullmatch(slot.text) for slot in beside_corner) and row[0] in (EMPTY, above[0])
         lacks_key = not row[0].text and all(other[0].text for other in below)
         differs = not above[0].text or (has_values(below[0]) and not has_values(row))
-        if not (has_units or (lacks_key and differs) or _subdivides(row, above) or (marks_differ and is_marked(row))):
+        is_balance = row[0].text and {value_kind(slot.text) for slot in beside_corner} == {_NUMBER_KIND}
+        is_bold = marks_differ and is_marked(row) and not is_balance
+        if not (has_units or (lacks_key and differs) or _subdivides(row, above) or is_bold):
             break
         depth += 1
     return depth
@@ -208,7 +215,7 @@ def is_column_name(text: str) -> bool:
 
 
 def is_value_word(text: str) -> bool:
-    return fold_in_place(text) in _VALUE_WORDS
+    return fold_in_place(text).replace(" ", "_") in _VALUE_WORDS
 
 
 @lru_cache(_CACHED_SHAPES)
@@ -223,12 +230,11 @@ def value_kind(text: str) -> str:
     """Returns a pattern that values of one kind share, such as "9:9" for times; '' for words."""
     if "@" in text:
         return "address"
-    if re.fullmatch(r"(19|20)\d\d", text):
+    if _YEAR.fullmatch(text):
         return "year"
-    if not re.match(r"([A-Z]{3} )?\W*\d", text):
+    if not _VALUE.match(text):
         return ""
-    numbers = re.sub(r"-?\d+([,.' ]\d{3})*([.,]\d+)?", "9", text)
-    return re.sub(r"[^\W\d]+", "a", numbers)
+    return _LETTERS.sub("a", _NUMBER.sub(_NUMBER_KIND, text))
 
 
 def _repeats_names(row: Row) -> bool:

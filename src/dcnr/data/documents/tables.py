@@ -34,6 +34,7 @@ _NOTE = re.compile(
     r"[*†(¹²³].+|\w+: .+|(\S+ ){2,}\S+\.|.+ (in|en) (?i:[€$£]|eur(os?)?|usd|gbp|chf|pounds|dollars)(\W.*)?"
 )
 """A footnote, a labelled remark, a sentence or a unit."""
+_BREAK_BETWEEN_DIGITS = re.compile(r"\n(?<=\d\n)(?=\d)")
 _SECTION_CHARACTERS = 80
 """Length limit of a section's name, which each of its rows repeats."""
 
@@ -102,7 +103,7 @@ def _grid(rows: Sequence[Sequence[Cell]]) -> list[Row]:
         for cell in cells:
             while column in slots:
                 column = slots[column].right
-            text = re.sub(r"(?<=\d)\n(?=\d)", "; ", clean(cell.text)).replace("\n", " ")
+            text = _BREAK_BETWEEN_DIGITS.sub("; ", clean(cell.text)).replace("\n", " ")
             right, bottom = column + max(1, cell.columns), number + max(1, cell.rows)
             slots[column] = Slot(text, cell.header, column, right, bottom, number, cell.color)
         above = list(slots.values())
@@ -157,7 +158,7 @@ def _lines(grid: list[Row], depth: int, doubts: set[str]) -> Iterator[str]:
     sections = Sections(doubts)
     for row, divides, next_divides in zip(body, is_divider, [*is_divider[1:], True], strict=False):
         if not divides:
-            yield CELL_SEPARATOR.join([*sections.name_of(row), *_fields(next(keyed), names)])
+            yield CELL_SEPARATOR.join([*sections.name_of(row, is_last=next_divides), *_fields(next(keyed), names)])
         elif (is_divider[0] or row[0].header) and not next_divides and len(row[0].text) <= _SECTION_CHARACTERS:
             sections.begin([row[0].text])
         else:  # A remark, such as "Lunch break", says nothing about the rows below it.
