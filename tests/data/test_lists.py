@@ -95,6 +95,8 @@ def test_every_format_gives_the_same_list(name):
     ("name", "data", "expected"),
     [
         ("a.txt", "1. Open\na) Lid\nb) Valve and\ntap\n2. Cut\nDone.", "1. Open\n  a) Lid\n  b) Valve and\n    tap\n2. Cut\n\nDone."),
+        ("a.txt", "Bring:\n* Cups\n* Tea\nLeave:\n* Dogs\n* Wine", "Bring:\n\n- Cups\n- Tea\n\nLeave:\n\n- Dogs\n- Wine"),
+        ("a.txt", f"1. Aus\n2. {'Danach ' * 8}den\nHahn zudrehen", f"1. Aus\n2. {'Danach ' * 8}den\n  Hahn zudrehen"),
         ("a.txt", " 9. Nine\n10. Ten", "9. Nine\n10. Ten"),
         ("a.txt", "+ cheap\n– slow", "+ cheap\n- slow"),
         ("a.txt", "3. März 2025\n  Kiel\n\nWir sind\n- wie immer - da.", "3. März 2025\nKiel\n\nWir sind\n- wie immer - da."),

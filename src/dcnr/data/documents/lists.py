@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from itertools import groupby
+from collections.abc import Iterable, Iterator
+from itertools import groupby, pairwise
 
 from dcnr.data.documents.passages import Block
 from dcnr.data.documents.typography import BULLET
@@ -23,6 +23,8 @@ _SLACK_CHARACTERS = 1.5
 """Indentations that differ by less are the same, as those of numbers that are aligned on the right."""
 _STEP_CHARACTERS = 16
 """Text that begins farther to the right of a marker is centered, or in another column."""
+_WRAPPED_CHARACTERS = 60
+"""Least width at which text is wrapped."""
 
 Indented = tuple[Block, float]
 """A paragraph, and its indentation in characters."""
@@ -61,15 +63,37 @@ def _split_at_items(block: Block, *, is_monospaced: bool) -> list[Indented]:
     starts = [number for number, line in enumerate(lines) if MARKER.match(line.lstrip())]
     if len(starts) <= 1 or not _may_be_typed_item(block):
         return [(block, indents[0])]
-    for number in range(starts[-1] + 1, len(lines)):
-        if indents[number] <= indents[starts[-1]] and lines[number].lstrip()[:1].isupper():
-            starts.append(number)  # The text after the list, as opposed to a wrapped line.
-            break
+    starts = sorted([*starts, *_prose_starts(lines, indents, starts)])
     pieces = []
     for start, end in zip([0, *starts], [*starts, len(lines)], strict=True):
         if start < end:
             pieces.append((block._replace(text="\n".join(lines[start:end])), float(indents[start])))
     return pieces
+
+
+def _prose_starts(lines: list[str], indents: list[int], starts: list[int]) -> Iterator[int]:
+    """Yields the lines that end a list: the text after it, or the introduction of the next. Items begin at ``starts``."""
+    width = max(_WRAPPED_CHARACTERS, *map(len, lines))
+    for start, end in pairwise([*starts, len(lines)]):
+        if end == len(lines):
+            candidates = range(start + 1, end)
+        elif lines[end - 1].rstrip().endswith(":") and _kind(lines[start]) == _kind(lines[end]):
+            candidates = range(max(start + 1, end - 1), end)
+        else:
+            continue
+        for number in candidates:
+            above, first_word = lines[number - 1].rstrip(), lines[number].lstrip().partition(" ")[0]
+            is_wrapped = len(f"{above} {first_word}") > width and not above.endswith((".", "!", "?"))
+            if indents[number] <= indents[start] and first_word[:1].isupper() and not is_wrapped:
+                yield number
+                break
+
+
+def _kind(item: str) -> str:
+    """Returns what the markers of one level share, such as "1." or "a)"."""
+    marker = MARKER.match(item.lstrip()) or _INNER_MARKER.match(item.lstrip())
+    number = marker["number"] if marker else None
+    return re.sub(r"[a-z]+", "a", re.sub(r"\d+", "1", number.lower())) if number else BULLET
 
 
 def typed_lists(paragraphs: Iterable[Indented]) -> list[Block]:
@@ -82,9 +106,9 @@ def typed_lists(paragraphs: Iterable[Indented]) -> list[Block]:
         if not _may_be_typed_item(block):
             nesting, listed = Nesting(), block
         elif marker:
-            kind = re.sub(r"[a-z]+", "a", re.sub(r"\d+", "1", (marker["number"] or BULLET).lower()))
+            depth = nesting.item(indent, _kind(text))
             text = f"{BULLET} {text[marker.end() :]}" if marker["bullet"] else text
-            listed = block._replace(text=text, depth=nesting.item(indent, kind), begins_item=True)
+            listed = block._replace(text=text, depth=depth, begins_item=True)
         else:
             listed = block._replace(depth=nesting.paragraph(indent))
         pairs.append((block, listed))
