@@ -73,6 +73,11 @@ def test_a_link_over_two_lines_of_a_pdf_has_one_target():
     assert seen("a.pdf", data).replace(" / ", " ") == f"Sign up here ({URL}) today."
 
 
+def test_lines_of_a_cell_stay_apart_after_a_target():
+    page = "<table><tr><th>Role<th>Who<tr><td>Chair<td><a href='mailto:ann@example.org'>Ann</a><br>Ben</table>"
+    assert seen("a.html", page) == "Role: Chair | Who: Ann (ann@example.org); Ben"
+
+
 def test_cells_keep_their_targets():
     book = openpyxl.Workbook()
     book.active["A1"], book.active["A1"].hyperlink = "here", URL

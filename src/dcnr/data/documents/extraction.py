@@ -6,6 +6,7 @@ with the document, which is empty if the message is an error. The system ends th
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import json
 import sys
@@ -33,6 +34,8 @@ _READERS = {
     "pdf": pdf.read_pdf,
 }
 """The reader of each format in :data:`FORMATS`."""
+_GC_THRESHOLD = 100_000
+"""Allocations between garbage collections. At Python's default, these take a quarter of the time for a long table."""
 
 
 def extract(name: str, data: bytes) -> tuple[str, bytes]:
@@ -57,6 +60,8 @@ def extract(name: str, data: bytes) -> tuple[str, bytes]:
 
 def main(cpu_s: float, memory_bytes: int) -> None:
     sandbox.limit_memory(memory_bytes)
+    gc.freeze()
+    gc.set_threshold(_GC_THRESHOLD)
     while request := sys.stdin.buffer.readline():
         name, size = json.loads(request)
         data, document, reason_code = sys.stdin.buffer.read(size), b"", ""
@@ -71,6 +76,7 @@ def main(cpu_s: float, memory_bytes: int) -> None:
             message = f"it is damaged, or not what its extension says ({str(error)[:100]})"
         sys.stdout.buffer.write(b"%b\n%b\n" % (json.dumps([message, reason_code]).encode(), document))
         sys.stdout.buffer.flush()
+        gc.collect()  # The next file gets all of the memory.
 
 
 if __name__ == "__main__":

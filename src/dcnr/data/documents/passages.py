@@ -87,6 +87,8 @@ BREAK = Block("\f")
 
 def clean(text: str) -> str:
     """Returns text in NFC, with single spaces, and without empty lines and control characters."""
+    if text.isprintable():  # Most cells of a table take this faster way.
+        return unicodedata.normalize("NFC", " ".join(text.split()))
     lines = (" ".join(_INVISIBLE.sub("", " ".join(line.split())).split()) for line in text.splitlines())
     return unicodedata.normalize("NFC", "\n".join(filter(None, lines)))
 

@@ -127,8 +127,10 @@ class _Renderer:
         self._footnote_count = 0
         urls, characters = [], 0
         for root in roots:
-            urls += root.xpath("(.//a|.//x-link)/@href")
-            characters += sum(map(len, root.xpath(".//text()[not(parent::script or parent::style)]")))
+            urls += [link.get("href", "") for link in root.iter("a", "x-link")]
+            for element in root.iter():  # XPath takes quadratic time to order the texts of nested elements.
+                text = None if element.tag in ("script", "style") else element.text
+                characters += len(text or "") + len(element.tail or "")
         self._links = Links(urls, characters, self.doubts)
 
     def flow(self, root: Element, *, has_lists: bool = False) -> _Flow:
@@ -354,7 +356,7 @@ def _is_struck(style: Style) -> bool:
 def _joined(blocks: list[Block]) -> str:
     """Returns blocks as one paragraph, in which names and numbers stay apart. An inner table's rows stand in parentheses."""
     text = "\n".join(f"({one.text.replace(CELL_SEPARATOR, ', ')})" if one.row else one.text for one in blocks)
-    return re.sub(r"(?<=\w)\n(?=(\w))", lambda end: " " if end[1].islower() else "; ", clean(text))
+    return re.sub(r"(?<=[\w)])\n(?=(\w))", lambda end: " " if end[1].islower() else "; ", clean(text))
 
 
 def _is_layout(table: Element) -> bool:

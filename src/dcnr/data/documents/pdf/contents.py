@@ -28,6 +28,8 @@ UNCERTAIN = "values of a table may be in the wrong columns"
 _STACKED = re.compile(r"[^\w\n]*\d[\d.,]*[^\w\n]*\n\W*\d[\d\W]*|(.*:\n)+.*:")
 """Numbers or labels below each other in one cell, which suggest rows that were not told apart."""
 _CONTINUED = re.compile(r"\b(continued|cont'd|fortsetzung|suite|continuación)\W*$", re.IGNORECASE)
+_KEPT_ROWS = 100
+"""Number of a table's first rows that each later page is read with, beside the last page that had a header."""
 
 
 def page_contents(pages: list[Page]) -> Iterator[list[TextLine | Table]]:
@@ -97,13 +99,13 @@ def continuation(
 ) -> list[Block]:
     """Returns the blocks of ``rows``, which have the header of the rows on their table's ``first`` page, and follow ``last``.
 
-    If ``rows`` have a header of their own, they are added to ``first``, because later pages need it.
+    If ``rows`` have a header of their own, they become the end of ``first``, because later pages need it.
     """
     before, whole = table_blocks(first), table_blocks(first + rows, page=page, doubts=doubts)
     earlier = Counter(block.text for block in before)
     has_new_header = sum(block.row == 1 for block in whole) > sum(block.row == 1 for block in before)
     if has_new_header:
-        first += rows
+        first[_KEPT_ROWS:] = rows
     blocks: list[Block] = []
     for block in whole:
         earlier[block.text] -= 1

@@ -67,6 +67,12 @@ class Table(NamedTuple):
     """Whether it began on an earlier page."""
 
 
+class Link(NamedTuple):
+    url: str
+    box: Box
+    last_word: str
+
+
 @dataclass(slots=True)
 class Page:
     lines: list[Line]
@@ -74,7 +80,8 @@ class Page:
     vertical: list[Rule]
     box: Box
     doubts: set[str]
-    is_tilted_scan: bool = False
+    links: list[Link]
+    is_tilted_scan: bool
 
 
 class TextLine(NamedTuple):

@@ -5,22 +5,15 @@ from __future__ import annotations
 import ctypes
 import re
 from collections import defaultdict
-from typing import NamedTuple
 
 import pypdfium2
 from pypdfium2 import raw
 
 from dcnr.data.documents.links import Links
-from dcnr.data.documents.pdf.layout import Box, Page, line_text
+from dcnr.data.documents.pdf.layout import Box, Link, Page, line_text
 
 _TARGET = re.compile(r" \(http\S+\)")
 """A target that was already inserted, and has no width on the page."""
-
-
-class Link(NamedTuple):
-    url: str
-    box: Box
-    last_word: str
 
 
 def read_links(text: pypdfium2.PdfTextPage, upright: pypdfium2.PdfMatrix) -> list[Link]:
@@ -51,16 +44,16 @@ def _goes_on(box: Box, other: Box) -> bool:
     return abs(other.top - box.bottom) < half_line and other.left < box.left - half_line
 
 
-def write_targets(pages: list[Page], links: list[list[Link]]) -> set[str]:
-    """Adds the targets of each page's ``links`` to its lines, and returns doubts."""
+def write_targets(pages: list[Page]) -> set[str]:
+    """Adds the targets of each page's links to its lines, and returns doubts."""
     doubts: set[str] = set()
     texts, urls = [], []
-    for page, own in zip(pages, links, strict=True):
-        texts.append(" ".join(map(line_text, page.lines)) if any(links) else "")
-        urls += [link.url for link in own]
+    for page in pages:
+        texts.append(" ".join(map(line_text, page.lines)))
+        urls += [link.url for link in page.links]
     useful = Links(urls, sum(map(len, texts)), doubts)
-    for page, text, own in zip(pages, texts, links, strict=True):
-        for link in sorted(own, key=lambda link: -link.box.right):  # A target shifts the text to its right.
+    for page, text in zip(pages, texts, strict=True):
+        for link in sorted(page.links, key=lambda link: -link.box.right):  # A target shifts the text to its right.
             if suffix := useful.suffix(link.url, text):
                 _insert(page, link, suffix)
     return doubts

@@ -16,7 +16,7 @@ from dcnr.data.documents.pdf.graphics import Graphics, area
 from dcnr.data.documents.pdf.hyphenation import Hyphenation
 from dcnr.data.documents.pdf.layout import PAGE_BREAK_SHARE, Page, Table, TextLine, height, text_line
 from dcnr.data.documents.pdf.lines import page_lines
-from dcnr.data.documents.pdf.link_targets import Link, read_links, write_targets
+from dcnr.data.documents.pdf.link_targets import read_links, write_targets
 from dcnr.data.documents.pdf.margins import drop_running_lines
 from dcnr.data.documents.pdf.paragraphs import mend_words, with_paragraphs
 from dcnr.data.documents.pdf.tilt import CROOKED, even_sizes, page_tilt
@@ -41,8 +41,7 @@ _PICTURES = "text in pictures is not read"
 
 def read_pdf(data: bytes) -> Extracted:
     with closing(_open(data)) as document:
-        links: list[list[Link]] = []
-        pages = [_read_page(page, links) for page in document]
+        pages = [_read_page(page) for page in document]
         outline = {one.get_title().strip(): one.level + 1 for one in document.get_toc()}
         title, has_xfa = document.get_metadata_value("Title"), document.get_formtype() == raw.FORMTYPE_XFA_FULL
         attachments = document.count_attachments()
@@ -51,7 +50,7 @@ def read_pdf(data: bytes) -> Extracted:
             "it has no text, like a scan: run text recognition (OCR) on it first", reason_code="file_without_text"
         )
     even_sizes(pages)
-    link_doubts = write_targets(pages, links)
+    link_doubts = write_targets(pages)
     blocks = _blocks(pages, outline)
     notes = [*_notes(pages), *sorted(link_doubts)]
     if has_xfa:
@@ -76,8 +75,7 @@ def _open(data: bytes) -> pypdfium2.PdfDocument:
     return document
 
 
-def _read_page(page: pypdfium2.PdfPage, links: list[list[Link]]) -> Page:
-    """Returns a page, and appends the list of its links to ``links``."""
+def _read_page(page: pypdfium2.PdfPage) -> Page:
     with closing(page):  # It closes its text, too.
         text = upright_text(page)
         tilt = page_tilt(text)
@@ -85,7 +83,7 @@ def _read_page(page: pypdfium2.PdfPage, links: list[list[Link]]) -> Page:
         fields, struck = read_annotations(page, graphics.upright)
         words = Words(text, graphics, struck)
         lines = page_lines(words, fields, graphics)
-        links.append(read_links(text, graphics.upright))
+        links = read_links(text, graphics.upright)
         doubts = {_UNMAPPED} if words.are_unmapped() else set()
     if lines and sum(map(area, graphics.pictures)) > _PICTURE_SHARE * area(graphics.box):
         on_top = (one for line in lines for one in line if any(box.contains(*one.center) for box in graphics.pictures))
@@ -94,7 +92,7 @@ def _read_page(page: pypdfium2.PdfPage, links: list[list[Link]]) -> Page:
     if tilt.is_crooked:
         doubts.add(CROOKED)
     is_tilted_scan = bool(lines and tilt.degrees and tilt.is_recognized)
-    return Page(lines, graphics.horizontal, graphics.vertical, graphics.box, doubts, is_tilted_scan)
+    return Page(lines, graphics.horizontal, graphics.vertical, graphics.box, doubts, links, is_tilted_scan)
 
 
 def _notes(pages: list[Page]) -> Iterator[str]:
