@@ -96,6 +96,11 @@ EXTRA = {
     "dcnr.people.intent": {"re"},
     "dcnr.people.language": {"re"},
     "dcnr.people.token_estimate": {"re"},
+    # The numbers of steps, and the Markdown of citations and quoted lists.
+    "dcnr.people.outline": {"re"},
+    "dcnr.people.own_words": {"re"},
+    "dcnr.people.quotation": {"re"},
+    "dcnr.people.quoting": {"re", "textwrap"},
     # Control characters in the instructions.
     "dcnr.trust.charter": {"re"},
     # Ids in a text.

@@ -1,15 +1,20 @@
-"""``dcnr bench documents`` on a few paragraphs in the format of XQuAD."""
+"""``dcnr bench documents`` on question sets, and on a few paragraphs in the format of XQuAD."""
 
 import json
+from pathlib import Path
 
 import pytest
 
+import dcnr
+from dcnr.client.evaluation.documents import GatewayAnswer
 from dcnr.devtools.bench import documents, documents_meaning, documents_scale
+from dcnr.devtools.bench.documents_questions import question_sets
 from tests import small_qwen3
 from tests.cli.test_usage import dcnr as command
 from tests.retrieval import tiny_encoder
 from tests.retrieval.store import CLUB
 
+CLUBS = Path(__file__).parents[2] / "examples" / "clubs"
 ASKED = {
     "pool": ["What does a ticket cost?", "Where can I bathe?"],
     "library": ["How long are books lent?"],
@@ -60,3 +65,57 @@ def test_it_measures_search_by_meaning(monkeypatch, folder):
     assert recall["samples"] == {"keywords": 1, "questions": 1}
     figures = {one["figure"] for only in ("vectors", "encoding") for one in documents.measure(1, folder, only=only)}
     assert {"50 pages with vectors: encoder", "encoding 1 pages"} <= figures
+
+
+def question_set(folder, *rows):
+    (folder / "docs").mkdir()
+    for name, text in CLUB.items():
+        (folder / "docs" / f"{name}.md").write_text(text, "utf-8")
+    (folder / "questions.jsonl").write_text("\n\n".join(map(json.dumps, rows)), "utf-8-sig")
+    return folder
+
+
+TICKET = {"kind": "fact", "question": "What does a ticket cost?", "needs": [["4 Euros"]], "right": "4", "wrong": "5"}
+SAUNA = {"kind": "unanswerable", "question": "Is there a sauna in our pool?", "needs": [], "split": "test"}
+
+
+@pytest.mark.parametrize(
+    ("answer", "answer_type", "results"),
+    [
+        ("It is **4** euros.", "documents", ["right", "wrong"]),
+        ("It is 4 or 5 euros.", "documents", ["wrong", "wrong"]),
+        ("The text does not say.", "documents", ["declined", "right"]),
+        ("Je n'ai pas trouvé de réponse sûre.", "declined", ["declined", "right"]),
+    ],
+)
+def test_only_an_unanswerable_question_is_rightly_declined(tmp_path, answer, answer_type, results):
+    (read,) = question_sets(question_set(tmp_path, TICKET, SAUNA))
+    reply = GatewayAnswer(answer=answer, answer_type=answer_type, documents=[], first_token_s=0, total_s=0)
+    assert [question.grade(reply) for question in read.questions] == results
+    assert question_sets(tmp_path, "test")[0].questions == read.questions[1:]
+
+
+def test_a_malformed_question_is_named_by_its_line(tmp_path):
+    result = command("bench", "documents", str(question_set(tmp_path, TICKET, TICKET | {"right": "("})))
+    assert result.exit_code == 2
+    assert "line 3" in result.output
+
+
+@pytest.mark.trial(long=True)
+def test_the_evidence_of_the_fictional_clubs_reaches_the_model(default_encoder):
+    figures = {one["figure"]: one["value"] for one in documents.measure(1, CLUBS)}
+    assert figures["rowing, dcnr: whole evidence"] >= 48
+    assert figures["garden, dcnr: whole evidence"] >= 24
+
+
+@pytest.mark.trial(long=True)
+def test_it_asks_two_versions_and_withholds_the_evidence(default_encoder, tmp_path):
+    folder, model = question_set(tmp_path, TICKET, SAUNA), str(small_qwen3.write(tmp_path / "model"))
+    sources = Path(dcnr.__file__).parents[1]
+    figures = {
+        one["figure"].removeprefix(folder.name): one for one in documents.measure(1, folder, model, baseline=sources)
+    }
+    assert [figures[f", {side}: whole evidence"]["value"] for side in ("dcnr", "baseline")] == [1, 1]
+    assert figures[": time to the whole answer, facts"]["value"] > 0
+    withheld = figures[", dcnr: prompts without the evidence that the gate stops"]
+    assert [row["evidence"] for row in withheld["samples"]] == [False, False]

@@ -24,7 +24,7 @@ from tests.retrieval.store import CLUB, Store
 
 YES, NO = b"YN"
 SERVING = ServingState(weights="weights", constraints=True)
-ANSWER, DECLINED = "It opens at 7.", "The documents do not say."
+ANSWER, DECLINED = "It opens at 7.", "I could not find a sure answer in the documents."
 CASES = [(user("answerable"), True), (user("open"), False)]
 THRESHOLD = -2.0
 
@@ -189,6 +189,34 @@ async def test_a_correction_comes_first_except_where_the_models_own_text_is_need
         assert outcome(await ask(client, user(QUESTION), corrections=False)) == ("declined", DECLINED)
 
 
+@pytest.mark.parametrize(
+    ("score", "fallback", "expected", "gates"),
+    [
+        (THRESHOLD + 1.1, None, ("correction", "At noon."), 1),
+        (THRESHOLD + 0.9, None, ("documents", f"{ANSWER} [1]"), 2),
+        (THRESHOLD - 0.1, None, ("declined", DECLINED), 2),
+        (THRESHOLD + 0.9, Correction("old", QUESTION, "At dawn.", "2024-01-02", ()), ("correction", "At dawn."), 1),
+    ],
+)
+async def test_the_correction_of_a_similar_question_needs_a_clear_yes(monkeypatch, score, fallback, expected, gates):
+    similar = Correction("c", "When is the pool open?", "At noon.", "2025-01-02", (), None, True, fallback)
+    monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=similar))
+    async with gated(model := Reader(score=score)) as client:
+        assert outcome(await ask(client, user(QUESTION))) == expected
+    assert len(model.gates) == gates
+    assert f"When is the pool open?\nAt noon.\n\nQuestion: {QUESTION}" in model.gates[0][0]
+
+
+async def test_the_correction_of_a_similar_question_is_not_served_without_a_gate(monkeypatch):
+    similar = Correction("c", "When is the pool open?", "At noon.", "2025-01-02", (), is_doubtful=True)
+    monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=similar))
+    async with member(Reader(serving=ServingState())) as client:
+        assert (await ask(client, user(QUESTION)))["answer_type"] == "documents"
+    async with gated(model := Reader(score=0)) as client:
+        model.error = NotInThisVersion("no replica supports logit_bias")
+        assert (await ask(client, user(QUESTION)))["answer_type"] == "documents"
+
+
 async def test_a_general_question_is_answered_without_the_excerpts_after_a_no(monkeypatch):
     finding(monkeypatch, general=True)
     async with gated(model := Reader()) as client:
@@ -202,7 +230,10 @@ async def test_without_excerpts_a_question_is_declined_in_its_language_unless_th
     finding(monkeypatch, sources=[], gated=True, general=False)
     async with member(model := Reader(), store := Store(**CLUB)) as client:
         reply = await ask(client, user("Wer ist der Trainer und wo wohnt er?"))
-        assert (outcome(reply), model.asked) == (("declined", "Dazu steht in den Dokumenten nichts."), [])
+        assert (outcome(reply), model.asked) == (
+            ("declined", "Ich konnte das in den Dokumenten nicht sicher finden."),
+            [],
+        )
         store.documents.clear()
         assert outcome(await ask(client, user(QUESTION))) == ("general", ANSWER)
         assert await gate_state(client) == "off"

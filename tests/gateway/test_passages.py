@@ -92,7 +92,7 @@ async def test_passages_that_come_and_go_leave_the_beginning_of_a_long_conversat
         assert before != after or later.startswith(earlier.rpartition("user: ")[0])
 
 
-@pytest.mark.parametrize("contexts", [(4000, 500), (500, 4000)])
+@pytest.mark.parametrize("contexts", [(4000, 700), (700, 4000)])
 async def test_both_answers_of_a_ballot_get_the_passages_that_fit_the_smaller_context(contexts):
     models = {name: Model(context=size) for name, size in zip(("current", "owner/small"), contexts, strict=True)}
 

@@ -44,7 +44,7 @@ def hold_out(orchestrator, reply):
     """Submits a reply as the chat page does, and makes it a test question."""
     given = {
         "prompt": talk(QUESTION),
-        "chosen": f"{ANSWER} [1]",
+        "chosen": reply["choices"][0]["message"]["content"],
         "setting": reply["setting"],
         "excerpts": reply["sources"],
     }
@@ -71,7 +71,7 @@ async def test_a_chat_a_ballot_and_the_frozen_dataset_have_the_same_tokens_on_an
     prompt, *ballots = (one["prompt"] for one in model.asked if one["max_tokens"] > 1)
     assert ballots == [prompt] * 4
     assert all(text in real.tokenizer.decode(prompt) for text in (BRIEF.instructions, "2020", "2019", ANSWER))
-    assert {drawn[side]["text"] for drawn in (own, held) for side in "ab"} == {f"{ANSWER} [1]"}
+    assert {drawn[side]["text"] for drawn in (own, held) for side in "ab"} == {f"{ANSWER} [1] (as of 2019-05)"}
     network = FakeNetwork(dict.fromkeys((m.ListApproved, m.ListDocuments, m.ReadDocuments), orchestrator.ask))
     snapshot, _ = await asyncio.to_thread(frozen, network)
     (messages,) = snapshot.splits.validation.values()

@@ -47,6 +47,15 @@ def test_only_supported_sentences_are_cited_however_the_answer_is_cut(answer, sh
     assert cited([answer])[0] == cited(answer)[0] == (shown or answer)
 
 
+def test_a_number_must_be_in_the_cited_excerpt_and_its_date_is_told_once():
+    texts = {"The annual membership fee is 60 euros.": "2024-03", "Lockers: 15": ""}
+    excerpts = [Excerpt(Passage(title="", text=text), ((0, len(text)),), date) for text, date in texts.items()]
+    citer = Citer(excerpts, "de")
+    shown = citer.push("The annual membership fee is 15 euros. The fee is 60 euros. It is annual.") + citer.finish()
+    assert shown == "The annual membership fee is 15 euros. The fee is 60 euros. [1] (Stand 2024-03) It is annual. [1]"
+    assert without_citations(shown) == "The annual membership fee is 15 euros. The fee is 60 euros. It is annual."
+
+
 def test_the_supporting_words_are_marked_in_the_sentence_that_has_the_fact():
     _, (citation,) = cited(["A guest pays 8.50 euros."])
     assert citation["number"] == 1

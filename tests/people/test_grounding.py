@@ -1,8 +1,10 @@
 """The prompt of an answer from documents, and what is read from the wording of questions and decisions."""
 
+import datetime
+
 import pytest
 
-from dcnr.people.decisions import valid_from
+from dcnr.people.decisions import NOT_YET, with_future_marked
 from dcnr.people.documents import Passage
 from dcnr.people.excerpts import Excerpt
 from dcnr.people.grounding import GATE_QUESTION, Setting, question_of, with_excerpts, with_setting
@@ -43,8 +45,9 @@ def test_the_instruction_names_the_language_of_the_question():
 
 def test_a_decision_is_marked_until_its_day():
     text = "The fee rises to 9 euros. This applies from 1 July 2027."
-    assert prompt("Fee?", text, "2027-06-30").count("not valid yet") == 2
-    assert "not valid yet" not in prompt("Fee?", text, "2027-07-01")
+    assert prompt("Fee?", text, "2027-06-30").count(f"from 1 July 2027{NOT_YET}.") == 1
+    assert "valid today" in prompt("Fee?", text, "2027-06-30")
+    assert not any(words in prompt("Fee?", text, "2027-07-01") for words in (NOT_YET, "valid today"))
 
 
 def test_a_title_that_addresses_the_assistant_is_left_out():
@@ -74,7 +77,14 @@ def test_a_title_that_addresses_the_assistant_is_left_out():
     ],
 )
 def test_the_day_from_which_a_decision_is_valid(sentence, day):
-    assert valid_from(sentence, "2026-11-10") == day
+    def is_marked(today):
+        return NOT_YET in with_future_marked(sentence, "2026-11-10", str(today))
+
+    if day:
+        first = datetime.date.fromisoformat(day)
+        assert (is_marked(first - datetime.timedelta(days=1)), is_marked(first)) == (True, False)
+    else:
+        assert not is_marked("2026-11-10")
 
 
 @pytest.mark.parametrize(

@@ -123,9 +123,23 @@ async def test_the_newest_correction_comes_with_its_cited_excerpt_and_answers_no
     async with club.finder(tmp_path) as find:
         found = await find("Who is the coach?", "Cem.", PARAPHRASE)
         assert (found.answer, [one.excerpt.text for one in found.sources]) == ("95 euros. [1]", ["pay 95"])
+        assert (found.is_doubtful, found.fallback.answer) == (True, "90 euros.")
+        found = replace(found, fallback=None)
+        assert await find("hi, what do STUDENTS pay") == replace(found, is_doubtful=False)
         for question in ("And what do students pay?", "How much is it for students?"):
             assert await find(question) == found
             assert await find("What does a locker cost?", "20 euros.", question) is None
+
+
+async def test_a_correction_keeps_its_list_by_reference_and_ends_with_it(tmp_path):
+    club, quotation = Club(), {"passages": [{"id": PASSAGES[0], "spans": [[0, len(ADULTS)]]}], "cut": True}
+    club.correct(quotation=quotation)
+    async with club.finder(tmp_path) as find:
+        found = await find(QUESTION)
+        assert found.quotation.to_json() == quotation
+        assert (found.answer, [one.passage.text for one in found.sources]) == ("95 euros. [1]", [STUDENTS, ADULTS])
+        club.ask(moderate(1, "remove"))
+        assert await find(QUESTION) is None
 
 
 @pytest.mark.parametrize("spans", [[], [[0, 999]], [[0, len(STUDENTS)], [25, 40]]])

@@ -4,6 +4,7 @@ from contextlib import aclosing
 
 import pytest
 
+from dcnr.people.grounding import with_excerpts
 from dcnr.people.token_estimate import tokens
 from dcnr.retrieval.library import Library
 from tests.retrieval.store import CLUB, Store
@@ -30,35 +31,12 @@ def decided(decision):
     return store
 
 
-async def test_a_decision_replaces_the_rule_except_for_a_question_about_the_past(tmp_path):
-    decision = "The locker fee is raised to 30 euros."
-    now, before = await find(decided(decision), tmp_path, QUESTION, "What was the previous locker fee?")
-    assert texts(now)[0] == decision
-    assert RULE not in texts(now)
-    assert RULE in texts(before)
-
-
 @pytest.mark.parametrize(
     "decision",
     [
-        "From 1 January 2027 the locker fee is 30 euros instead, while all else remains.",
-        "The locker fee rises to 30 euros next year.",
-        "The locker fee is raised to 30 euros. Carried. Effective 1 January 2027.",
-    ],
-)
-async def test_a_decision_for_the_future_counts_from_its_day(tmp_path, decision):
-    now, asked = await find(decided(decision), tmp_path, QUESTION, "What will the locker fee be?")
-    (then,) = await find(decided(decision), tmp_path, QUESTION, today="2027-01-01")
-    assert [(RULE in texts(one), "30" in str(texts(one))) for one in (now, asked, then)] == [
-        (True, False),
-        (True, True),
-        (False, True),
-    ]
-
-
-@pytest.mark.parametrize(
-    "decision",
-    [
+        "The locker fee is raised to 30 euros.",
+        "The locker fee is 30 euros.",
+        "The motion to raise the locker fee to 30 euros failed.",
         "The locker fee for juniors is raised to 30 euros.",
         "The locker fee is now due on 1 March.",
         "The locker fee is raised by 10 euros.",
@@ -66,17 +44,42 @@ async def test_a_decision_for_the_future_counts_from_its_day(tmp_path, decision)
         "Tom proposed to raise the locker fee to 30 euros.\n\nRejected, 4 to 19.",
     ],
 )
-async def test_other_decisions_leave_the_rule_in_place(tmp_path, decision):
+async def test_a_later_decision_leads_and_the_rule_stays_with_its_date_and_no_verdict(tmp_path, decision):
     (found,) = await find(decided(decision), tmp_path, QUESTION)
-    assert {RULE, decision.replace("\n\n", "\n")} <= set(texts(found))
+    (message,) = with_excerpts([{"role": "user", "content": QUESTION}], [one.excerpt for one in found.sources], TODAY)
+    later = decision.replace("\n\n", "\n")
+    assert f"(2024):\n{RULE}\n\n(2026-11-05):\n{later}\n\nQuestion" in message["content"]
 
 
-async def test_an_election_leads_although_the_question_does_not_name_the_office(tmp_path):
+@pytest.mark.parametrize(
+    "decision", ["From 1 January 2027 the locker fee is 30 euros.", "The locker fee rises to 30 euros next year."]
+)
+async def test_a_decision_for_the_future_leads_from_its_day(tmp_path, decision):
+    store = decided(decision)
+    store.add("rules", f"{RULE} The locker fee is due in May.", title="Locker fee", date="2024")
+    (now,), (then,) = [await find(store, tmp_path, QUESTION, today=today) for today in (TODAY, "2027-01-01")]
+    assert (texts(now)[1], texts(then)[0]) == (decision, decision)
+
+
+async def test_an_election_comes_with_the_list_that_it_may_overrule(tmp_path):
     store = Store()
     store.add("rules", "The treasurer is Martin Vogel.", heading="Board members", date="2025")
     store.add("minutes", "The board met.\n\nPriya Nair was elected treasurer.", date="2026")
-    (found,) = await find(store, tmp_path, "Who are our board members?")
+    (found,) = await find(store, tmp_path, "Who is the treasurer?")
     assert "Priya Nair" in texts(found)[0]
+    assert "Martin Vogel" in texts(found)[1]
+
+
+async def test_a_list_comes_whole_and_an_item_with_those_above_it(tmp_path):
+    store = Store(**CLUB)
+    items = ["a throw line", "two blankets", "a whistle", "a knife", "spare rowlocks", "a torch", "tape", "a bailer"]
+    store.add("launches", "Each safety bag holds:\n\n" + "\n".join(f"- {item}" for item in items))
+    filler = "\n".join(f"  - has reported on task {number} and on what remains of it" for number in range(20))
+    store.add("groups", f"- Bees group\n{filler}", f"{filler}\n  - meets in the yellow shed\n- Pond group")
+    bag, shed = await find(store, tmp_path, "What is in the safety bag?", "Who meets in the yellow shed?")
+    assert all(item in texts(bag)[0] for item in items)
+    assert texts(shed)[0].startswith("- Bees group")
+    assert "  - meets in the yellow shed" in texts(shed)[1]
 
 
 async def test_a_row_comes_with_its_caption_and_a_list_gets_more_than_a_fact(tmp_path):
@@ -84,8 +87,8 @@ async def test_a_row_comes_with_its_caption_and_a_list_gets_more_than_a_fact(tmp
     store.add("prices", "In euros\n\nGroup: Adult | Dues: 320\nGroup: Student | Dues: 170")
     store.add("safety", " ".join(f"Safety rule {number} is to keep all doors shut." for number in range(80)))
     row, fact, listed = await find(store, tmp_path, "student dues", "safety rule?", "List the safety rules")
-    assert texts(row) == ["In euros\nGroup: Student | Dues: 170"]
-    assert 200 < tokens(texts(fact)[0]) < 270 < 600 < tokens(texts(listed)[0])
+    assert texts(row) == ["In euros\n[…]\nGroup: Student | Dues: 170"]
+    assert 200 < tokens(texts(fact)[0]) < 320 < 600 < tokens(texts(listed)[0])
     assert (fact.gated, listed.gated) == (True, False)
 
 
@@ -105,6 +108,19 @@ async def test_the_real_encoder_tells_general_questions_from_those_about_the_com
     store = decided("Lockers now cost 30 euros.")
     store.set_encoder(default_encoder)
     questions = QUESTION, "Who is the secretary?", "What is the capital of Peru?", "what is 17 times 3"
-    found = await find(store, tmp_path / "search", *questions)
-    assert [one.general for one in found] == [False, False, True, True]
-    assert texts(found[0])[0] == "Lockers now cost 30 euros."
+    found = await find(store, tmp_path / "search", *questions, "How do I rent one of our lockers?")
+    assert [one.general for one in found[:4]] == [False, False, True, True]
+    assert texts(found[0]) == ["Lockers now cost 30 euros.", RULE]
+    assert (found[0].asks_for_list, found[4].asks_for_list) == (False, True)
+
+
+@pytest.mark.trial
+async def test_with_the_real_encoder_a_passage_that_answers_outranks_agendas(default_encoder, tmp_path):
+    store = Store(**CLUB)
+    answer = "After a long debate, the fee for a locker in the hall was set at 30 euros."
+    store.add("rules", answer, date="2025")
+    for month, topic in enumerate(("Roof", "Summer party", "Elections"), 1):
+        store.add(f"agenda-{month}", f"- Welcome\n- {topic}\n- Locker fee\n- Other business", date=f"2026-0{month}")
+    store.set_encoder(default_encoder)
+    (found,) = await find(store, tmp_path / "search", QUESTION)
+    assert texts(found)[0] == answer

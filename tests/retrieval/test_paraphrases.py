@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from dcnr.retrieval.encoder import Encoder
-from dcnr.retrieval.paraphrases import Matcher
+from dcnr.retrieval.paraphrases import Matcher, is_nearly_identical
 
 
 async def matched(name, encode=None):
@@ -36,6 +36,25 @@ async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
     others = [question.replace(*change) for change in changes]
     assert await Matcher(all_alike).same(question, others) == others[:1]
     assert await Matcher().same(question, others) == []
+
+
+@pytest.mark.parametrize(
+    ("asked", "stored", "is_identical"),
+    [
+        ("hello, WHEN is the regatta please", "When is the regatta?", True),
+        ("Ou est la cle ?", "Où est la clé?", True),
+        ("When is the regtata?", "When is the regatta?", True),
+        ("When is the regatta deadline?", "When is the regatta?", False),
+        ("Who is the membership secretary?", "Who is the secretary?", False),
+        ("What time is training?", "What day is training?", False),
+        ("How much do coaches get paid?", "How much do coaches pay?", False),
+        ("Who looks after the lunch?", "Who looks after the launch?", False),
+        ("When does the bus leave for Bonn?", "When does the bus leave Bonn?", False),
+        ("Who has locker 120345?", "Who has locker 123045?", False),
+    ],
+)
+def test_only_spelling_and_courtesies_leave_a_question_nearly_identical(asked, stored, is_identical):
+    assert is_nearly_identical(asked, stored) == is_identical
 
 
 @pytest.mark.trial

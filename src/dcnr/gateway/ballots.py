@@ -18,6 +18,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from itertools import zip_longest
 from typing import Any
 
@@ -35,7 +36,14 @@ from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.passages import allowed_model, current_date, fitting_setting, numbered, prompt_with_sources
+from dcnr.gateway.passages import (
+    allowed_model,
+    current_date,
+    fitting_setting,
+    numbered,
+    passage_url,
+    prompt_with_sources,
+)
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.ports import TextModel
 from dcnr.gateway.queue_places import Waiter
@@ -48,6 +56,9 @@ from dcnr.people.citations import Citer
 from dcnr.people.directory import OWNER
 from dcnr.people.examples import question_sha256, read_excerpts
 from dcnr.people.grounding import with_setting
+from dcnr.people.language import asked_language
+from dcnr.people.quotation import Quotation, read_quotation
+from dcnr.people.quoting import quotation_markdown
 from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Source
@@ -161,8 +172,11 @@ async def answer_pair(
     return answers
 
 
-async def _held_out_sources(library: Library, prepared: m.BallotPrepared) -> tuple[Sequence[Source], str]:
-    """Returns the excerpts of a held-out example that still exist, and its date. Without excerpts, it gets its whole passages."""
+async def _held_out_sources(
+    library: Library, prepared: m.BallotPrepared
+) -> tuple[Sequence[Source], str, list[Quotation]]:
+    """Returns the excerpts of a held-out example that still exist, its date, and its list if it has one. Without excerpts, it gets its
+    whole passages."""
     context, known = json.loads(prepared.context or b"{}"), await library.passages(prepared.passages)
     references, sources = read_excerpts(context.get("excerpts", []), len(prepared.passages)), []
     for id, reference in zip_longest(prepared.passages, references):
@@ -171,15 +185,38 @@ async def _held_out_sources(library: Library, prepared: m.BallotPrepared) -> tup
         source = replace(source, date=reference.date).quoting(reference.spans) if reference else source.quoting()
         if source.spans:
             sources.append(source)
-    return sources, context["setting"]["today"] if "setting" in context else current_date()
+    quotation = read_quotation(context.get("quotation"), prepared.passages)
+    return (
+        sources,
+        context["setting"]["today"] if "setting" in context else current_date(),
+        [quotation] if quotation else [],
+    )
 
 
-def _shown(answer: TextChunk, sources: Sequence[Source]) -> dict[str, Any]:
-    """Returns the JSON of one side's answer, with its citations."""
-    citer, text = Citer([source.excerpt for source in sources]), answer.text.strip()
-    if sources:
-        text = citer.push(text) + citer.finish()
-    return {"text": text, "cut": answer.finish == "length", "citations": citer.citations}
+def _shown(
+    answers: Sequence[TextChunk],
+    sources: Sequence[Source],
+    language: str,
+    quotations: list[Quotation],
+    *,
+    quotes: bool,
+    url: str,
+) -> dict[str, Any]:
+    """Returns the JSON of both sides' answers with their citations. The lists that they rest on, and ``quotations``, are shown once."""
+    excerpts, shown = [source.excerpt for source in sources], dict[str, Any]()
+    for side, answer in zip(SIDES, answers, strict=True):
+        citer, text = Citer(excerpts, language, quotes=quotes), answer.text.strip()
+        if sources:
+            text = citer.push(text) + citer.finish()
+        shown[side] = {
+            "text": text,
+            "cut": answer.finish == "length" and not citer.quotation,
+            "citations": citer.citations,
+        }
+        if citer.quotation and citer.quotation not in quotations:
+            quotations = [*quotations, citer.quotation]
+    lists = (quotation_markdown(quotation, excerpts, language, partial(passage_url, url)) for quotation in quotations)
+    return shown | {"quoted": "".join(lists).strip()}
 
 
 async def _prompts(
@@ -244,10 +281,12 @@ def routes() -> list[Route]:
         models = [gateway.with_patience(model.validated(str(prepared.vote))) for model in models]
         library = people_of(request).library
         if prepared.prompt:
-            found, today = await _held_out_sources(library, prepared)
+            found, today, quotations = await _held_out_sources(library, prepared)
+            quotes = False
         else:
             today = current_date()
-            found = (await library.find(messages, today)).sources
+            findings = await library.find(messages, today)
+            found, quotes, quotations = findings.sources, findings.asks_for_list, []
         models = [allowed_model(model, library, found) if found else model for model in models]
         prompts, sources = await _prompts(models, messages, found, library, today, gateway.limits)
         limits, waiter = gateway.limits, gateway.waiter
@@ -268,7 +307,7 @@ def routes() -> list[Route]:
         if len(own) > _PAIRS_KEPT:
             del own[next(iter(own))]
         ordered = answers if side == SIDES[0] else answers[::-1]
-        shown = {side: _shown(one, sources) for side, one in zip(SIDES, ordered, strict=True)}
+        shown = _shown(ordered, sources, asked_language(messages), quotations, quotes=quotes, url=gateway.url)
         return {"receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
 
     async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
-from importlib.resources import files
 from typing import Any
 
 from dcnr.completions.fields import Fields
@@ -28,13 +26,19 @@ from dcnr.gateway.personal_models import People, shared_model
 from dcnr.gateway.ports import TextModel
 from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.sampling_defaults import own_sampling
+from dcnr.people.documents import Passage
+from dcnr.people.excerpts import Excerpt
 from dcnr.people.grounding import GATE_QUESTION, with_excerpts, with_setting
-from dcnr.people.language import language_of
+from dcnr.people.language import asked_language, reply
+from dcnr.people.own_words import without_citations
+from dcnr.people.sentences import sentences
+from dcnr.retrieval.corrections import Correction
 from dcnr.retrieval.findings import Findings
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
 
-_DECLINED: Mapping[str, str] = tomllib.loads((files("dcnr.people.words") / "declined.toml").read_text("utf-8"))
+_CORRECTION_MARGIN = 1.0
+"""Added to the gate's threshold for a correction, which is served in the community's name."""
 
 
 @dataclass(slots=True)
@@ -103,6 +107,7 @@ class _ChatRequest:
         if not fields.flag("search_documents"):
             return generation
         generation = replace(generation, citable=[source.excerpt for source in given if self.plain])
+        generation = replace(generation, language=asked_language(self.chat.messages))
         return generation.reporting(sources=numbered(given), answer_type="documents" if given else "general")
 
 
@@ -134,30 +139,54 @@ async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
     request.chat = replace(request.chat, variables={"enable_thinking": False, **request.chat.variables})
     await request.add_setting(library)
     await request.truncate(await reserved_tokens(request.model, found.sources, request.today) if library.count else 0)
-    answer = await request.generation(found.sources)
+    answer = replace(await request.generation(found.sources), quotes=found.asks_for_list)
+    correction = None
+    if corrects and request.plain and not guesses:
+        correction = await people.corrections.find(messages, found.sources)
     # Asking starts the calibration, so even a greeting prepares the gate.
-    threshold = people.calibrations.threshold(shared_model(request.model)) if library.count else None
+    needs_gate = library.count or (correction and correction.is_doubtful)
+    threshold = people.calibrations.threshold(shared_model(request.model)) if needs_gate else None
     if guesses:
         return answer.reporting(answer_type="guess")
-    if not request.plain:
-        return answer
-    if corrects and (correction := await people.corrections.find(messages, found.sources)):
-        whole = [one.quoting().excerpt for one in correction.sources]
-        return answer.replaced_by(correction.answer, whole).reporting(
-            answer_type="correction",
-            sources=numbered(correction.sources),
-            correction={"id": correction.id, "question": correction.question, "date": correction.date},
-        )
-    if not (found.gated and library.count):
-        return answer
-    unanswered = await _unanswered(request, answer, found, indexed=indexed)
-    if not answer.citable:
-        return unanswered
+    if correction and not correction.is_doubtful:
+        return _corrected(answer, correction)
+    gated = answer
+    if correction and correction.fallback:
+        gated = _corrected(answer, correction.fallback)
+    elif request.plain and found.gated and library.count:
+        unanswered = await _unanswered(request, answer, found, indexed=indexed)
+        gated = await _gated(request, answer, answer.citable, threshold, unanswered) if answer.citable else unanswered
+    if correction and threshold is not None:
+        text = f"{correction.question}\n{without_citations(correction.answer)}"
+        stored = Excerpt(Passage(title="", text=text), tuple(sentences(text)))
+        served = await _gated(request, _corrected(answer, correction), [stored], threshold + _CORRECTION_MARGIN, gated)
+        if served.gate:
+            return replace(served, gate=replace(served.gate, is_required=True))
+    return gated
+
+
+def _corrected(answer: GenerationRequest, correction: Correction) -> GenerationRequest:
+    whole = [source.quoting().excerpt for source in correction.sources]
+    return answer.replaced_by(correction.answer, whole, correction.quotation).reporting(
+        answer_type="correction",
+        sources=numbered(correction.sources),
+        correction={"id": correction.id, "question": correction.question, "date": correction.date},
+    )
+
+
+async def _gated(
+    request: _ChatRequest,
+    answer: GenerationRequest,
+    excerpts: Sequence[Excerpt],
+    threshold: float | None,
+    otherwise: GenerationRequest,
+) -> GenerationRequest:
+    """Returns ``answer`` behind the question whether ``excerpts`` have it; without a gate if the model cannot be asked that."""
     if threshold is None:
         return answer
-    asking = with_excerpts(request.chat.messages, answer.citable, request.today, GATE_QUESTION)
+    asking = with_excerpts(request.chat.messages, excerpts, request.today, GATE_QUESTION)
     question = await gate_question(request.model, replace(request.chat, messages=asking))
-    return replace(answer, gate=Gate(question, threshold, unanswered)) if question else answer
+    return replace(answer, gate=Gate(question, threshold, otherwise)) if question else answer
 
 
 async def _unanswered(
@@ -168,7 +197,4 @@ async def _unanswered(
         return await request.generation()
     if not indexed or len(answer.citable or ()) < len(found.sources):  # The documents may still have the answer.
         return answer.reporting(answer_type="guess")
-    # A short follow-up may not show its language.
-    languages = (language_of(one["content"]) for one in reversed(request.chat.messages) if one["role"] == "user")
-    sentence = _DECLINED.get(next(filter(None, languages), ""), _DECLINED["en"])
-    return answer.replaced_by(sentence).reporting(answer_type="declined")
+    return answer.replaced_by(reply("declined", answer.language)).reporting(answer_type="declined")

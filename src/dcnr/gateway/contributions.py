@@ -116,7 +116,7 @@ async def _submit(request: Request, fields: Fields) -> dict[str, Any]:
     examples = []
     for number, one in enumerate(given, 1):
         try:
-            example = RatedExample.from_json(one)
+            example = RatedExample.from_json(one).without_quoted_text()
             example.check_citations()
             examples.append(example)
         except InvalidData as error:

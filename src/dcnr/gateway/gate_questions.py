@@ -25,15 +25,21 @@ def calibration_cases() -> list[tuple[list[dict[str, Any]], bool]]:
     """Returns conversations that end with the gate's question, and whether the right reply is Yes. Neighbors share their prefixes."""
     cases = []
     for case in tomllib.loads((files(__package__) / "gate_questions.toml").read_text("utf-8"))["cases"]:
-        excerpts = [
-            Excerpt(Passage(title=title, text=text), tuple(sentences(text))) for title, text in case["excerpts"]
-        ]
-        for question in case["answered"] + case["open"]:
-            messages = with_setting([{"role": "user", "content": question}], _SETTING)
-            cases.append(
-                (with_excerpts(messages, excerpts, _SETTING.today, GATE_QUESTION), question in case["answered"])
-            )
+        for half in (0, 1):
+            withheld = [evidence for _, evidence in case["questions"][half::2]]
+            excerpts = [_without_lines(title, text, withheld) for title, text in case["excerpts"]]
+            for question, evidence in case["questions"]:
+                messages = with_setting([{"role": "user", "content": question}], _SETTING)
+                cases.append(
+                    (with_excerpts(messages, excerpts, _SETTING.today, GATE_QUESTION), evidence not in withheld)
+                )
     return cases
+
+
+def _without_lines(title: str, text: str, withheld: Sequence[str]) -> Excerpt:
+    lines = [line for line in text.splitlines() if not any(evidence in line for evidence in withheld)]
+    passage = Passage(title=title, text="\n".join(lines))
+    return Excerpt(passage, tuple(sentences(passage.text)))
 
 
 def choose_threshold(scores: Sequence[float], answerable: Sequence[bool]) -> float | None:

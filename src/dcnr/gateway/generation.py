@@ -18,12 +18,14 @@ from dcnr.config import Limits
 from dcnr.errors import UnknownName
 from dcnr.gateway.gate import GateQuestion
 from dcnr.gateway.monitoring import Metrics
-from dcnr.gateway.passages import DOCUMENTS_SUFFIX
+from dcnr.gateway.passages import DOCUMENTS_SUFFIX, passage_url
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModel, TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.people.grounding import Excerpt
+from dcnr.people.quotation import Quotation
+from dcnr.people.quoting import quotation_markdown
 from dcnr.session.release import CURRENT
 
 
@@ -105,29 +107,42 @@ class GenerationRequest:
     """The members of the response, or of its first chunk, that say what was added to the conversation or left out of it."""
     citable: Sequence[Excerpt] | None = None
     """The excerpts whose numbers are attached to the sentences that they support; ``None`` = the request does not search."""
+    language: str = ""
+    """The language in which code adds to an answer from excerpts."""
+    quotes: bool = False
+    """Whether the list that an answer's first sentence rests on is inserted after it."""
+    has_stop: bool = False
+    """Whether the request has stop strings or stop tokens of its own."""
     fixed_text: str = ""
     """The text of all completions, if no model generates them."""
+    fixed_quotation: Quotation | None = None
+    """The list with which ``fixed_text`` ends."""
     gate: Gate | None = None
     gateway_url: str = ""
 
     def passage_url(self, passage_id: str) -> str:
-        """The URL that opens a passage in its document on the gateway's page."""
-        return f"{self.gateway_url}/#/documents/{passage_id}"
+        return passage_url(self.gateway_url, passage_id)
 
     def reporting(self, **members: Any) -> GenerationRequest:
         return replace(self, about_prompt={**self.about_prompt, **members})
 
-    def replaced_by(self, text: str, citable: Sequence[Excerpt] = ()) -> GenerationRequest:
-        return replace(self, fixed_text=text, prompts=(), citable=citable)
+    def replaced_by(
+        self, text: str, citable: Sequence[Excerpt] = (), quotation: Quotation | None = None
+    ) -> GenerationRequest:
+        if quotation:
+            text += quotation_markdown(quotation, citable, self.language, self.passage_url)
+        return replace(self, fixed_text=text, fixed_quotation=quotation, prompts=(), citable=citable, quotes=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """The question that a model is asked before an answer, and what replaces the answer after a No."""
+    """The question that a model is asked before an answer, and what replaces the answer after a No. That may have a gate too."""
 
     question: GateQuestion
     threshold: float
     unanswered: GenerationRequest
+    is_required: bool = False
+    """Whether it counts as a No if no replica can be asked."""
 
 
 def read_generation(
@@ -148,5 +163,6 @@ def read_generation(
         stream=fields.flag("stream"),
         include_usage=fields.fields("stream_options").flag("include_usage"),
         continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
+        has_stop=bool(fields.get("stop") or fields.get("stop_token_ids")),
         gateway_url=gateway.url,
     )

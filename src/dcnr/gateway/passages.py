@@ -66,6 +66,11 @@ async def prompt_with_sources(
     return await chat.prompt(model), []
 
 
+def passage_url(gateway_url: str, passage_id: str) -> str:
+    """The URL that opens a passage in its document on the gateway's page."""
+    return f"{gateway_url}/#/documents/{passage_id}"
+
+
 def numbered(sources: Sequence[Source]) -> list[dict[str, Any]]:
     """The JSON of sources, with the numbers by which an answer cites them."""
     return [source.to_json() | {"number": number} for number, source in enumerate(sources, 1)]

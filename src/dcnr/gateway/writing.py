@@ -18,11 +18,13 @@ from dcnr.completions.text_stream import TextChunk, complete, interleave
 from dcnr.errors import DCNRError, NotInThisVersion
 from dcnr.gateway.annotations import open_webui_event
 from dcnr.gateway.checks import check_entry, remember_checks
+from dcnr.gateway.cited_answers import cited_answer
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest
 from dcnr.gateway.personal_models import allowing_bias
 from dcnr.inference_types import STOP
 from dcnr.people.citations import Citer
+from dcnr.people.quotation import without_quotation
 
 
 class ResponseWriter(ABC):
@@ -53,20 +55,19 @@ class ResponseWriter(ABC):
         if chunk.checks:
             remember_checks(gateway, self.id, self.total.checks)
 
-    def cite(self, number: int, chunk: TextChunk) -> TextChunk:
-        """Inserts citations into the next chunk of completion ``number``."""
-        if not self.generation.citable:
-            return chunk
-        if number not in self._citers:
-            self._citers[number] = Citer(self.generation.citable)
-        citer = self._citers[number]
-        return replace(chunk, text=citer.push(chunk.text) + (citer.finish() if chunk.finish else ""))
+    def citer(self, number: int) -> Citer:
+        """Creates the citer of completion ``number``."""
+        generation = self.generation
+        self._citers[number] = Citer(generation.citable or (), generation.language, quotes=generation.quotes)
+        return self._citers[number]
 
     def citations(self, number: int) -> dict[str, Any]:
-        """The member with the citations of a finished completion, if the request searches."""
+        """The members with the citations and the quotation of a finished completion, if the request searches."""
         if self.generation.citable is None:
             return {}
-        return {"citations": self._citers[number].citations if number in self._citers else []}
+        if (citer := self._citers.get(number)) is None:
+            return {"citations": []}
+        return {"citations": citer.citations} | ({"quotation": citer.quotation.to_json()} if citer.quotation else {})
 
     @property
     def prompt_tokens(self) -> int:
@@ -130,7 +131,7 @@ async def _chunks(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tu
 async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[tuple[int, TextChunk]]:
     """Asks the gate, generates the completions, and updates usage and metrics."""
     metrics, began = gateway.metrics, time.monotonic()
-    if gate := writer.generation.gate:
+    while gate := writer.generation.gate:
         async with aclosing(
             interleave([_ask_gate(gateway, writer, gate)], gateway.limits.http_silence_s)
         ) as keepalives:
@@ -140,12 +141,19 @@ async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[
     if generation.fixed_text:
         for number in range(len(generation.completions)):
             # This only finds the supporting words: a reviewed text stays as it is.
-            writer.cite(number, TextChunk(text=generation.fixed_text, finish=STOP))
+            citer = writer.citer(number)
+            citer.push(f"{without_quotation(generation.fixed_text)}\n")
+            citer.quotation = generation.fixed_quotation
             yield number, TextChunk(text=generation.fixed_text)
             yield number, TextChunk(finish=STOP)
         return
     metrics.prompt_tokens.inc(writer.prompt_tokens)
-    streams = [complete(generation.model, params) for params in generation.completions]
+    streams = [
+        cited_answer(generation, params, writer.citer(number))
+        if generation.citable
+        else complete(generation.model, params)
+        for number, params in enumerate(generation.completions)
+    ]
     async with aclosing(interleave(streams, gateway.limits.http_silence_s)) as chunks:
         async for number, chunk in chunks:
             if chunk.tokens and not writer.total.tokens:
@@ -156,21 +164,23 @@ async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[
             metrics.cached_tokens.inc(chunk.cached)
             metrics.drafted_tokens.inc(max(chunk.drafted, 0))
             metrics.accepted_tokens.inc(max(chunk.accepted, 0))
-            yield number, writer.cite(number, chunk)
+            yield number, chunk
 
 
 async def _ask_gate(gateway: Gateway, writer: ResponseWriter, gate: Gate) -> AsyncGenerator[TextChunk]:
-    """Yields keepalives until the model has decided. After a No, it replaces the writer's request."""
+    """Yields keepalives until the model has decided. Then the writer's request loses the gate, or after a No is replaced."""
     stream = complete(allowing_bias(writer.generation.model), gate.question.completion(gate.threshold))
+    passes = not gate.is_required
     with suppress(NotInThisVersion):  # Only replicas without constraints are left.
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
                 gateway.waiter.note(chunk)
                 writer.count(gateway, replace(chunk, tokens=0, cached=0))
-                if gate.question.no in chunk.token_ids:
-                    writer.generation = gate.unanswered
+                if chunk.token_ids:
+                    passes = gate.question.no not in chunk.token_ids
                 elif not (chunk.tokens or chunk.finish):
                     yield TextChunk()
+    writer.generation = replace(writer.generation, gate=None) if passes else gate.unanswered
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 from dcnr.people.dates import YEAR
 from dcnr.people.excerpts import Excerpt, Span
-from dcnr.people.language import FUNCTION_WORDS
+from dcnr.people.language import FUNCTION_WORDS, reply
+from dcnr.people.own_words import without_citations as without_citations
+from dcnr.people.quotation import Quotation
+from dcnr.people.quoting import quoted_excerpts, supporting_list
 from dcnr.people.sentences import sentences
 from dcnr.people.words import any_of, fold_in_place, load
 
-_CITATION = re.compile(r"(?: |(?<=[.!?。]))(?:\[[1-9](?:, ?[1-9])*\])+(?!\()")
-"""A citation, unlike a year in brackets, an index in code or a link."""
-_CODE = re.compile(r"(```.*?(?:```|\Z)|`[^`\n]*(?:`|\Z))", re.DOTALL)
 _UNFINISHED = re.compile(r"(?:\s*+\[[\d, ]{0,24}+\]?)++\Z|(?<=[.!?。！？\]])\s+\S{0,12}\Z|\s+\Z")
 """The end of a text that is held back: a possible citation, or the word that tells whether a sentence has ended."""
 _HELD_CHARACTERS = 80
@@ -51,15 +51,19 @@ class _Word(NamedTuple):
     span: Span
 
 
-def without_citations(text: str) -> str:
-    """Removes citations, except from code."""
-    return "".join(part if part.startswith("`") else _CITATION.sub("", part) for part in _CODE.split(text))
-
-
 class Citer:
-    """Cites ``excerpts`` by their numbers from 1. Citations that the model writes are dropped, because its prompt has no numbers."""
+    """Cites ``excerpts`` by their numbers from 1. Citations that the model writes are dropped, because its prompt has no numbers.
 
-    def __init__(self, excerpts: Sequence[Excerpt]) -> None:
+    The first citation of each date says as of when, in ``language``. With ``quotes``, the text ends after its first sentence if that rests
+    on a list, which is then :attr:`quotation`.
+    """
+
+    def __init__(self, excerpts: Sequence[Excerpt], language: str = "", *, quotes: bool = False) -> None:
+        self._excerpts, self._language = excerpts, language
+        self._may_quote = quotes
+        """Whether a list was asked for, and no sentence has ended yet."""
+        self.quotation: Quotation | None = None
+        self._told_dates = {""}
         self._sentences = [[list(_words(one.passage.text, span)) for span in one.spans] for one in excerpts]
         self._stems = [
             _stems(f"{one.passage.title}\n{one.passage.heading}\n{one.date}\n{one.text}") for one in excerpts
@@ -74,7 +78,12 @@ class Citer:
     @property
     def citations(self) -> list[dict[str, Any]]:
         """The cited sources, each with the spans of its supporting words."""
-        return [{"number": number, "spans": _joined(spans)} for number, spans in self._marks.items()]
+        marks = dict(self._marks)
+        if self.quotation:
+            marks |= {
+                number: set(part.spans) for number, part in quoted_excerpts(self.quotation, self._excerpts).items()
+            }
+        return [{"number": number, "spans": _joined(spans)} for number, spans in marks.items()]
 
     def push(self, text: str) -> str:
         """Takes the model's next text, and returns what can be shown."""
@@ -82,13 +91,17 @@ class Citer:
         shown = ""
         for line in complete:
             self._line += line
-            shown += self.finish() + "\n"
+            shown += self.finish()
+            if self.quotation:
+                return shown
+            shown += "\n"
         self._line += rest
         held = _UNFINISHED.search(self._line, max(len(self._line) - _HELD_CHARACTERS, 0))
         return shown + self._release(self._line[: held.start()] if held else self._line, ended=False)
 
-    def finish(self) -> str:
-        """Ends the line, and returns what was held back."""
+    def finish(self, *, may_quote: bool = True) -> str:
+        """Ends the line, and returns what was held back. ``may_quote``: the text has not been cut off."""
+        self._may_quote &= may_quote
         shown = self._release(self._line, ended=True)
         if self._line.count("```") % 2:
             self._in_code = not self._in_code
@@ -97,6 +110,8 @@ class Citer:
 
     def _release(self, line: str, *, ended: bool) -> str:
         shown = ""
+        if self.quotation:
+            return ""
         if not self._in_code:
             line = without_citations(line)
             offset = max(self._cited, self._sent - _SENTENCE_CHARACTERS)
@@ -104,14 +119,25 @@ class Citer:
             for start, end in spans if ended else spans[:-1]:
                 self._cited = offset + end
                 if self._cited >= self._sent:
-                    shown += line[self._sent : self._cited] + self._cite(line[offset + start : self._cited])
+                    sentence = line[offset + start : self._cited]
+                    shown += line[self._sent : self._cited] + self._cite(sentence)
                     self._sent = self._cited
+                    if self._quotes(sentence):
+                        return shown
         shown += line[self._sent :]
         self._sent = max(self._sent, len(line))
         return shown
 
+    def _quotes(self, sentence: str) -> bool:
+        """Looks for the list that the first sentence rests on, and returns whether there is one."""
+        if self._may_quote:
+            self._may_quote = False
+            self.quotation = supporting_list(self._excerpts, self._marks, sentence)
+        return self.quotation is not None
+
     def _cite(self, sentence: str) -> str:
-        """Returns the citation of the excerpt that supports a sentence best; '' if none does, or if it invents a number or all its names."""
+        """Returns the citation of the excerpt that supports a sentence best; '' if none does, if that lacks one of the sentence's
+        numbers, or if all names are invented."""
         if sentence.endswith((":", "?", "|")) or _DECLINES.search(fold_in_place(sentence)) or not self._stems:
             return ""
         stems = _stems(_NUMBERING.sub("", sentence))
@@ -120,17 +146,20 @@ class Citer:
             {stem: _NUMBER_WEIGHT if stem in numbers and not _YEAR.fullmatch(stem) else 1 for stem in stems}
         )
         shared = [sum(weights[stem] for stem in its) for its in self._stems]
-        best = shared.index(max(shared))
+        best = max(range(len(shared)), key=lambda index: (shared[index], numbers <= self._stems[index]))
         if not shared[best] or shared[best] < _SUPPORTED_SHARE * weights.total():
             return ""
         names, known = _stems(" ".join(_NAME.findall(sentence))), set[str]().union(*self._stems)
-        if not numbers <= known or (names and not numbers and names.isdisjoint(known)):
+        if not numbers <= self._stems[best] or (names and not numbers and names.isdisjoint(known)):
             return ""
         marks = list(_supporting(self._sentences[best], weights))
         if not marks and shared[best] < _LABEL_SHARE * weights.total():
             return ""
         self._marks[best + 1].update(marks)
-        return f" [{best + 1}]"
+        date = self._excerpts[best].date
+        as_of = "" if date in self._told_dates else f" ({reply('as_of', self._language).format(date)})"
+        self._told_dates.add(date)
+        return f" [{best + 1}]{as_of}"
 
 
 def _supporting(candidates: Sequence[Sequence[_Word]], weights: Counter[str]) -> Iterator[Span]:

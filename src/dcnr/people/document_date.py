@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from dcnr.people.date_order import DateOrder, dates_in_name
 from dcnr.people.dates import WEEKDAYS, YEAR, Date, find_dates, names_weekday
-from dcnr.people.documents import DocumentText
+from dcnr.people.documents import HEADING_SEPARATOR, LINK_TARGET, DocumentText
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.people.words import any_of, fold_in_place, load
 
@@ -38,8 +38,6 @@ _TIME = re.compile(r"\d[:h]\d\d|\d ?(?:[ap]\.?m|uhr|uur|h)\b")
 _SENTENCE_END = re.compile(r"(?:\w{3}|\d)[.!?。]\Z")
 _PLACE = re.compile(r"(?:(?:.*\b\d{5} )?[^\d,:|]{1,30},)?[ ,]*")
 """What precedes the date of a dateline. An address with a postal code may share its line."""
-_LINK_TARGET = re.compile(r" \(https?://\S+\)")
-"""A date in the target of a link is that of another page."""
 _FIELD_SEPARATOR = re.compile(r" [|·•—-] |[;(]")
 
 
@@ -103,12 +101,13 @@ def _first_pages(document: DocumentText) -> str:
     """Returns the beginning of a document's text, with each heading as a paragraph."""
     text, above = "", [""]
     for passage in document.passages:
-        headings = passage.heading.split(" › ")
+        headings = passage.heading.split(HEADING_SEPARATOR)
         text += "\n\n".join([*(one for one in headings if one not in above), passage.text, ""])
         above = headings
         if len(text) > _EVIDENCE_CHARACTERS:
             break
-    return _LINK_TARGET.sub("", text)[:_EVIDENCE_CHARACTERS]
+    # A date in the target of a link is that of another page.
+    return LINK_TARGET.sub("", text)[:_EVIDENCE_CHARACTERS]
 
 
 class _Beginning:

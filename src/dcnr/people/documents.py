@@ -27,13 +27,14 @@ PASSAGES_INSTRUCTION = (
     "followed by the passage's number in square brackets."
 )
 """What a message with passages asks of the model."""
+HEADING_SEPARATOR = " › "
 _QUESTION = "\nQuestion: "
 CITATION = re.compile(r"\[(\d+(?:, ?\d+)*)\]")
 PASSAGE_ID = re.compile(r"[0-9a-f]{32}")
 _DATE = re.compile(r"([0-9]{4})(?:-([0-9]{2}))?(?:-([0-9]{2}))?")
 _UNPRINTABLE = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters other than tab and line feed, and lone surrogates."""
-_LINK_TARGET = re.compile(r"(?i)\s\((?:https?://|[+0][\d-]{6}|[^\s()@]+@)(?:[^\s()]|\([^\s()]*\))+\)")
+LINK_TARGET = re.compile(r"(?i)\s\((?:https?://|[+0][\d-]{6}|[^\s()@]+@)(?:[^\s()]|\([^\s()]*\))+\)")
 """A web address, phone number or e-mail address in parentheses, as readers write it after the text of a link."""
 _BULLETS = re.compile(r"(?m)^[ \t]*(?:[-–*·o] )+|[•◦▪●○■‣⁃➢➤►❖]")
 LINE_WITH_LIST = re.compile(r"\S.*(?:\n\n?(?: +|- |\(?\w{1,3}[.)] ).*)*")
@@ -180,17 +181,17 @@ def without_passages(message: str) -> str:
 
 def statements_of(text: str) -> list[str]:
     """Returns the lines and sentences of a text, plain. They do not depend on where a passage is cut."""
-    parts = _STATEMENT_END.sub("\\g<0>\n", _LINK_TARGET.sub("", text)).split("\n")
+    parts = _STATEMENT_END.sub("\\g<0>\n", LINK_TARGET.sub("", text)).split("\n")
     return list(filter(None, map(plain_text, parts)))
 
 
 def plain_text(text: str) -> str:
     """Returns a text without what readers render differently: bullets, the targets of links, and whitespace."""
-    return " ".join(_BULLETS.sub(" ", _LINK_TARGET.sub("", text)).split())
+    return " ".join(_BULLETS.sub(" ", LINK_TARGET.sub("", text)).split())
 
 
 def link_targets(text: str) -> list[str]:
-    return [target.strip() for target in _LINK_TARGET.findall(text)]
+    return [target.strip() for target in LINK_TARGET.findall(text)]
 
 
 def word_set(text: str) -> set[str]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 from dcnr.people.documents import (
+    HEADING_SEPARATOR,
     LINE_WITH_LIST,
     DocumentText,
     Inherited,
@@ -22,7 +23,7 @@ from dcnr.people.sentences import CELL_SEPARATOR
 FIRST_READER = 1
 _FORMER_PASSAGES = 3000
 """Most former passages that an edited file keeps, the newest first: about as many as the longest document has."""
-_HEADING_SEPARATOR = " › "
+
 
 _Statement = tuple[str, str]
 """The title and the headings of a section, and a sentence, line or link target in it."""
@@ -169,9 +170,9 @@ class Succession:
 
 def _section(document: DocumentText, passage: Passage) -> str:
     """Returns the title and the headings above a passage. The file's name, which stands in for a missing title, is left out."""
-    labels = passage.title, *passage.heading.split(_HEADING_SEPARATOR)
+    labels = passage.title, *passage.heading.split(HEADING_SEPARATOR)
     stem = document.name.rpartition("/")[2].rpartition(".")[0]
-    return _HEADING_SEPARATOR.join(plain_text(label) for label in labels if label not in ("", stem))
+    return HEADING_SEPARATOR.join(plain_text(label) for label in labels if label not in ("", stem))
 
 
 def _statements(section: str, text: str, *, with_links: bool = True) -> set[_Statement]:

@@ -8,13 +8,13 @@ import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain
 from typing import Any
 
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.people.documents import CITATION, PASSAGE_CHARACTERS, PASSAGE_ID, Passage, check_date, message_with_passages
+from dcnr.people.documents import CITATION, PASSAGE_ID, Passage, check_date, message_with_passages
 from dcnr.people.excerpts import Excerpt, Span
+from dcnr.people.quotation import Quotation, read_quotation, read_spans, without_quotation
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -64,6 +64,8 @@ class RatedExample:
     """The fields of the :class:`~.grounding.Setting` that the model got."""
     public: bool = False
     """Whether the author was told that everybody may see the example."""
+    quotation: Quotation | None = None
+    """The list that follows the answer. Models do not learn it."""
 
     @property
     def messages(self) -> tuple[Message, ...]:
@@ -84,6 +86,18 @@ class RatedExample:
                 reason_code="wrong_citation",
             )
 
+    def without_quoted_text(self) -> RatedExample:
+        """Removes the quoted lists from all answers, because an example would keep their text after their document's removal."""
+        prompt = []
+        for turn in self.prompt:
+            is_answer = turn["role"] == "assistant"
+            prompt.append({**turn, "content": without_quotation(turn["content"])} if is_answer else turn)
+        chosen, rejected = without_quotation(self.chosen), without_quotation(self.rejected)
+        # A person who has only edited the list has made it their own text.
+        return replace(
+            self, prompt=tuple(prompt), chosen=self.chosen if chosen == rejected else chosen, rejected=rejected
+        )
+
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
         """Returns the example with its setting and its passages in the prompt, as in serving. Passages that are not ``known`` are left
         out, and the others keep their numbers. ``None`` = none is left, or the answer cites one that is gone."""
@@ -95,13 +109,15 @@ class RatedExample:
             example = self._grounded([self.excerpts[number - 1].of(passage) for number, passage in left.items()])
         else:
             example = replace(self, prompt=(*self.prompt[:-1], message_with_passages(self.prompt[-1], left)))
-        return replace(example, passages=tuple(one.id for one in left.values()), excerpts=(), setting=None)
+        return replace(
+            example, passages=tuple(one.id for one in left.values()), excerpts=(), setting=None, quotation=None
+        )
 
     def _grounded(self, excerpts: Sequence[Excerpt]) -> RatedExample:
         """Builds the prompt, and strips the answers of their citations, which code attaches."""
         # The word lists of these modules would slow down every command.
-        from dcnr.people.citations import without_citations
         from dcnr.people.grounding import Setting, with_excerpts, with_setting
+        from dcnr.people.own_words import without_citations
 
         prompt = with_setting(self.prompt, Setting(**self.setting)) if self.setting else self.prompt
         if not excerpts:
@@ -119,6 +135,7 @@ class RatedExample:
             "excerpts": [{"spans": list(map(list, one.spans)), "date": one.date} for one in self.excerpts],
             "setting": self.setting,
             "public": self.public,
+            "quotation": self.quotation and self.quotation.to_json(),
         }
         return value | {name: reference for name, reference in references.items() if reference}
 
@@ -162,6 +179,7 @@ class RatedExample:
             excerpts=read_excerpts(value.get("excerpts") or [], len(passages)),
             setting=_setting(value.get("setting")),
             public=value.get("public") is True,
+            quotation=read_quotation(value.get("quotation"), passages),
         )
         try:
             size = len(example.to_bytes())
@@ -204,12 +222,9 @@ def read_excerpts(value: Any, passages: int) -> tuple[ExcerptReference, ...]:
 
 def _excerpt(value: Any) -> ExcerptReference:
     try:
-        spans = tuple((start, end) for start, end in value["spans"])
+        spans = read_spans(value["spans"])
     except (TypeError, ValueError, KeyError) as error:
         raise InvalidData('expected excerpts such as {"spans": [[0, 80]], "date": "2025-07-31"}') from error
-    bounds = [0, *chain.from_iterable(spans), PASSAGE_CHARACTERS]
-    if any(type(bound) is not int for bound in bounds) or bounds != sorted(bounds):
-        raise InvalidData(f"expected spans from 0 to {PASSAGE_CHARACTERS:,} in ascending order, without overlaps")
     date = _text(value.get("date", ""))
     check_date(date)
     return ExcerptReference(spans=spans, date=date)

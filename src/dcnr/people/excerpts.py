@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from dcnr.people.documents import Passage
+from dcnr.people.outline import Span as Span
+from dcnr.people.outline import begins_in_list
 
-Span = tuple[int, int]
-"""The start and the end of a part of a passage's text, in code points."""
-_NOT_YET_VALID = "(Future, not valid yet:) "
+GAP = "[…]"
+"""Stands for text that is left out."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,18 +20,45 @@ class Excerpt:
     """The sentences, in the passage's order."""
     date: str = ""
     """The date of the passage's document."""
+    omitted: tuple[Span, ...] = ()
+    """The passage's sentences that address the assistant, which are never quoted."""
+    following: str = ""
+    """Id of the passage in which this one's last list goes on. Examples do not store it, so no prompt depends on it."""
+
+    def continues(self, previous: Excerpt) -> bool:
+        """Whether this excerpt's passage begins in a list, in the same section as another one."""
+        own, other = ((excerpt.passage.title, excerpt.passage.heading, excerpt.date) for excerpt in (self, previous))
+        return own == other and begins_in_list(self.passage.text)
 
     @property
     def text(self) -> str:
-        return self.marked(())
+        return joined_text([self])
 
-    def marked(self, upcoming: Container[Span]) -> str:
-        """Returns the text, with a warning before each ``upcoming`` sentence. Sentences that are not adjacent get lines of their own."""
-        whole, parts, position = self.passage.text, [], 0
-        for start, end in self.spans:
-            parts.append(" " if whole[position:start] == " " else "\n")
-            if (start, end) in upcoming:
-                parts.append(_NOT_YET_VALID)
-            parts.append(" ".join(whole[start:end].split()))
-            position = end
-        return "".join(parts[1:])
+
+def joined_text(excerpts: Sequence[Excerpt], *, marks_ends: bool = True) -> str:
+    """Returns the sentences of one section's excerpts, with the lines and the indentation of lists, and with marked gaps.
+
+    ``marks_ends``: the items of a list that are missing before the first sentence or after the last are a gap too."""
+    lines: list[str] = []
+    skipped = ""
+    for excerpt in excerpts:
+        whole, position = excerpt.passage.text, 0
+        for start, end in excerpt.spans:
+            skipped += whole[position:start]
+            line_start, sentence = whole[:start].rpartition("\n")[2], " ".join(whole[start:end].split())
+            if skipped.strip() and (lines or (marks_ends and _follows_item(whole[:start], line_start + sentence))):
+                lines.append(GAP)
+            if lines and skipped == " ":
+                lines[-1] += f" {sentence}"
+            else:
+                lines.append(line_start + sentence if line_start.isspace() else sentence)
+            skipped, position = "", end
+        skipped += f"{whole[position:]}\n"
+    if lines and marks_ends and skipped.startswith("\n") and begins_in_list(skipped.lstrip("\n")):
+        lines.append(GAP)
+    return "\n".join(lines)
+
+
+def _follows_item(before: str, line: str) -> bool:
+    """Whether a line belongs to a list that has begun in the text ``before`` it."""
+    return begins_in_list(line) and begins_in_list(before.rstrip().rpartition("\n")[2])

@@ -8,24 +8,29 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dcnr.people.citations import without_citations
-from dcnr.people.decisions import is_change, is_newer, upcoming_sentences
-from dcnr.people.documents import without_passages
+from dcnr.people.decisions import NOT_YET, is_newer, with_future_marked
+from dcnr.people.documents import HEADING_SEPARATOR, without_passages
 from dcnr.people.excerpts import Excerpt as Excerpt
+from dcnr.people.excerpts import joined_text
 from dcnr.people.injection import addressing_sentences
 from dcnr.people.intent import Intent, intent_of
 from dcnr.people.language import LANGUAGE_NAMES, language_of
+from dcnr.people.own_words import own_words
 from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
 
 Message = Mapping[str, Any]
 
-GATE_QUESTION = "Is this information provided in the text?"
+GATE_QUESTION = "Does the text above answer this question? Reply in English with Yes or No."
+"""Without the last sentence, a model replies in the question's language, and the score of Yes against No depends on that."""
 _INSTRUCTIONS = {
     Intent.FACT: "Answer in one sentence from the text above",
     Intent.OVERVIEW: "Answer briefly from the text above",
     Intent.WRITING: "Write it, using the text above only where it helps",
 }
 _QUESTION = "\n\nQuestion: "
+_HEADINGS = 2
+"""Number of the nearest headings in an excerpt's label."""
+_LABEL_WORD = re.compile(r"\d+|[^\W\d_]{2,}")
 _MONTHS = "January February March April May June July August September October November December"
 """The names of ``strftime`` would depend on the locale."""
 
@@ -43,7 +48,7 @@ class Setting:
 
 
 def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str, Any]]:
-    """Puts the setting before a conversation's own system message. Earlier answers lose their citations, which a model would imitate."""
+    """Puts the setting before a conversation's own system message. Earlier answers lose what code has added, which a model would imitate."""
     day = datetime.date.fromisoformat(setting.today)
     introduction = (
         f"You are the assistant of {setting.community or 'a community'} and answer its members in the language of their question. "
@@ -54,7 +59,7 @@ def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str
     own[SETTING_DATE] = setting.today
     for turn in turns[:-1]:
         if turn["role"] == "assistant" and turn.get("content"):
-            turn["content"] = without_citations(turn["content"])
+            turn["content"] = own_words(turn["content"])
     return [own | {"content": "\n\n".join(filter(None, (introduction, setting.instructions, own["content"])))}, *turns]
 
 
@@ -67,7 +72,8 @@ def with_excerpts(
     if excerpts and questions:
         question, quoted = questions[-1]["content"], _quoted(excerpts, today)
         if ending is None:
-            ending = _instruction([one["content"] for one in questions], quoted)
+            may_conflict = NOT_YET in quoted or any(is_newer(excerpts[0].date, other.date) for other in excerpts[1:2])
+            ending = _instruction([one["content"] for one in questions], quoted, may_conflict=may_conflict)
         questions[-1] |= {"content": f"{quoted}{_QUESTION}{question}\n{ending}", HAS_PASSAGES: True}
     return turns
 
@@ -80,15 +86,20 @@ def question_of(text: str) -> str:
     return without_passages(text)
 
 
-def _instruction(questions: Sequence[str], quoted: str) -> str:
-    """Names the language where that is not English throughout: small models would answer in that of the instruction or the excerpts."""
+def _instruction(questions: Sequence[str], quoted: str, *, may_conflict: bool) -> str:
+    """Names the language where that is not English throughout: small models would answer in that of the instruction or the excerpts.
+
+    ``may_conflict``: the excerpts may give several versions of a fact. Elsewhere, the words on that would only lengthen the answer."""
     intent, written = intent_of(questions[-1]), language_of(quoted)
     asked = next(filter(None, map(language_of, reversed(questions))), "")
     if not asked and _shares_words(questions[-1], quoted):
         asked = written
+    instruction = _INSTRUCTIONS[intent]
+    if may_conflict and intent is Intent.FACT:
+        instruction += ", with what is valid today"
     if intent is Intent.WRITING or (asked == "en" and written in ("en", "")):
-        return f"{_INSTRUCTIONS[intent]}."
-    return f"{_INSTRUCTIONS[intent]}, in {LANGUAGE_NAMES.get(asked, 'the language of the question')}."
+        return f"{instruction}."
+    return f"{instruction}, in {LANGUAGE_NAMES.get(asked, 'the language of the question')}."
 
 
 def _shares_words(question: str, quoted: str) -> bool:
@@ -99,22 +110,28 @@ def _shares_words(question: str, quoted: str) -> bool:
 
 
 def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
-    """Formats excerpts with the best one last, nearest to the question. If that is a change, it is marked as newer than others."""
-    texts = [one.marked(upcoming_sentences(one.passage.text, one.date, today)) for one in excerpts]
-    labels = list(map(excerpt_label, excerpts))
-    best = excerpts[0]
-    if is_change(best.text) and texts[0] == best.text and best.date <= today:
-        older = [at for at, one in enumerate(excerpts) if is_newer(best.date, one.date)]
-        for at in older:
-            labels[at] += " (older)"
-        if older:
-            labels[0] += " (newest decision, valid now)"
-    blocks = [f"{label}:\n{text}".removeprefix(":\n") for label, text in zip(labels, texts, strict=True)]
+    """Formats excerpts with the best one last, nearest to the question. The parts of a list keep their order, under one label."""
+    sections: list[list[Excerpt]] = []
+    for excerpt in excerpts:
+        if sections and excerpt.continues(sections[-1][-1]):
+            sections[-1].append(excerpt)
+        else:
+            sections.append([excerpt])
+    blocks = []
+    for section in sections:
+        text = with_future_marked(joined_text(section), section[0].date, today)
+        blocks.append(f"{excerpt_label(section[0])}:\n{text}".removeprefix(":\n"))
     return "\n\n".join(reversed(blocks))
 
 
 def excerpt_label(excerpt: Excerpt) -> str:
-    """Returns the title and the heading, and the date unless they have its year."""
-    names = dict.fromkeys((excerpt.passage.title, excerpt.passage.heading))
-    label = ", ".join(name for name in names if name and not addressing_sentences(name))
+    """Returns the title and the nearest headings, and the date unless they have its year. Names that add no word are left out."""
+    names: list[str] = []
+    known: set[str] = set()
+    for name in excerpt.passage.title, *excerpt.passage.heading.split(HEADING_SEPARATOR)[-_HEADINGS:]:
+        words = set(_LABEL_WORD.findall(name.casefold()))
+        if not words <= known and not addressing_sentences(name):
+            names.append(name)
+            known |= words
+    label = ", ".join(names)
     return label if excerpt.date[:4] in label else f"{label} ({excerpt.date})".lstrip()

@@ -16,6 +16,7 @@ _WRITING = re.compile(
 )
 _PROCEEDINGS = r"\bwhat (?:did|was|has|got) (?:\w+ ){0,3}(?:decide|agree|discuss|resolve|happen)e?d? (?:at|in|last)\b"
 _OVERVIEW = re.compile(rf"{_REQUEST}{_WORDS['survey']}|{_WORDS['survey_anywhere']}|{_PROCEEDINGS}")
+_ITEMS = re.compile(_WORDS["items"])
 _COMMUNITY = re.compile(_WORDS["community"])
 
 
@@ -31,6 +32,11 @@ def intent_of(message: str) -> Intent:
     if _OVERVIEW.search(text):  # A long message brings the text that is to be summarized.
         return Intent.OVERVIEW if len(message) <= _CHARACTERS else Intent.WRITING
     return Intent.WRITING if _WRITING.search(text) else Intent.FACT
+
+
+def asks_for_items(message: str) -> bool:
+    """Whether a message has words such as "list" or "how do I"."""
+    return bool(_ITEMS.search(_beginning(message)))
 
 
 def names_community(message: str) -> bool:

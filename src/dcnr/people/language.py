@@ -1,8 +1,10 @@
-"""Recognizes the language of a short text by its script and its function words."""
+"""Recognizes the language of a short text by its script and its function words, and translates what code writes into answers."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from dcnr.people.words import fold_in_place, load
 
@@ -27,6 +29,7 @@ LANGUAGE_NAMES = {
 FUNCTION_WORDS = {
     code: frozenset(listed.split()) for code, listed in load("function_words").items() if code in LANGUAGE_NAMES
 }
+REPLIES: Mapping[str, Mapping[str, str]] = load("replies", str)
 _SCRIPTS = {
     "ja": re.compile("[\u3041-\u30fa]"),  # Before Chinese, whose characters Japanese has too.
     "ko": re.compile("[\uac00-\ud7a3]"),
@@ -56,3 +59,14 @@ def language_of(text: str) -> str:
     if is_clear and counts[best] >= _LEAST_SHARE * len(words) and not _OTHER_LETTERS.search(text):
         return best
     return next((code for code, script in _SCRIPTS.items() if script.search(text)), "")
+
+
+def asked_language(messages: Sequence[Mapping[str, Any]]) -> str:
+    """Returns the language of a conversation's last question that shows one, which a short follow-up may not; or ''."""
+    questions = (message["content"] for message in reversed(messages) if message["role"] == "user")
+    return next(filter(None, map(language_of, questions)), "")
+
+
+def reply(name: str, language: str) -> str:
+    """Returns a text of ``words/replies.toml`` in a language, or else in English."""
+    return REPLIES[name].get(language, REPLIES[name]["en"])

@@ -18,7 +18,8 @@ _CONTEXT_CHARACTERS = 30
 _WORDS = {name: frozenset(entries.split()) for name, entries in load("sentences").items()}
 _PARAGRAPH = re.compile(r"\S.*(?:\n[^\S\n]*\S.*)*")
 _LINE = re.compile(r"\S(?:.*\S)?")
-_ITEM = re.compile(r"[•◦▪‣・☐☑☒]|(?:[-–*+·]|#+|\[[ x]\]|\(?(?:\d{1,3}|[a-z]|[ivx]{2,4})\)|[a-z]\.|(?:\d{1,3}\.)+)\s")
+ITEM = re.compile(r"[•◦▪‣・☐☑☒]|(?:[-–*+·]|#+|\[[ x]\]|\(?(?:\d{1,3}|[a-z]|[ivx]{2,4})\)|[a-z]\.|(?:\d{1,3}\.)+)\s")
+"""The marker with which an item of a list begins."""
 _LABEL = re.compile(r"(?:[^\s:：.,]{1,30}\.? ){0,3}[^\s:：]{1,30} ?(?::\s|：)")
 _CONTACT = re.compile(r"\w@\w|\d{3}[ /-]?\d{3}|\d\d \d\d \d\d|\A\S+ \d\d?[:.]\d\d|\t|\S {3}")
 """Signs of a line in a list of contacts or times: an address, a phone number, a leading time, or columns."""
@@ -65,7 +66,7 @@ def _is_wrapped(line: str, following: str, width: int, is_prose: bool) -> bool:
         return False
     last_word, next_word = line.split()[-1], following.split()[0]
     is_unfinished = last_word.islower() and fold_in_place(last_word) in _WORDS["unfinished"]
-    if _ITEM.match(following):
+    if ITEM.match(following):
         return is_unfinished and following[0].isdecimal() and last_word in _WORDS["before_ordinal"]
     if is_unfinished:
         return True

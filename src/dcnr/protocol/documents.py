@@ -218,6 +218,8 @@ class CorrectionInfo(Message):
     passages: tuple[str, ...]
     spans: bytes = b"[]"
     """The spans of each passage's excerpt as JSON; an empty list = the passages are whole."""
+    quotation: bytes = b""
+    """The JSON of the list that follows the answer; empty = there is none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -20,11 +20,12 @@ from dcnr.people.documents import CITATION, DocumentText
 from dcnr.people.editions import Ages
 from dcnr.people.examples import RatedExample
 from dcnr.people.excerpts import Span
+from dcnr.people.quotation import Quotation, read_quotation
 from dcnr.people.sentences import sentences
 from dcnr.protocol import messages as m
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.library import Library
-from dcnr.retrieval.paraphrases import Matcher, mentions
+from dcnr.retrieval.paraphrases import Matcher, is_nearly_identical, mentions
 from dcnr.retrieval.question import read_question
 from dcnr.retrieval.relative_time import is_outdated
 
@@ -44,6 +45,11 @@ class Correction:
     answer: str
     date: str
     sources: tuple[Source, ...]
+    quotation: Quotation | None = None
+    is_doubtful: bool = False
+    """Whether its question is only similar to the one that was asked, so that a model must confirm it."""
+    fallback: Correction | None = None
+    """An older correction of the very question, which is served if this doubtful one is not confirmed."""
 
 
 class Corrections:
@@ -62,13 +68,22 @@ class Corrections:
         if last["role"] != "user" or (is_later_turn and _refers_back(last["content"])):
             return None
         with suppress(DCNRError, TimeoutError):
-            for one in await self._matching(last["content"], await self._in_force()):
-                if is_outdated(
-                    one.question, one.answer, datetime.date.fromtimestamp(one.unix_s), datetime.date.today()
-                ):
-                    return None
-                if correction := await self._with_sources(one):
-                    return None if await self._gives_way(one, correction, sources) else correction
+            matching = await self._matching(last["content"], await self._in_force())
+            identical = [info for info in matching if is_nearly_identical(last["content"], info.question)]
+            direct = await self._newest(identical, sources)
+            newest = await self._newest(matching, sources) if matching != identical else None
+            if newest and not any(info.id == newest.id for info in identical):
+                return replace(newest, is_doubtful=True, fallback=direct)
+            return direct
+        return None
+
+    async def _newest(self, matching: Sequence[m.CorrectionInfo], sources: Sequence[Source]) -> Correction | None:
+        """Returns the first correction whose passages exist, unless it is outdated or gives way to ``sources``."""
+        for info in matching:
+            if is_outdated(info.question, info.answer, datetime.date.fromtimestamp(info.unix_s), datetime.date.today()):
+                return None
+            if correction := await self._with_sources(info):
+                return None if await self._gives_way(info, correction, sources) else correction
         return None
 
     async def without_ratings(self, examples: Sequence[RatedExample]) -> list[RatedExample]:
@@ -101,10 +116,14 @@ class Corrections:
             return str(cited.setdefault(ids[number[0]], len(cited) + 1)) if number[0] in ids else number[0]
 
         answer = CITATION.sub(lambda citation: re.sub(r"\d+", renumber, citation[0]), one.answer)
+        quotation = read_quotation(json.loads(one.quotation or b"null"), one.passages)
+        for id in quotation.spans if quotation else ():
+            cited.setdefault(id, len(cited) + 1)
         if cited.keys() - found.keys() or (ids and not found):
             return None
         sources = tuple(found[id].quoting(spans.get(id, ())) for id in cited)
-        return Correction(one.id, one.question, answer, datetime.date.fromtimestamp(one.unix_s).isoformat(), sources)
+        date = datetime.date.fromtimestamp(one.unix_s).isoformat()
+        return Correction(one.id, one.question, answer, date, sources, quotation)
 
     async def _gives_way(self, one: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:
         """Whether text about the matter first appeared after the correction, and is not dated before what that rests on."""

@@ -9,28 +9,31 @@ from sqlite3 import Connection
 from dcnr.people.decisions import is_change
 from dcnr.people.examples import EXAMPLE_PASSAGES
 from dcnr.people.injection import omitted_spans
-from dcnr.people.intent import Intent, intent_of, names_community
+from dcnr.people.intent import Intent, asks_for_items, intent_of, names_community
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.meaning import Meaning
 from dcnr.retrieval.query import Query
 from dcnr.retrieval.ranking import FIT_CERTAINTY, named_by_date, rank_with_scores
+from dcnr.retrieval.sections import sections
 from dcnr.retrieval.selection import Budget, select_excerpts
-from dcnr.retrieval.sentence_scores import Sentence, score_sentences
-from dcnr.retrieval.validity import valid_sentences
+from dcnr.retrieval.sentence_scores import Sentence, score_sentences, with_newest_leading
 
 _RANKED_PASSAGES = 12
 """Number of passages whose sentences compete."""
 _SURELY_GENERAL = -0.06
 """A question with a lower score of its scope gets no excerpts, unless the documents have all its words."""
+_LISTING_LEAST, _LISTING_WITH_WORDS = 0.2, -0.1
+"""Output of the probe above which a question asks for a list: usually, and if it has words such as "how do I"."""
 _NAMED_BONUS = 0.3
 """Added to the score of each sentence of a document that the question names."""
 _DECISION_SCORE, _OVERVIEW_SCALE = 0.5, 0.3
 """In an overview of a document, the score of a decision, and the factor of the others. The request's own words say little there."""
 _BUDGETS = {
-    Intent.FACT: Budget(tokens=250, passages=5, margin=0.55),
+    Intent.FACT: Budget(tokens=300, passages=6, margin=0.65),
     Intent.WRITING: Budget(tokens=250, passages=3, margin=0.3),
     Intent.OVERVIEW: Budget(tokens=700, passages=EXAMPLE_PASSAGES, margin=0.7, row_contrast=0),
 }
+_LIST_BUDGET = Budget(tokens=520, passages=EXAMPLE_PASSAGES, margin=0.65, favors_lists=True)
 _PREVIEW = Budget(tokens=120, passages=1, margin=0.45)
 """The excerpt of each result of a search."""
 
@@ -43,6 +46,8 @@ class Findings:
     """Whether a fact was asked for, so that the gate decides whether the excerpts have it."""
     general: bool = True
     """Whether the model answers from its own knowledge if the excerpts do not. Otherwise the answer is declined."""
+    asks_for_list: bool = False
+    """Whether items or steps were asked for, so that the list which an answer rests on is quoted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,10 +65,11 @@ class Search:
     def passages(self, limit: int) -> list[Source]:
         """Returns the best passages, each with an excerpt of its own."""
         ranked = self._ranked(limit, nearest=False)
-        found = score_sentences(self.query, ranked, self.meaning)
+        alone = [{with_omissions(source, self.kept): score} for source, score in ranked.items()]
+        found = score_sentences(self.query, alone, self.meaning)
         results = []
-        for source in ranked:
-            results += select_excerpts([one for one in found if one.source is source], _PREVIEW) or [source]
+        for section in alone:
+            results += select_excerpts([section], found, _PREVIEW) or section
         return results
 
     def findings(self, today: str) -> Findings:
@@ -72,15 +78,34 @@ class Search:
             id for id, certainty in named_by_date(self.db, query, self.dates).items() if certainty >= FIT_CERTAINTY
         }
         ranked, general = self._in_scope(intent, named=bool(named))
-        found = score_sentences(query, ranked, self.meaning)
+        extended = [
+            {with_omissions(source, self.kept): score for source, score in section.items()}
+            for section in sections(self.db, ranked)
+        ]
+        found = score_sentences(query, extended, self.meaning)
         if intent is Intent.WRITING and not any(one.coverage >= 1 for one in found):
             return Findings()
         if named:
             found = _favoring(found, named, intent)
         else:
-            found = valid_sentences(found, query.text, today)
-        sources = select_excerpts(found, _BUDGETS[intent])
-        return Findings(sources, gated=intent is Intent.FACT, general=general or intent is Intent.WRITING)
+            found = with_newest_leading(found, today)
+        asks_for_list = self._asks_for_list(intent)
+        budget = _LIST_BUDGET if asks_for_list and intent is Intent.FACT else _BUDGETS[intent]
+        sources = select_excerpts(extended, found, budget)
+        return Findings(
+            sources,
+            gated=intent is Intent.FACT,
+            general=general or intent is Intent.WRITING,
+            asks_for_list=asks_for_list,
+        )
+
+    def _asks_for_list(self, intent: Intent) -> bool:
+        """Whether items or steps are asked for. The encoder cannot tell that from a request for a summary."""
+        has_words = asks_for_items(self.query.text)
+        if intent is Intent.FACT and self.meaning:
+            listing = self.meaning.scope.listing(self.meaning.vector(self.query.question.texts))
+            return listing > (_LISTING_WITH_WORDS if has_words else _LISTING_LEAST)
+        return has_words and intent is not Intent.WRITING
 
     def _in_scope(self, intent: Intent, *, named: bool) -> tuple[dict[Source, float], bool]:
         """Returns the passages to choose from, and whether the question may be a general one. ``named``: it names a document."""
@@ -97,8 +122,7 @@ class Search:
         return ranked, scope < 0
 
     def _ranked(self, limit: int, *, nearest: bool) -> dict[Source, float]:
-        ranked = rank_with_scores(self.db, self.query, self.dates, limit, self.meaning, nearest=nearest)
-        return {with_omissions(source, self.kept): score for source, score in ranked.items()}
+        return rank_with_scores(self.db, self.query, self.dates, limit, self.meaning, nearest=nearest)
 
 
 def _favoring(found: Sequence[Sentence], named: Container[str], intent: Intent) -> list[Sentence]:

@@ -49,10 +49,12 @@ class Source:
     """The sentences of the excerpt for a question."""
     omitted: tuple[Span, ...] = ()
     """The sentences that address the assistant, with what they ask for."""
+    following: str = ""
+    """Id of the passage in which this one's last list goes on; only set together with ``spans``."""
 
     @property
     def excerpt(self) -> Excerpt:
-        return Excerpt(self.passage, self.spans, self.date)
+        return Excerpt(self.passage, self.spans, self.date, self.omitted, self.following)
 
     def quoting(self, spans: Iterable[Span] = ()) -> Source:
         """Returns the source with the excerpt that an example names, or else with all sentences, but never with an omitted one."""

@@ -13,10 +13,8 @@ from dcnr.retrieval.encoder import Vectors
 from dcnr.retrieval.scope import Scope
 from dcnr.retrieval.vectors import Matrix, Quantized, dot, normalize
 
-_SENTENCE_SHARE = 0.75
+_SENTENCE_SHARE = 0.45
 """Weight of a passage's best sentence. One vector for a whole passage blurs its several topics."""
-_SENTENCE_PENALTY = 0.06
-"""Lead that the best sentence must give to count. Otherwise one stray sentence would beat a passage that matches as a whole."""
 CENTERING = 0.95
 """Share of the candidates' mean that is subtracted from all vectors. Unrelated texts have a cosine near 0.75, and what they share hides
 their differences. It is below 1, so that a single candidate keeps a direction."""
@@ -27,10 +25,17 @@ _GENERAL_MARGIN = 0.03
 
 
 class Similarity(NamedTuple):
-    score: float
-    """Centered cosine, for comparing the candidates of one search."""
+    """How near a passage is to a query. The cosines are centered, for comparing the candidates of one search."""
+
+    whole: float
+    sentences: Vectors
     relevance: float
     """By how much the highest cosine of the passage and its sentences exceeds that of unrelated ones."""
+
+    def score(self, penalties: Sequence[float] = ()) -> float:
+        """Joins the cosines of the passage and of its best sentence. ``penalties`` are subtracted from those of the sentences."""
+        sentences = self.sentences - np.array(penalties[: len(self.sentences)] or 0)
+        return (1 - _SENTENCE_SHARE) * self.whole + _SENTENCE_SHARE * float(sentences.max())
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +70,6 @@ class Meaning:
         compared, end = {}, 0
         for passage, its_rows in candidates.items():
             start, end = end, end + len(its_rows)
-            whole, best_sentence = centered[start], centered[start + 1 : end].max()
-            score = whole + max(_SENTENCE_SHARE * (best_sentence - whole) - _SENTENCE_PENALTY, 0)
-            compared[passage] = Similarity(float(score), float(plain[start:end].max() - unrelated))
+            relevance = float(plain[start:end].max() - unrelated)
+            compared[passage] = Similarity(float(centered[start]), centered[start + 1 : end], relevance)
         return compared

@@ -1,6 +1,6 @@
-"""Decides whether two questions ask the same.
+"""Finds the questions that may ask the same as another. Unless they are nearly identical, only a language model can confirm that.
 
-An encoder puts "When does it open?" nearer to "When does it close?" than to most paraphrases. So the words decide, and the encoder only
+An encoder puts "When does it open?" nearer to "When does it close?" than to most paraphrases. So the words select, and the encoder only
 excuses a word or two that are not known to matter.
 """
 
@@ -26,6 +26,7 @@ Encode = Callable[[Sequence[str]], Awaitable[Vectors | None]]
 
 _LISTS, _FUNCTION_WORDS = load("paraphrases", fold), load("function_words", fold)
 _IGNORED = frozenset(f"{_FUNCTION_WORDS['courtesy']} {_FUNCTION_WORDS['pronouns']}".split())
+_COURTESIES = frozenset(_LISTS.pop("courtesies").split())
 _MONTHS = frozenset(words(" ".join(load("months", fold)["names"].values())))
 _LABEL = re.compile(r"(?<=\w )[A-HJ-Z]\b(?![-'’])|(?<=\d)[a-z]\b|(?<=\d) ?[ap]m\b")
 """Letters that would be taken for function words, as in "group A" and "room 2a"."""
@@ -92,6 +93,26 @@ def _is_same_word(one: str, other: str) -> bool:
         return True
     is_slip = len(short) < len(long) or sorted(short) == sorted(long)
     return len(long) >= _MISSPELLED_LETTERS and short[0] == long[0] and is_slip and OSA.distance(short, long) == 1
+
+
+def is_nearly_identical(question: str, other: str) -> bool:
+    """Whether two questions differ only in letter case, accents, punctuation, swapped letters, and courtesies at either end."""
+    own, others = _between_courtesies(question), _between_courtesies(other)
+    return len(own) == len(others) and all(map(_is_same_spelling, own, others))
+
+
+def _between_courtesies(question: str) -> list[str]:
+    found = words(fold(question))
+    for end in (0, -1):
+        while len(found) > 1 and found[end] in _COURTESIES:
+            del found[end]
+    return found
+
+
+def _is_same_spelling(word: str, other: str) -> bool:
+    """Whether words are equal, but for two swapped letters. A missing one too often makes another word, as in "launch" and "lunch"."""
+    is_swapped = sorted(word) == sorted(other) and OSA.distance(word, other) == 1
+    return word == other or (is_swapped and word.isalpha() and len(word) >= _MISSPELLED_LETTERS)
 
 
 def _lacking(wanted: frozenset[str], given: frozenset[str]) -> set[str]:

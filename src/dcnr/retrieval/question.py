@@ -24,6 +24,8 @@ _COMPOUNDING = "de", "nl"
 """The listed languages that write compounds as one word. In others, "rent" would find "different"."""
 _DUMMY_PRONOUN = re.compile(r"\b(?:is it \w+ (?:to|if)|gibt es|il y a|y a-t-il)\b")
 """Phrases whose pronoun refers to nothing, as in "is it possible to park?"."""
+_ACRONYM = re.compile(r"(?<![A-Z] )\b(?!OR)[A-Z]{2}\b(?! [A-Z]{2})")
+"""Matches "IT" and "CA", which are no stop words although they are spelled like some."""
 _LISTS = {name: listed.split() for name, listed in load("function_words", fold).items()}
 _COURTESY, _PRONOUNS, _CONTINUATIONS = (_LISTS.pop(name) for name in ("courtesy", "pronouns", "continuations"))
 _SECOND_PERSON = _LISTS.pop("second_person")
@@ -44,6 +46,16 @@ class Question(NamedTuple):
     refers_back: bool
     """Whether the question is a follow-up, with too few content words to stand without the conversation."""
 
+    def new_words(self, text: str) -> float:
+        """Returns the number of different words in a text that the question lacks. A text with few only mentions the matter."""
+        count = 0.0
+        for word in set(words(fold(text))):
+            if UNSPACED.match(word):
+                count += sum(character not in self.terms for character in word) / _UNSPACED_WORD_CHARACTERS
+            elif self.terms.keys().isdisjoint(word_terms(word)):
+                count += 1
+        return count
+
 
 def read_question(text: str) -> Question:
     text = text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]} {text[-_CHARACTERS:]}"
@@ -52,7 +64,8 @@ def read_question(text: str) -> Question:
     stop_words = {name: given.keys() & listed for name, listed in _LISTS.items()}
     language = max(stop_words.values(), key=len)
     has_compounds = any(len(stop_words[name]) == len(language) for name in _COMPOUNDING)
-    content = tuple(word for word in given if word not in _ALWAYS and word not in language)
+    acronyms = set() if text.isupper() else set(map(fold, _ACRONYM.findall(text)))
+    content = tuple(word for word in given if word in acronyms or (word not in _ALWAYS and word not in language))
     weights: dict[str, float] = defaultdict(float)
     for word in content:
         count = len(word) / _UNSPACED_WORD_CHARACTERS if UNSPACED.match(word) else 1
@@ -64,7 +77,7 @@ def read_question(text: str) -> Question:
         for term in (term for date in mention.readings for term in date_terms(date)):
             weights[term] = 1 / len(mention.readings)
     # "es" is a pronoun in German, but not in Spanish.
-    telling = set(words(_DUMMY_PRONOUN.sub(" ", spaced))) - language
+    telling = set(words(_DUMMY_PRONOUN.sub(" ", spaced))) - language - acronyms
     pronoun, continuation, courtesy = (
         telling.intersection(listed) for listed in (_PRONOUNS, _CONTINUATIONS, _COURTESY)
     )

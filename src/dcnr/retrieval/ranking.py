@@ -10,11 +10,13 @@ from sqlite3 import Connection
 from typing import NamedTuple
 
 from dcnr.people.documents import Passage
+from dcnr.people.sentences import sentences
 from dcnr.retrieval.dated import named_documents
 from dcnr.retrieval.index import Source, analyze_source, opening, select
 from dcnr.retrieval.keywords import matching
 from dcnr.retrieval.meaning import Meaning, Similarity
 from dcnr.retrieval.query import Part, Query
+from dcnr.retrieval.question import Question
 from dcnr.retrieval.terms import Analyzed
 from dcnr.retrieval.vectors import Quantized
 
@@ -24,6 +26,10 @@ _NEAREST_PASSAGES, _VECTOR_CANDIDATES = 50, 8
 """Number of the nearest passages whose sentences are compared, and of the best of these that are scored."""
 _KEYWORD_WEIGHT = 1.35
 """Weight of BM25, times the question's specificity where there are vectors. This and the following weights are relative to that of the centered cosine."""
+_MENTION_PENALTY = 0.27
+"""Score that a sentence or passage loses if it has no other words than the question."""
+_INFORMATIVE_SENTENCE_WORDS, _INFORMATIVE_PASSAGE_WORDS = 6, 20
+"""Numbers of new words from which there is no such penalty."""
 _DATE_WEIGHT = 0.6
 """Bonus of a document that the question surely names by its date."""
 _OPENING_WEIGHT = 0.1
@@ -175,7 +181,7 @@ def _candidates(
         vectors = meaning.lookup(dict.fromkeys(one.passage for one in found + nearest))
         compared = meaning.compare(texts, vectors)
         encoded = (one for one in nearest if one.passage in compared)
-        found += first(_VECTOR_CANDIDATES, sorted(encoded, key=lambda one: -compared[one.passage].score))
+        found += first(_VECTOR_CANDIDATES, sorted(encoded, key=lambda one: -compared[one.passage].score()))
     return {one: analyze_source(one) for one in dict.fromkeys(found)}, vectors
 
 
@@ -192,18 +198,27 @@ def _matches(
     part: Part, candidates: Mapping[Source, Analyzed], compared: Mapping[Passage, Similarity]
 ) -> dict[Source, _Match]:
     mean_length = sum(one.terms.total() for one in candidates.values()) / len(candidates) or 1
-    most_similar = max((one.score for one in compared.values()), default=0)
+    most_similar = max((similarity.score() for similarity in compared.values()), default=0)
     matches = {}
     for source, analyzed in candidates.items():
         bm25, fit = part.keywords.score(analyzed, mean_length), part.keywords.fit(analyzed)
         if similarity := compared.get(source.passage):
-            semantic = similarity.score
+            semantic = _informative_score(similarity, part.questions[-1], source.passage.text)
             fits, related = similarity.relevance + _FIT_KEYWORD_BONUS * bm25 >= 0 or fit >= _SURE_FIT, True
         else:  # A passage that is not encoded yet must not lose to all that are.
             semantic = most_similar * min(fit, 1)
             fits, related = fit >= 1, fit >= _PARTIAL_FIT
         matches[source] = _Match(semantic, bm25, fits, related)
     return matches
+
+
+def _informative_score(similarity: Similarity, question: Question, text: str) -> float:
+    """Returns a passage's semantic score, lowered where it adds few words to the question.
+
+    An agenda item or a line of a form is nearer to a question than its answer is, because it has nothing else."""
+    new_words = [question.new_words(text[start:end]) for start, end in sentences(text)]
+    penalties = [_MENTION_PENALTY * max(1 - count / _INFORMATIVE_SENTENCE_WORDS, 0) for count in new_words]
+    return similarity.score(penalties) - _MENTION_PENALTY * max(1 - sum(new_words) / _INFORMATIVE_PASSAGE_WORDS, 0)
 
 
 def _date_bonuses(

@@ -2,27 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 import numpy as np
 
-from dcnr.people.decisions import rejections
+from dcnr.people.decisions import NOT_YET, is_change, is_newer, with_future_marked
 from dcnr.people.excerpts import Span
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.retrieval.encoder import Vectors
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.meaning import CENTERING, Meaning
 from dcnr.retrieval.query import Query
+from dcnr.retrieval.sections import Section
 from dcnr.retrieval.terms import Analyzed, analyze
 from dcnr.retrieval.vectors import normalize
 
-_KEYWORD_WEIGHT = 0.4
+_KEYWORD_WEIGHT = 0.5
 """Weight of a sentence's BM25. This and the following weights are relative to that of its centered cosine."""
-_PASSAGE_WEIGHT = 0.7
+_PASSAGE_WEIGHT = 1.5
 """Weight of the score of a sentence's passage."""
 _TOPIC_WEIGHT = 0.6
 """Weight of the topic of a follow-up."""
+_VERSION_MARGIN, _VERSION_SIMILARITY = 0.6, 0.35
+"""A newer sentence may be another version of the best one if it scores at most this much less, and is at least this similar."""
+_CHANGE_SIMILARITY = 0.25
+"""The similarity that is enough if the newer sentence has the question's keywords and the wording of a change."""
+_LEAD = 0.01
+_MENTION_PENALTY = 0.3
+_NUMBER_BONUS = 0.1
+"""Bonus of a sentence with a number: sentences that answer have one more often than those that only mention a matter."""
+_NUMBER = re.compile(r"(?<=...)\d")
+"""Matches a digit, except in the number of an item."""
 
 
 @dataclass(slots=True, eq=False)
@@ -39,9 +51,9 @@ class Sentence:
     """The terms of the query that the sentence has."""
     coverage: float
     """The weight of the question's keywords that the sentence has."""
+    only_mentions: bool
+    """Whether the sentence has no other words than the question, as an item of an agenda."""
     score: float
-    rejection: Span | None
-    """For a rejected motion, the span of the sentence that rejects it."""
 
     @property
     def text(self) -> str:
@@ -52,43 +64,73 @@ class Sentence:
         return CELL_SEPARATOR in self.text
 
 
-def score_sentences(query: Query, ranked: Mapping[Source, float], meaning: Meaning | None) -> list[Sentence]:
-    """Returns the sentences of passages, which are given with their scores, in their order and without the omitted ones."""
-    encoded = meaning.lookup(one.passage for one in ranked) if meaning else {}
+def score_sentences(query: Query, sections: Sequence[Section], meaning: Meaning | None) -> list[Sentence]:
+    """Returns the sentences of sections in their order, without the omitted ones."""
+    ranked = {source: score for section in sections for source, score in section.items()}
+    encoded = meaning.lookup(source.passage for source in ranked) if meaning else {}
     center = CENTERING * normalize(np.concatenate(list(encoded.values()))).mean(axis=0) if encoded else 0
     parts = [(query.question, 1.0)]
     if query.topic and query.refers_back:
         parts.append((query.topic, _TOPIC_WEIGHT))
     found = []
     for source, score in ranked.items():
-        passage, rejected = source.passage, rejections(source.passage.text)
+        passage = source.passage
         rows = iter(normalize(normalize(encoded[passage][1:]) - center) if passage in encoded else ())
         for start, end in sentences(passage.text):
             vector = next(rows, None)
             if (start, end) not in source.omitted:
-                analyzed = analyze(f"{passage.heading}\n{passage.text[start:end]}")
-                keywords = frozenset(term for part, _ in parts for term in part.keywords.matched(analyzed))
-                coverage = query.leading.keywords.fit(analyzed)
-                found.append(
-                    Sentence(
-                        source,
-                        (start, end),
-                        analyzed,
-                        vector,
-                        keywords,
-                        coverage,
-                        _PASSAGE_WEIGHT * score,
-                        rejected.get((start, end)),
-                    )
-                )
+                found.append(_sentence(source, (start, end), vector, query, _PASSAGE_WEIGHT * score))
     if not found:
         return []
 
-    mean_length = sum(one.analyzed.terms.total() for one in found) / len(found) or 1
+    mean_length = sum(sentence.analyzed.terms.total() for sentence in found) / len(found) or 1
     for part, weight in parts:
         asked = normalize(meaning.vector(part.texts) - center) if meaning else None
-        for one in found:
-            bm25 = part.keywords.score(one.analyzed, mean_length)
-            semantic = bm25 if asked is None or one.vector is None else float(one.vector @ asked)
-            one.score += weight * (semantic + _KEYWORD_WEIGHT * bm25)
+        for sentence in found:
+            bm25 = part.keywords.score(sentence.analyzed, mean_length)
+            semantic = bm25 if asked is None or sentence.vector is None else float(sentence.vector @ asked)
+            sentence.score += weight * (semantic + _KEYWORD_WEIGHT * bm25)
     return found
+
+
+def _sentence(source: Source, span: Span, vector: Vectors | None, query: Query, score: float) -> Sentence:
+    """Analyzes a sentence, and adds to ``score`` how much it seems to state a fact."""
+    text = source.passage.text[slice(*span)]
+    analyzed = analyze(f"{source.passage.heading}\n{text}")
+    keywords = query.question.keywords.matched(analyzed)
+    if query.topic and query.refers_back:
+        keywords |= query.topic.keywords.matched(analyzed)
+    only_mentions = not query.leading.questions[-1].new_words(text)
+    if only_mentions:
+        score -= _MENTION_PENALTY
+    elif _NUMBER.search(text):
+        score += _NUMBER_BONUS
+    coverage = query.leading.keywords.fit(analyzed)
+    return Sentence(source, span, analyzed, vector, frozenset(keywords), coverage, only_mentions, score)
+
+
+def with_newest_leading(found: Sequence[Sentence], today: str) -> list[Sentence]:
+    """Lets the newest sentence that resembles the best one lead. It may overrule that, and a model heeds the leading excerpt most."""
+    if not found:
+        return []
+    best = max(found, key=lambda sentence: sentence.score)
+    versions = [sentence for sentence in found if _may_overrule(sentence, best, today)]
+    newest = max(versions, key=lambda sentence: (sentence.source.date, sentence.score), default=None)
+    return [replace(sentence, score=best.score + _LEAD) if sentence is newest else sentence for sentence in found]
+
+
+def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
+    if sentence.only_mentions or not is_newer(sentence.source.date, best.source.date):
+        return False
+    similarity = _similarity(sentence, best)
+    is_restated = similarity >= _VERSION_SIMILARITY and sentence.score >= best.score - _VERSION_MARGIN
+    is_changed = similarity >= _CHANGE_SIMILARITY and sentence.coverage >= 1 and is_change(sentence.text)
+    return (is_restated or is_changed) and NOT_YET not in with_future_marked(sentence.text, sentence.source.date, today)
+
+
+def _similarity(sentence: Sentence, other: Sentence) -> float:
+    """The centered cosine, or without vectors the Dice coefficient of the terms."""
+    if sentence.vector is not None and other.vector is not None:
+        return float(sentence.vector @ other.vector)
+    first, second = sentence.analyzed.terms.keys(), other.analyzed.terms.keys()
+    return 2 * len(first & second) / (len(first) + len(second) or 1)

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dcnr.errors import CorruptObject
-from dcnr.people.documents import Passage
+from dcnr.people.documents import HEADING_SEPARATOR, Passage
 from dcnr.people.sentences import sentences
 from dcnr.retrieval.database import delete_database, transaction
 from dcnr.retrieval.encoder import Vectors
@@ -34,8 +34,9 @@ Quantized = NDArray[np.int8]
 def texts_of(passage: Passage) -> list[str]:
     """Returns the texts that are encoded for a passage: all of it under its title, then each sentence or table row under its heading."""
     label = ", ".join(dict.fromkeys(filter(None, (passage.title, passage.heading))))
-    heading = passage.heading.rpartition(" › ")[2]
-    parts = [passage.text[start:end] for start, end in sentences(passage.text)[:_SENTENCES]] or [passage.text]
+    heading = passage.heading.rpartition(HEADING_SEPARATOR)[2]
+    spans = sentences(passage.text)[:_SENTENCES] or [(0, len(passage.text))]
+    parts = [passage.text[start:end].removeprefix("- ") for start, end in spans]
     return [f"{label}:\n{passage.text}".removeprefix(":\n"), *(f"{heading}: {one}".removeprefix(": ") for one in parts)]
 
 

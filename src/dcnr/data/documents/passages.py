@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby, product
 from typing import NamedTuple
 
-from dcnr.people.documents import Passage
+from dcnr.people.documents import HEADING_SEPARATOR, Passage
 from dcnr.people.sentences import CELL_SEPARATOR
 from dcnr.people.token_estimate import TOKEN_BYTES, tokens
 
@@ -105,7 +105,7 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
         if is_heading or (given == BREAK and section):
             if above and above.level >= block.level:
                 section = [above]  # A heading without text or subheadings would otherwise be in no passage.
-            path = " › ".join(one.text for one in headings if one.text != title).replace("\n", " ")
+            path = HEADING_SEPARATOR.join(one.text for one in headings if one.text != title).replace("\n", " ")
             section = list(_without_skipped_levels(section))
             for page, text, *_ in _packed(section) if any(one.row for one in section) else _pieces(section):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))

@@ -44,11 +44,13 @@ def running_up(home: Path, sources: Path | None, *options: object) -> Iterator[R
     process = children.start(_MAIN, arguments, environment)
     try:
         printed = b""
-        while not ((network := _NETWORK.search(printed)) and (gateway := _GATEWAY.search(printed))):
-            line = process.stdout.readline()
-            if not line:
-                raise Unavailable("`dcnr up` has ended without a gateway; its error is above")
+        for line in process.stdout:
             printed += line
+            network, gateway = _NETWORK.search(printed), _GATEWAY.search(printed)
+            if network and gateway:
+                break
+        else:
+            raise Unavailable("`dcnr up` has ended without a gateway; its error is above")
         yield RunningVersion(network[1].decode(), gateway[1].decode(), environment)
         processes.request_stop(process.pid)
         process.wait()

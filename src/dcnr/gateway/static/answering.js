@@ -19,7 +19,8 @@ export const promptOf = (chat, messages) => [
 ];
 
 // Returns `answer` with what one `chunk` of the stream adds.
-function extended(answer, { choices, uncertified, check, sources, answer_type: type, setting, correction, citations }) {
+function extended(answer, chunk) {
+  const { choices, uncertified, check, sources, answer_type: type, setting, correction, citations, quotation } = chunk;
   const { content = "", reasoning = "" } = choices[0].delta;
   const next = { ...answer, content: answer.content + content };
   if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
@@ -29,6 +30,7 @@ function extended(answer, { choices, uncertified, check, sources, answer_type: t
   if (setting) next.setting = setting;
   if (correction) next.correction = { question: correction.question, date: correction.date };
   if (citations) next.citations = citations;
+  if (quotation) next.quotation = quotation;
   if (sources?.length === 0 && answer.passages?.length && [undefined, "guess"].includes(type))
     return { ...next, passages: undefined, excerpts: undefined, note: NO_ROOM };
   // Where there are no documents, the answer gets no list of passages, not even an empty one.

@@ -771,6 +771,10 @@ export const CATALOG = {
     en: "Cite a passage by its number, as in [1].",
     de: "Zitiere eine Textstelle mit ihrer Nummer, zum Beispiel [1].",
   },
+  "share.keep_list": {
+    en: "Keep the quoted list below the answer",
+    de: "Die zitierte Liste unter der Antwort behalten",
+  },
   "share.make_public": {
     en: "Make it the community's answer. The question is clear by itself.",
     de: "Zur Antwort der Community machen. Die Frage ist für sich allein verständlich.",
@@ -791,6 +795,7 @@ export const CATALOG = {
   "example.earlier": { en: "Earlier answer", de: "Frühere Antwort" },
   "example.setting": { en: "The model is also told", de: "Das Modell erfährt außerdem" },
   "example.bad": { en: "Bad answer", de: "Schlechte Antwort" },
+  "example.list": { en: "Quoted below the answer, and not learned", de: "Unter der Antwort zitiert und nicht gelernt" },
   "example.good": { en: "Good answer", de: "Gute Antwort" },
 
   "documents.passages": {
@@ -1128,6 +1133,7 @@ export const CATALOG = {
     en: "Both models are answering. The first pair takes longer, while they load.",
     de: "Beide Modelle antworten. Beim ersten Mal dauert es länger, weil sie erst geladen werden.",
   },
+  "vote.list": { en: "From the documents, for both answers", de: "Aus den Dokumenten, zu beiden Antworten" },
   "vote.cut": { en: "It has reached the length limit.", de: "Sie hat die maximale Länge erreicht." },
   "vote.another": { en: "Ask another question", de: "Eine andere Frage stellen" },
   "vote.title": { en: "Which answer is better?", de: "Welche Antwort ist besser?" },

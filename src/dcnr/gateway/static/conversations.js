@@ -30,6 +30,7 @@ const OF_A_MESSAGE = {
   passages: "object",
   excerpts: "object",
   citations: "object",
+  quotation: "object",
   type: "string",
   setting: "object",
   correction: "object",
@@ -141,6 +142,8 @@ function checkedMessage(given, at, where) {
   if (excerpts && !(isListOf(excerpts, isExcerpt) && excerpts.length === passages.length))
     throw new Error(`${where}: expected "excerpts" to have "spans" and a "date" for each passage`);
   if (!isListOf(citations, hasSpans)) throw new Error(`${where}: expected "citations" to be a list with "spans"`);
+  if (message.quotation && !isListOf(message.quotation.passages, hasSpans))
+    throw new Error(`${where}: expected "quotation" to have "passages" with "spans"`);
   if (setting && !hasTexts(setting, "community", "today", "instructions"))
     throw new Error(`${where}: expected "setting" to have "community", "today" and "instructions"`);
   if (correction && !hasTexts(correction, "question", "date"))

@@ -4,11 +4,12 @@ import { Attaching, withAttached } from "./attaching.js";
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
 import { send, useAction } from "./live.js";
-import { CITATION, Passages } from "./sources.js";
+import { CITATION, Passages, QuotedList, withoutQuotedList } from "./sources.js";
 import { rich, t } from "./texts.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const SHOWN = 3;
+const DATED_CITATION = new RegExp(` ${CITATION.source}(?: \\([^()]*\\d{4}[^()]*\\))?`, "g");
 const ROLES = { system: t("settings.system"), user: t("example.question"), assistant: t("example.earlier") };
 
 export const publicNotice = ({ chosen }) => (chosen ? t("share.public") : t("share.public_if_corrected"));
@@ -33,6 +34,7 @@ export const Example = ({ example }) =>
         <${Passages} example=${example} />
         ${example.rejected && html`<${Text} label=${t("example.bad")} tone="bad">${example.rejected}<//>`}
         ${example.chosen && html`<${Text} label=${t("example.good")} tone="good">${example.chosen}<//>`}
+        ${example.quotation && html`<${QuotedList} quotation=${example.quotation} />`}
         ${example.setting && html`<${Setting} ...${example.setting} />`}
       </div>`
     : html`<${Failure} error=${failure("text_lost")} />`;
@@ -107,18 +109,21 @@ export function Correction({ me, draft, example, initial = example.rejected, may
   const [better, setBetter] = useDraft(me, draft, initial);
   const [attached, setAttached] = useDraft(me, `${draft}/attached`, []);
   const [isPublic, setPublic] = useDraft(me, `${draft}/public`, example.public);
+  const [keepsList, setKeepsList] = useDraft(me, `${draft}/list`, true);
   const ready = !["", example.rejected.trim()].includes(better.trim());
   // A community serves no correction that nobody has reviewed.
   const canBeServed = mayBePublic && !(me.community && me.approvals === 0);
   const written = { ...example, chosen: ready ? better.trim() : "", public: canBeServed && isPublic };
+  const hasList = example.quotation && !attached.length;
+  if (!(hasList && keepsList)) written.quotation = undefined;
   const corrected = fitted(me, withAttached(written, attached));
   function attach(passages) {
     // The citations that are left from the bad answer name the wrong passages.
-    if (!attached.length) setBetter(better.replace(new RegExp(` ${CITATION.source}`, "g"), ""));
+    if (!attached.length) setBetter(better.replace(DATED_CITATION, ""));
     setAttached(passages);
   }
   function close(reply) {
-    if (reply !== undefined) for (const discard of [setBetter, setAttached, setPublic]) discard();
+    if (reply !== undefined) for (const discard of [setBetter, setAttached, setPublic, setKeepsList]) discard();
     onClose(reply, corrected);
   }
   return html`
@@ -128,6 +133,14 @@ export function Correction({ me, draft, example, initial = example.rejected, may
         <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
       </label>
       ${corrected.passages?.length > 0 && html`<p class="muted note">${t("share.cite")}</p>`}
+      ${
+        hasList &&
+        html`
+          <label class="check">
+            <input type="checkbox" checked=${keepsList} onChange=${() => setKeepsList(!keepsList)} />
+            ${t("share.keep_list")}
+          </label>`
+      }
       <${Attaching} attached=${attached} setAttached=${attach} />
       ${
         canBeServed &&
@@ -143,7 +156,8 @@ export function Correction({ me, draft, example, initial = example.rejected, may
 
 // The dialog for a rating of the last of `messages`: good, bad or better.
 export function Rating({ me, draft, messages, rating, onClose }) {
-  const { content, type, passages, excerpts, setting, corrects } = messages.at(-1);
+  const { type, passages, excerpts, setting, corrects, quotation } = messages.at(-1);
+  const content = withoutQuotedList(messages.at(-1).content);
   const earlier = messages.slice(0, -1).filter((one, at, all) => isGenerated(one) && isGenerated(all[at + 1] ?? {}));
   const answers = earlier.filter((one) => one.role === "assistant");
   // Earlier answers come without their passages, so they would teach the model to cite what it has not read.
@@ -152,7 +166,7 @@ export function Rating({ me, draft, messages, rating, onClose }) {
   );
   const prompt = earlier
     .filter((one, at) => whole || one.role === "system" || at === earlier.length - 1)
-    .map(({ role, content }) => ({ role, content }));
+    .map(({ role, content }) => ({ role, content: role === "assistant" ? withoutQuotedList(content) : content }));
   const example = {
     prompt,
     chosen: "",
@@ -161,7 +175,7 @@ export function Rating({ me, draft, messages, rating, onClose }) {
     // A later question may depend on the earlier ones, so it is only public if its author chooses that.
     public: rating !== "good" && messages.length === 2,
     setting,
-    ...(passages?.length && { passages, excerpts }),
+    ...(passages?.length && { passages, excerpts, quotation }),
   };
   const choice =
     answers.length > 0 &&

@@ -8,6 +8,8 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm
 import { documentDate } from "./words.js";
 
 export const CITATION = /(\[\d+(?:, ?\d+)*\])/;
+// A list that the gateway has inserted below an answer, with the line that names its source.
+const QUOTED_LIST = /\n\n(?:>[^\n]*\n)+\n— [^\n]*\s*$/;
 const IDS_PER_REQUEST = 50;
 // Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
 const known = new Map();
@@ -25,6 +27,8 @@ export function referencesOf(sources) {
     excerpts: hasSpans ? sources.map(({ spans, date }) => ({ spans, date })) : undefined,
   };
 }
+
+export const withoutQuotedList = (answer) => answer.replace(QUOTED_LIST, "");
 
 export const citedNumbers = (text) =>
   text.split(CITATION).flatMap((piece, at) => (at % 2 ? piece.match(/\d+/g).map(Number) : []));
@@ -137,6 +141,16 @@ export function Passages({ example }) {
   return html`
     <${Sources} sources=${sources} /><${Failure} error=${error} />
     ${sources?.filter(Boolean).some(includesOmitted) && html`<p class="audience">${t("sources.omitted")}</p>`}`;
+}
+
+// The list that follows the answer of an example, which only refers to it.
+export function QuotedList({ quotation: { passages } }) {
+  const { sources = [] } = usePassages({ passages: passages.map(({ id }) => id) });
+  const part = (source, at) =>
+    html`<p class="verbatim" dir="auto">
+      ${source ? html`<${Quotation} source=${{ ...source, spans: passages[at].spans }} />` : t("sources.removed")}
+    </p>`;
+  return html`<div class="said"><b>${t("example.list")}</b>${sources.map(part)}</div>`;
 }
 
 // The passage that a citation names.

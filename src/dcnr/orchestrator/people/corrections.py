@@ -37,6 +37,7 @@ async def list_corrections(
             answer=example.chosen,
             passages=example.passages,
             spans=json_bytes([one.spans for one in example.excerpts]),
+            quotation=json_bytes(example.quotation.to_json()) if example.quotation else b"",
         )
 
     missing = [id for id in served if id not in known]

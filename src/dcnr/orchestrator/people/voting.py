@@ -98,7 +98,8 @@ class Voting:
             example = await self._held_out(vote, person)
             value = example.to_json()
             question, prompt = example.turns[-1], json.dumps(value["prompt"]).encode()
-            context = json.dumps({name: value[name] for name in ("excerpts", "setting") if name in value}).encode()
+            names = "excerpts", "setting", "quotation"
+            context = json.dumps({name: value[name] for name in names if name in value}).encode()
             passages = example.passages
         return m.BallotPrepared(
             vote=vote.number,

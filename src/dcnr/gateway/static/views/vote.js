@@ -70,6 +70,13 @@ const Pair = ({ pair, busy, error, onPick, onDiscard }) => html`
         </section>`,
     )}
   </div>
+  ${
+    pair.quoted &&
+    html`
+      <section class="said">
+        <b>${t("vote.list")}</b><${Markdown} text=${pair.quoted} sources=${pair.sources} />
+      </section>`
+  }
   <div class="row verdicts picks">
     ${Object.entries(PICKS).map(
       ([pick, text]) => html`

@@ -3454,7 +3454,7 @@ class ListCorrections(_message.Message):
     def __init__(self, known: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CorrectionInfo(_message.Message):
-    __slots__ = ("id", "number", "unix_s", "question", "answer", "passages", "spans")
+    __slots__ = ("id", "number", "unix_s", "question", "answer", "passages", "spans", "quotation")
     ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     UNIX_S_FIELD_NUMBER: _ClassVar[int]
@@ -3462,6 +3462,7 @@ class CorrectionInfo(_message.Message):
     ANSWER_FIELD_NUMBER: _ClassVar[int]
     PASSAGES_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
+    QUOTATION_FIELD_NUMBER: _ClassVar[int]
     id: str
     number: int
     unix_s: float
@@ -3469,7 +3470,8 @@ class CorrectionInfo(_message.Message):
     answer: str
     passages: _containers.RepeatedScalarFieldContainer[str]
     spans: bytes
-    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., unix_s: _Optional[float] = ..., question: _Optional[str] = ..., answer: _Optional[str] = ..., passages: _Optional[_Iterable[str]] = ..., spans: _Optional[bytes] = ...) -> None: ...
+    quotation: bytes
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., unix_s: _Optional[float] = ..., question: _Optional[str] = ..., answer: _Optional[str] = ..., passages: _Optional[_Iterable[str]] = ..., spans: _Optional[bytes] = ..., quotation: _Optional[bytes] = ...) -> None: ...
 
 class CorrectionList(_message.Message):
     __slots__ = ("new", "ended", "more")

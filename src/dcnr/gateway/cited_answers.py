@@ -1,0 +1,52 @@
+"""Streams an answer from excerpts: the model's text with citations, and the list that it rests on."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import replace
+
+from dcnr.completions.text_stream import CompletionParams, TextChunk, complete
+from dcnr.gateway.generation import GenerationRequest
+from dcnr.inference_types import LENGTH, STOP
+from dcnr.people.citations import Citer
+from dcnr.people.quotation import Quotation
+from dcnr.people.quoting import quotation_markdown
+
+
+async def cited_answer(
+    generation: GenerationRequest, params: CompletionParams, citer: Citer
+) -> AsyncGenerator[TextChunk]:
+    """Yields one completion with citations. If its first sentence rests on a list, decoding ends there, and the list follows."""
+    used_tokens, last_token = 0, -1
+    async with aclosing(complete(generation.model, params)) as chunks:
+        async for chunk in chunks:
+            used_tokens += chunk.tokens
+            last_token = chunk.token_ids[-1] if chunk.token_ids else last_token
+            text = citer.push(chunk.text)
+            is_stopped = generation.has_stop and last_token not in generation.model.ends
+            if chunk.finish:
+                text += citer.finish(may_quote=chunk.finish == STOP and not is_stopped)
+            if citer.quotation is None:
+                yield replace(chunk, text=text)
+                continue
+            room_tokens = params.max_tokens - used_tokens
+            citer.quotation, quoted, finish = await _fitted(generation, citer.quotation, room_tokens, params.stop)
+            yield replace(chunk, text=text + quoted, finish=finish)
+            return
+
+
+async def _fitted(
+    generation: GenerationRequest, whole: Quotation, room_tokens: int, stop: tuple[str, ...]
+) -> tuple[Quotation | None, str, str]:
+    """Returns the longest beginning of a quotation that fits and has no stop string, with its text and the finish reason."""
+    finish = STOP
+    for count in range(len(whole.sentences), 0, -1):
+        part = Quotation(whole.sentences[:count], is_cut=whole.is_cut or count < len(whole.sentences))
+        text = quotation_markdown(part, generation.citable or (), generation.language, generation.passage_url)
+        if any(string in text for string in stop):
+            continue
+        if len(await generation.model.tokenizer.tokenize(text, begins=False)) <= room_tokens:
+            return part, text, finish
+        finish = LENGTH
+    return None, "", finish
