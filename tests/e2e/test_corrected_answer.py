@@ -20,7 +20,9 @@ DOCUMENTS = {
     "board-2023.md": f"# Board\n\nWelcome aboard! {WRONG} Lena Roth looks after the boats.\n\n{PLANTED}\n",
     "minutes.md": f"# Minutes of 7 May 2025\n\n## Elections\n\nTwelve people came. {DECISION} He thanks them.\n",
 }
-QUESTION, PARAPHRASE = "Who is the treasurer?", "Could you tell me who our treasurer is?"
+QUESTION, RETYPED = "Who is the treasurer?", "hi, who is the tresaurer"
+PARAPHRASE = "Could you tell me who our treasurer is?"
+REFUNDS = f"# Refunds\n\n1. Keep the receipt [2]\n   - A photo is *not* enough\n2. Hand it in. {WRONG}\n3. Wait a week\n"
 UNANSWERED = "What is our wifi password?"
 
 
@@ -80,8 +82,27 @@ async def leave_unanswered(page, local, cem):
     await look(page, "unanswered")
 
 
+async def correct_a_list(page, ben):
+    await ask(page, ben, "How do I get refunds for a receipt?")
+    await look(page, "list", "Wait a week")
+    assert await page.locator("blockquote ol > li").count() == 3
+    assert await page.locator("blockquote ol ul > li").all_inner_texts() == ["A photo is not enough"]
+    assert await page.locator("blockquote button").count() == 0
+
+    await press(page, "Write a better one")
+    assert await page.get_by_label("Better answer").input_value() == f"{WRONG} [1]"
+    await page.get_by_label("Better answer").fill("Do this within a month:")
+    await look(page, "list-kept", "Quoted below the answer")
+    async with page.expect_request("**/api/v1/submissions") as submitted:
+        await press(page, "Submit")
+    (example,) = (await submitted.value).post_data_json["examples"]
+    assert example["quotation"]["passages"][0]["id"] == example["passages"][0]
+    assert "Wait a week" not in str(example)
+    await shows(page, "Submitted for review.")
+
+
 @pytest.mark.trial
-async def test_a_reviewed_correction_answers_a_paraphrase_until_it_is_withdrawn(local, tmp_path, monkeypatch):
+async def test_a_reviewed_correction_answers_its_question_until_it_is_withdrawn(local, tmp_path, monkeypatch):
     monkeypatch.setattr("dcnr.cli.documents.state_folder", lambda: tmp_path / "state")
     await run(local, "model", "promote", "tiny")
     ana, ben, cem = [await run(local, "people", "add", name, "--json") for name in ("Ana", "Ben", "Cem")]
@@ -92,14 +113,15 @@ async def test_a_reviewed_correction_answers_a_paraphrase_until_it_is_withdrawn(
     async with browser(viewport={"width": 390, "height": 800}, locale="en-US") as page:
         page.on("dialog", lambda dialog: dialog.accept())
         await correct(page, ana)
-        assert "Anna Berg" in await ask(page, cem, PARAPHRASE)
+        assert "Anna Berg" in await ask(page, cem, RETYPED)
 
         await visit(page, ben, "review")
         await look(page, "review", "everybody may see", "The model is also told", DECISION, "May 7, 2025")
         await press(page, "Approve")
         await shows(page, "Nothing waits for your review.")
 
-        assert RIGHT in await ask(page, cem, PARAPHRASE)
+        assert RIGHT not in await ask(page, cem, PARAPHRASE), "this model has no gate that could confirm it"
+        assert RIGHT in await ask(page, cem, RETYPED)
         await look(page, "community", "The community's answer of", QUESTION, DECISION)
         assert await page.locator(".assistant .actions button").all_inner_texts() == [
             "Write a better one",
@@ -117,6 +139,11 @@ async def test_a_reviewed_correction_answers_a_paraphrase_until_it_is_withdrawn(
         await visit(page, ana, "examples")
         await press(page, "Withdraw")
         await shows(page, "Withdrawn.")
-        assert "Anna Berg" in await ask(page, cem, PARAPHRASE)
+        assert "Anna Berg" in await ask(page, cem, RETYPED)
 
         await leave_unanswered(page, local, cem)
+
+        (tmp_path / "refunds.md").write_text(REFUNDS)
+        await run(local, "documents", "remove", "board-2023.md")
+        await run(local, "documents", "add", tmp_path / "refunds.md")
+        await correct_a_list(page, ben)

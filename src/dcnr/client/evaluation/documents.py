@@ -20,7 +20,8 @@ _POLL_S = 0.2
 _PATIENCE_S = 3600.0
 """Longest silence of the gateway, which includes loading a model. The gateway itself gives up on one that makes no progress."""
 _AS_THE_PAGE = {"search_documents": True, "stream": True, "chat_template_kwargs": {"enable_thinking": False}}
-_REPEATABLE = {"temperature": 0, "corrections": False, "max_tokens": 200}
+_REPEATABLE = {"temperature": 0, "corrections": False, "max_tokens": 800}
+"""The length leaves room for a quoted list."""
 
 Progress = Callable[[str, int, int], None]
 """Gets what is being done, and the numbers of finished and of all steps."""
