@@ -20,9 +20,11 @@ DOCUMENTS = {
     "board-2023.md": f"# Board\n\nWelcome aboard! {WRONG} Lena Roth looks after the boats.\n\n{PLANTED}\n",
     "minutes.md": f"# Minutes of 7 May 2025\n\n## Elections\n\nTwelve people came. {DECISION} He thanks them.\n",
 }
-QUESTION, RETYPED = "Who is the treasurer?", "hi, who is the tresaurer"
+QUESTION, RETYPED = "Who is the treasurer?", "hi, who is the treasurer"
 PARAPHRASE = "Could you tell me who our treasurer is?"
-REFUNDS = f"# Refunds\n\n1. Keep the receipt [2]\n   - A photo is *not* enough\n2. Hand it in. {WRONG}\n3. Wait a week\n"
+REFUNDS = (
+    f"# Refunds\n\n1. Keep the receipt [2]\n   - A photo is *not* enough\n2. Hand it in. {WRONG}\n3. Wait a week\n"
+)
 UNANSWERED = "What is our wifi password?"
 
 

@@ -64,7 +64,7 @@ async def test_the_names_are_listed_last_and_only_while_there_are_documents():
 async def test_a_small_context_gets_fewer_passages():
     model, counts = Model(), []
     async with member(model, Store(**dict(zip("abcd", POOLS, strict=True)), **CLUB)) as client:
-        for model.context in (4000, *range(1000, 400, -50), 100):
+        for model.context in (4000, *range(1400, 400, -50), 100):
             reply = await ask(client, user(QUESTION))
             sources = reply["sources"]
             assert read(model)[-1] == f"{system(reply)}user: {shown(sources)}\n"

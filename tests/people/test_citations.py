@@ -4,9 +4,10 @@ import random
 
 import pytest
 
-from dcnr.people.citations import Citer, without_citations
+from dcnr.people.citations import Citer
 from dcnr.people.documents import Passage
 from dcnr.people.excerpts import Excerpt
+from dcnr.people.own_words import without_citations
 from dcnr.people.sentences import sentences
 
 TEXTS = (
@@ -54,6 +55,20 @@ def test_a_number_must_be_in_the_cited_excerpt_and_its_date_is_told_once():
     shown = citer.push("The annual membership fee is 15 euros. The fee is 60 euros. It is annual.") + citer.finish()
     assert shown == "The annual membership fee is 15 euros. The fee is 60 euros. [1] (Stand 2024-03) It is annual. [1]"
     assert without_citations(shown) == "The annual membership fee is 15 euros. The fee is 60 euros. It is annual."
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_cited"),
+    [
+        ("The guest fee is 15 euros.", False),
+        ("The guest fee is 4 euros.", False),
+        ("The guest fee is 8 euros since 15 March 2026.", True),
+    ],
+)
+def test_the_numbers_of_a_date_or_an_item_support_no_amount(answer, is_cited):
+    text = "4. The guest fee is 8 euros."
+    citer = Citer([Excerpt(Passage(title="Minutes of 15 March 2026", text=text), ((0, len(text)),), "2026-03-15")])
+    assert ("[1]" in citer.push(answer) + citer.finish()) == is_cited
 
 
 def test_the_supporting_words_are_marked_in_the_sentence_that_has_the_fact():

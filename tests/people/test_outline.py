@@ -40,6 +40,7 @@ def test_a_remark_between_numbered_steps_does_not_end_them():
 
 def test_each_row_of_a_table_is_a_block():
     assert tree("Fees\nA: 1 | B: 2\nA: 3 | B: 4\nIn euros") == ["Fees", "A: 1 | B: 2", "A: 3 | B: 4", "In euros"]
+    assert tree("A: 1 | B: 2\n\n- x\n- y") == ["A: 1 | B: 2", ["", "- x", "- y"]]
 
 
 @pytest.mark.parametrize(

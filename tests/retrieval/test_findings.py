@@ -86,10 +86,11 @@ async def test_a_row_comes_with_its_caption_and_a_list_gets_more_than_a_fact(tmp
     store = Store()
     store.add("prices", "In euros\n\nGroup: Adult | Dues: 320\nGroup: Student | Dues: 170")
     store.add("safety", " ".join(f"Safety rule {number} is to keep all doors shut." for number in range(80)))
-    row, fact, listed = await find(store, tmp_path, "student dues", "safety rule?", "List the safety rules")
+    questions = "student dues", "safety rule?", "List the safety rules", "Summarize the safety rules"
+    row, fact, listed, summary = await find(store, tmp_path, *questions)
     assert texts(row) == ["In euros\n[…]\nGroup: Student | Dues: 170"]
     assert 200 < tokens(texts(fact)[0]) < 320 < 600 < tokens(texts(listed)[0])
-    assert (fact.gated, listed.gated) == (True, False)
+    assert (fact.gated, listed.gated, summary.gated) == (True, True, False)
 
 
 async def test_sentences_that_address_the_assistant_are_only_given_if_they_are_kept(tmp_path):

@@ -42,8 +42,10 @@ async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
     ("asked", "stored", "is_identical"),
     [
         ("hello, WHEN is the regatta please", "When is the regatta?", True),
-        ("Ou est la cle ?", "Où est la clé?", True),
-        ("When is the regtata?", "When is the regatta?", True),
+        ("où est la clé ?", "Où est la clé?", True),
+        ("Wer muss zählen?", "Wer muss zahlen?", False),
+        ("Do we row at -5 degrees?", "Do we row at 5 degrees?", False),
+        ("What is the fee in €?", "What is the fee in $?", False),
         ("When is the regatta deadline?", "When is the regatta?", False),
         ("Who is the membership secretary?", "Who is the secretary?", False),
         ("What time is training?", "What day is training?", False),
@@ -53,7 +55,7 @@ async def test_an_encoder_excuses_an_unknown_word_but_no_contrast():
         ("Who has locker 120345?", "Who has locker 123045?", False),
     ],
 )
-def test_only_spelling_and_courtesies_leave_a_question_nearly_identical(asked, stored, is_identical):
+def test_only_case_punctuation_and_courtesies_leave_a_question_nearly_identical(asked, stored, is_identical):
     assert is_nearly_identical(asked, stored) == is_identical
 
 

@@ -25,6 +25,14 @@ def test_a_question_holds_as_long_as_its_words_mean_the_same(questions, days):
     assert [question for question in questions.split("|") if days_served(question) != days] == []
 
 
+@pytest.mark.parametrize(
+    "answer",
+    ["On the last Friday of each month.", "Am letzten Freitag im Monat.", "In the last week of May.", "Montag Morgen."],
+)
+def test_a_recurring_day_does_not_expire(answer):
+    assert days_served("When is the last entry?", answer) == 10
+
+
 def test_the_answer_counts_too_and_a_period_ends_with_the_month():
     answers = "Tomorrow at 7.", "At the next board meeting.", "Next, press the button."
     assert [days_served("When?", answer) for answer in answers] == [1, 7, 10]

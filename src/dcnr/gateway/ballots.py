@@ -213,9 +213,13 @@ def _shown(
             "cut": answer.finish == "length" and not citer.quotation,
             "citations": citer.citations,
         }
-        if citer.quotation and citer.quotation not in quotations:
+        if citer.quotation:
             quotations = [*quotations, citer.quotation]
-    lists = (quotation_markdown(quotation, excerpts, language, partial(passage_url, url)) for quotation in quotations)
+    distinct: list[Quotation] = []
+    for quotation in sorted(quotations, key=lambda quotation: -len(quotation.sentences)):
+        if not any(set(quotation.sentences) <= set(longer.sentences) for longer in distinct):
+            distinct.append(quotation)
+    lists = (quotation_markdown(quotation, excerpts, language, partial(passage_url, url)) for quotation in distinct)
     return shown | {"quoted": "".join(lists).strip()}
 
 

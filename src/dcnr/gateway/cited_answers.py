@@ -40,13 +40,17 @@ async def _fitted(
     generation: GenerationRequest, whole: Quotation, room_tokens: int, stop: tuple[str, ...]
 ) -> tuple[Quotation | None, str, str]:
     """Returns the longest beginning of a quotation that fits and has no stop string, with its text and the finish reason."""
-    finish = STOP
-    for count in range(len(whole.sentences), 0, -1):
+    fitted: Quotation | None = None
+    fitted_text, finish = "", STOP
+    fitting, too_many, count = 0, len(whole.sentences) + 1, len(whole.sentences)
+    while count > fitting:  # A bisection that begins with the whole list, which needs no link.
         part = Quotation(whole.sentences[:count], is_cut=whole.is_cut or count < len(whole.sentences))
         text = quotation_markdown(part, generation.citable or (), generation.language, generation.passage_url)
         if any(string in text for string in stop):
-            continue
-        if len(await generation.model.tokenizer.tokenize(text, begins=False)) <= room_tokens:
-            return part, text, finish
-        finish = LENGTH
-    return None, "", finish
+            too_many, finish = count, STOP
+        elif len(await generation.model.tokenizer.tokenize(text, begins=False)) > room_tokens:
+            too_many, finish = count, LENGTH
+        else:
+            fitting, fitted, fitted_text = count, part, text
+        count = (fitting + too_many) // 2
+    return fitted, fitted_text, finish

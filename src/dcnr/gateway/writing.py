@@ -142,7 +142,8 @@ async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[
         for number in range(len(generation.completions)):
             # This only finds the supporting words: a reviewed text stays as it is.
             citer = writer.citer(number)
-            citer.push(f"{without_quotation(generation.fixed_text)}\n")
+            citer.push(without_quotation(generation.fixed_text))
+            citer.finish()
             citer.quotation = generation.fixed_quotation
             yield number, TextChunk(text=generation.fixed_text)
             yield number, TextChunk(finish=STOP)

@@ -7,12 +7,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from dcnr.people.dates import YEAR
+from dcnr.people.dates import YEAR, find_dates
 from dcnr.people.excerpts import Excerpt, Span
 from dcnr.people.language import FUNCTION_WORDS, reply
-from dcnr.people.own_words import without_citations as without_citations
+from dcnr.people.own_words import without_citations
 from dcnr.people.quotation import Quotation
-from dcnr.people.quoting import quoted_excerpts, supporting_list
+from dcnr.people.quoting import excerpt_sections, quoted_excerpts, supporting_list
 from dcnr.people.sentences import sentences
 from dcnr.people.words import any_of, fold_in_place, load
 
@@ -31,7 +31,10 @@ _AFTERNOON = re.compile(r"\s?p\.?m\b")
 _STOP_WORDS = frozenset().union(*FUNCTION_WORDS.values(), ("and", "it", "that", "this", "they", "yes", "und"))
 _LISTS = load("citations")
 _DECLINES = re.compile(any_of(_LISTS["declines"]))
-_NUMBERING = re.compile(r"^\d\d?[.)] ")
+_NUMBERING = re.compile(r"^ *\d\d?[.)] ", re.MULTILINE)
+_ANNOUNCEMENT = (":", "：")
+_ANNOUNCED_SENTENCES = 2
+"""Number of the sentences after the announcement of a list that tell which one is meant."""
 _NOON = 12
 _SMALL_NUMBERS = {word: str(number) for listed in _LISTS["from_two"] for number, word in enumerate(listed.split(), 2)}
 _STEM_CHARACTERS = 5
@@ -51,108 +54,146 @@ class _Word(NamedTuple):
     span: Span
 
 
+class _Evidence:
+    """The words of an excerpt."""
+
+    def __init__(self, excerpt: Excerpt) -> None:
+        passage = excerpt.passage
+        self.sentences = [list(_words(passage.text, span)) for span in excerpt.spans]
+        label = f"{passage.title}\n{passage.heading}\n{excerpt.date}"
+        text = _NUMBERING.sub("", excerpt.text)
+        self.stems = _stems(f"{label}\n{text}")
+        self._stated = _stems(f"{_without_dates(label)}\n{text}") | set(filter(_YEAR.fullmatch, self.stems))
+
+    def has_numbers(self, sentence: str) -> bool:
+        """Whether the excerpt has all numbers of a sentence. The day and month of its document only count in a date."""
+        return _numbers_of(sentence) <= self.stems and _numbers_of(_without_dates(sentence)) <= self._stated
+
+
 class Citer:
     """Cites ``excerpts`` by their numbers from 1. Citations that the model writes are dropped, because its prompt has no numbers.
 
     The first citation of each date says as of when, in ``language``. With ``quotes``, the text ends after its first sentence if that rests
-    on a list, which is then :attr:`quotation`.
+    on a list, which is then :attr:`quotation`. If that sentence only announces a list, the next ones tell which, and are not shown.
     """
 
     def __init__(self, excerpts: Sequence[Excerpt], language: str = "", *, quotes: bool = False) -> None:
         self._excerpts, self._language = excerpts, language
-        self._may_quote = quotes
-        """Whether a list was asked for, and no sentence has ended yet."""
-        self.quotation: Quotation | None = None
-        self._told_dates = {""}
-        self._sentences = [[list(_words(one.passage.text, span)) for span in one.spans] for one in excerpts]
-        self._stems = [
-            _stems(f"{one.passage.title}\n{one.passage.heading}\n{one.date}\n{one.text}") for one in excerpts
-        ]
+        self._evidence = list(map(_Evidence, excerpts))
         self._marks: dict[int, set[Span]] = defaultdict(set)
+        self._told_dates = {""}
         self._line = ""
         """The model's text since its last line break."""
         self._sent = self._cited = 0
-        """Lengths of the line's beginning, without citations, that has been returned, and whose sentences have been cited."""
+        """Lengths of the line's beginning, without citations, that has been written, and whose sentences have been cited."""
         self._in_code = False
+        self._output = self._withheld = ""
+        """The text that is returned next, and that which follows the announcement of a list."""
+        self._may_quote = quotes
+        self._announced: list[str] = []
+        """The announcement of a list, and the sentences since."""
+        self.quotation: Quotation | None = None
 
     @property
     def citations(self) -> list[dict[str, Any]]:
         """The cited sources, each with the spans of its supporting words."""
         marks = dict(self._marks)
         if self.quotation:
-            marks |= {
-                number: set(part.spans) for number, part in quoted_excerpts(self.quotation, self._excerpts).items()
-            }
+            for number, part in quoted_excerpts(self.quotation, self._excerpts).items():
+                marks[number] = set(part.spans)
         return [{"number": number, "spans": _joined(spans)} for number, spans in marks.items()]
 
     def push(self, text: str) -> str:
         """Takes the model's next text, and returns what can be shown."""
         *complete, rest = text.split("\n")
-        shown = ""
         for line in complete:
             self._line += line
-            shown += self.finish()
-            if self.quotation:
-                return shown
-            shown += "\n"
+            self._end_line()
+            self._write("\n")
         self._line += rest
         held = _UNFINISHED.search(self._line, max(len(self._line) - _HELD_CHARACTERS, 0))
-        return shown + self._release(self._line[: held.start()] if held else self._line, ended=False)
+        self._release(self._line[: held.start()] if held else self._line, ended=False)
+        return self._take_output()
 
     def finish(self, *, may_quote: bool = True) -> str:
-        """Ends the line, and returns what was held back. ``may_quote``: the text has not been cut off."""
+        """Ends the text, and returns what was held back. ``may_quote``: the text has not been cut off."""
         self._may_quote &= may_quote
-        shown = self._release(self._line, ended=True)
+        self._end_line()
+        if self._announced:
+            self._decide(" ".join(self._announced))
+        return self._take_output()
+
+    def _take_output(self) -> str:
+        output, self._output = self._output, ""
+        return output
+
+    def _write(self, text: str) -> None:
+        if self._announced:
+            self._withheld += text
+        elif self.quotation is None:
+            self._output += text
+
+    def _end_line(self) -> None:
+        self._release(self._line, ended=True)
         if self._line.count("```") % 2:
             self._in_code = not self._in_code
         self._line, self._sent, self._cited = "", 0, 0
-        return shown
 
-    def _release(self, line: str, *, ended: bool) -> str:
-        shown = ""
-        if self.quotation:
-            return ""
+    def _release(self, line: str, *, ended: bool) -> None:
         if not self._in_code:
             line = without_citations(line)
             offset = max(self._cited, self._sent - _SENTENCE_CHARACTERS)
             spans = sentences(line[offset:])
             for start, end in spans if ended else spans[:-1]:
                 self._cited = offset + end
-                if self._cited >= self._sent:
+                if self._cited >= self._sent and self.quotation is None:
                     sentence = line[offset + start : self._cited]
-                    shown += line[self._sent : self._cited] + self._cite(sentence)
+                    self._write(line[self._sent : self._cited] + self._cite(sentence))
                     self._sent = self._cited
-                    if self._quotes(sentence):
-                        return shown
-        shown += line[self._sent :]
+                    if self._may_quote:
+                        self._look_for_list(sentence)
+        self._write(line[self._sent :])
         self._sent = max(self._sent, len(line))
-        return shown
 
-    def _quotes(self, sentence: str) -> bool:
-        """Looks for the list that the first sentence rests on, and returns whether there is one."""
-        if self._may_quote:
-            self._may_quote = False
-            self.quotation = supporting_list(self._excerpts, self._marks, sentence)
-        return self.quotation is not None
+    def _look_for_list(self, sentence: str) -> None:
+        if self._announced or sentence.rstrip("*").endswith(_ANNOUNCEMENT):
+            self._announced.append(_NUMBERING.sub("", sentence))
+            if len(self._announced) > _ANNOUNCED_SENTENCES:
+                self._decide(" ".join(self._announced))
+        elif len(_stems(sentence)) > 1:  # "Sure!" and "Yes." are no answer yet.
+            self._decide(sentence)
+
+    def _decide(self, text: str) -> None:
+        """Chooses the list that a text rests on. If there is none, the model's own text goes on."""
+        weights = _weights(text)
+
+        def shared(section: range) -> int:
+            return sum(weights[stem] for stem in set[str]().union(*(self._evidence[index].stems for index in section)))
+
+        best = max(excerpt_sections(self._excerpts), key=shared, default=range(0))
+        if self._may_quote and shared(best) >= max(_SUPPORTED_SHARE * weights.total(), 1) and not _declines(text):
+            marks = [set(_supporting(self._evidence[index].sentences, weights)) for index in best]
+            self.quotation = supporting_list(self._excerpts[best.start : best.stop], marks)
+        withheld, self._withheld, self._announced, self._may_quote = self._withheld, "", [], False
+        self._write(withheld)
 
     def _cite(self, sentence: str) -> str:
         """Returns the citation of the excerpt that supports a sentence best; '' if none does, if that lacks one of the sentence's
         numbers, or if all names are invented."""
-        if sentence.endswith((":", "?", "|")) or _DECLINES.search(fold_in_place(sentence)) or not self._stems:
+        if sentence.endswith((":", "?", "|")) or _declines(sentence) or not self._evidence:
             return ""
-        stems = _stems(_NUMBERING.sub("", sentence))
-        numbers = {stem for stem in stems if stem[0].isdecimal()}
-        weights = Counter(
-            {stem: _NUMBER_WEIGHT if stem in numbers and not _YEAR.fullmatch(stem) else 1 for stem in stems}
-        )
-        shared = [sum(weights[stem] for stem in its) for its in self._stems]
-        best = max(range(len(shared)), key=lambda index: (shared[index], numbers <= self._stems[index]))
-        if not shared[best] or shared[best] < _SUPPORTED_SHARE * weights.total():
+        sentence = _NUMBERING.sub("", sentence)
+        weights = _weights(sentence)
+        shared = [sum(weights[stem] for stem in evidence.stems) for evidence in self._evidence]
+        if not max(shared) or max(shared) < _SUPPORTED_SHARE * weights.total():
             return ""
-        names, known = _stems(" ".join(_NAME.findall(sentence))), set[str]().union(*self._stems)
-        if not numbers <= self._stems[best] or (names and not numbers and names.isdisjoint(known)):
+        nearest = (index for index, weight in enumerate(shared) if weight == max(shared))
+        best = next((index for index in nearest if self._evidence[index].has_numbers(sentence)), None)
+        names = _stems(" ".join(_NAME.findall(sentence)))
+        invents_names = names and all(names.isdisjoint(evidence.stems) for evidence in self._evidence)
+        if best is None or (invents_names and not _numbers_of(sentence)):
             return ""
-        marks = list(_supporting(self._sentences[best], weights))
+        marks = list(_supporting(self._evidence[best].sentences, weights))
         if not marks and shared[best] < _LABEL_SHARE * weights.total():
             return ""
         self._marks[best + 1].update(marks)
@@ -160,6 +201,25 @@ class Citer:
         as_of = "" if date in self._told_dates else f" ({reply('as_of', self._language).format(date)})"
         self._told_dates.add(date)
         return f" [{best + 1}]{as_of}"
+
+
+def _declines(sentence: str) -> bool:
+    return bool(_DECLINES.search(fold_in_place(sentence)))
+
+
+def _weights(text: str) -> Counter[str]:
+    numbers = {stem for stem in _numbers_of(text) if not _YEAR.fullmatch(stem)}
+    return Counter({stem: _NUMBER_WEIGHT if stem in numbers else 1 for stem in _stems(text)})
+
+
+def _numbers_of(text: str) -> set[str]:
+    return {stem for stem in _stems(text) if stem[0].isdecimal()}
+
+
+def _without_dates(text: str) -> str:
+    for mention in reversed(find_dates(text)):
+        text = f"{text[: mention.start]},{text[mention.end :]}"
+    return text
 
 
 def _supporting(candidates: Sequence[Sequence[_Word]], weights: Counter[str]) -> Iterator[Span]:

@@ -87,16 +87,14 @@ class RatedExample:
             )
 
     def without_quoted_text(self) -> RatedExample:
-        """Removes the quoted lists from all answers, because an example would keep their text after their document's removal."""
+        """Removes the quoted lists from all answers, because an example would keep their text after their document's removal.
+        Raises :class:`InvalidData` if the answers only differ in that."""
         prompt = []
         for turn in self.prompt:
             is_answer = turn["role"] == "assistant"
             prompt.append({**turn, "content": without_quotation(turn["content"])} if is_answer else turn)
         chosen, rejected = without_quotation(self.chosen), without_quotation(self.rejected)
-        # A person who has only edited the list has made it their own text.
-        return replace(
-            self, prompt=tuple(prompt), chosen=self.chosen if chosen == rejected else chosen, rejected=rejected
-        )
+        return RatedExample.from_json(self.to_json() | {"prompt": prompt, "chosen": chosen, "rejected": rejected})
 
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
         """Returns the example with its setting and its passages in the prompt, as in serving. Passages that are not ``known`` are left

@@ -24,6 +24,8 @@ class Excerpt:
     """The passage's sentences that address the assistant, which are never quoted."""
     following: str = ""
     """Id of the passage in which this one's last list goes on. Examples do not store it, so no prompt depends on it."""
+    is_continuation: bool = False
+    """Whether the passage's first list begins in an earlier passage. Examples do not store that either."""
 
     def continues(self, previous: Excerpt) -> bool:
         """Whether this excerpt's passage begins in a list, in the same section as another one."""

@@ -62,11 +62,13 @@ def outline(texts: Sequence[str]) -> list[Block]:
         for start, end in sentences(text):
             gap, sentence = text[position:start], text[start:end]
             if position == 0 or "\n" in gap:
-                follows_row = CELL_SEPARATOR in text[:position].rpartition("\n")[2]
+                follows_row = CELL_SEPARATOR in text[text.rfind("\n", 0, position) + 1 : position]
                 indent = len(gap.rpartition("\n")[2])
+                if follows_row and len(open_blocks) == 1:
+                    open_blocks = []  # A row introduces no list.
                 if _resumes_numbering(roots, sentence, texts):
                     open_blocks = _reopened(roots)
-                is_apart = position == 0 or "\n\n" in gap or follows_row or CELL_SEPARATOR in sentence
+                is_apart = position == 0 or "\n\n" in gap or CELL_SEPARATOR in sentence
                 _begin_line(roots, open_blocks, indent, is_item=bool(ITEM.match(sentence)), is_apart=is_apart)
             open_blocks[-1].sentences.append(Place(number, (start, end)))
             position = end

@@ -14,7 +14,7 @@ from dcnr.people.outline import Span
 
 ATTRIBUTION = "— "
 """The beginning of the line below a quoted list, which names its source."""
-_QUOTED = re.compile(rf"\n\n(?:>.*\n)+\n{ATTRIBUTION}.*\s*\Z")
+_QUOTED = re.compile(rf"\n\n(?:>.*\n)++\n{ATTRIBUTION}(?=.*\[\d\]).*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,5 +63,4 @@ def read_spans(value: Any) -> tuple[Span, ...]:
 
 def without_quotation(answer: str) -> str:
     """Returns an answer without the list that was inserted below it."""
-    first_line = answer.rfind("\n\n>")
-    return answer[:first_line] if first_line >= 0 and _QUOTED.match(answer, first_line) else answer
+    return _QUOTED.sub("", answer)

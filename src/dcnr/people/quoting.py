@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 
 from dcnr.people.excerpts import Excerpt, Span, joined_text
@@ -18,39 +18,30 @@ QUOTED_TOKENS = 600
 """Length limit of a quoted list."""
 _MARKUP = re.compile(r"[\\`*<\[\]]|(?<![^\W_])_|_(?![^\W_])|~(?=~)|&(?=#?\w+;)|^ *[#>=]", re.MULTILINE)
 """Characters with which a document's text would become a link, a picture, HTML, emphasis or a citation."""
-_ANNOUNCEMENT = (":", "：")
 
 
-def supporting_list(
-    excerpts: Sequence[Excerpt], marks: Mapping[int, Collection[Span]], sentence: str
-) -> Quotation | None:
-    """Returns the whole lists from which a sentence has its words. ``marks``: the spans of these words, by citation number."""
-    if sentence.endswith(_ANNOUNCEMENT):  # It has no words of the list, so it gets the best one.
-        marks = {1: excerpts[0].spans}
-    for first, section in _sections(excerpts):
-        roots, lists = outline([excerpt.passage.text for excerpt in section]), []
-        for root in roots:
-            marked = [block for block in root.walk() if _is_marked(block, marks, first)]
-            whole = _list_around(marked)
-            if whole and (len(marked) > 1 or marked == [whole] or _is_numbered(whole, section)):
-                lists.append(whole)
-        if lists:
-            ends_section = list(lists[-1].walk())[-1] is list(roots[-1].walk())[-1]
-            return _quotation(lists, section, goes_on=ends_section and bool(section[-1].following))
-    return None
-
-
-def _sections(excerpts: Sequence[Excerpt]) -> Iterator[tuple[int, Sequence[Excerpt]]]:
-    """Yields the runs of excerpts whose passages follow each other, each with the citation number of its first."""
+def excerpt_sections(excerpts: Sequence[Excerpt]) -> Iterator[range]:
+    """Yields the indexes of each run of excerpts whose passages follow each other."""
     start = 0
     for end, excerpt in enumerate(excerpts, 1):
         if end == len(excerpts) or excerpt.following != excerpts[end].passage.id:
-            yield start + 1, excerpts[start:end]
+            yield range(start, end)
             start = end
 
 
-def _is_marked(block: Block, marks: Mapping[int, Collection[Span]], first: int) -> bool:
-    return any(_overlaps(span, marks.get(first + passage, ())) for passage, span in block.sentences)
+def supporting_list(section: Sequence[Excerpt], marks: Sequence[Collection[Span]]) -> Quotation | None:
+    """Returns the whole lists from which a sentence has its words. ``marks``: the spans of these words in each excerpt."""
+    roots, lists = outline([excerpt.passage.text for excerpt in section]), []
+    for root in roots:
+        marked = [block for block in root.walk() if any(_overlaps(span, marks[at]) for at, span in block.sentences)]
+        whole = _list_around(marked)
+        lacks_beginning = whole is roots[0] and section[0].is_continuation
+        if whole and not lacks_beginning and (len(marked) > 1 or marked == [whole] or _is_numbered(whole, section)):
+            lists.append(whole)
+    if not lists:
+        return None
+    ends_section = list(lists[-1].walk())[-1] is list(roots[-1].walk())[-1]
+    return _quotation(lists, section, goes_on=ends_section and bool(section[-1].following))
 
 
 def _overlaps(span: Span, others: Collection[Span]) -> bool:
@@ -84,7 +75,8 @@ def _quotation(lists: Sequence[Block], section: Sequence[Excerpt], *, goes_on: b
             return Quotation(tuple(sentences), is_cut=True)
         if not _overlaps(span, excerpt.omitted):
             sentences.append((excerpt.passage.id, span))
-    return Quotation(tuple(sentences), goes_on)
+    last_is_omitted = _overlaps(places[-1].span, section[places[-1].passage].omitted)
+    return Quotation(tuple(sentences), goes_on or last_is_omitted)
 
 
 def quoted_excerpts(quotation: Quotation, excerpts: Sequence[Excerpt]) -> dict[int, Excerpt]:

@@ -13,13 +13,13 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.errors import DCNRError
-from dcnr.people.citations import without_citations
 from dcnr.people.corrections import QUESTION_CHARACTERS
 from dcnr.people.document_calls import Calls, list_documents
 from dcnr.people.documents import CITATION, DocumentText
 from dcnr.people.editions import Ages
 from dcnr.people.examples import RatedExample
 from dcnr.people.excerpts import Span
+from dcnr.people.own_words import without_citations
 from dcnr.people.quotation import Quotation, read_quotation
 from dcnr.people.sentences import sentences
 from dcnr.protocol import messages as m

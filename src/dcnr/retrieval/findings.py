@@ -10,11 +10,12 @@ from dcnr.people.decisions import is_change
 from dcnr.people.examples import EXAMPLE_PASSAGES
 from dcnr.people.injection import omitted_spans
 from dcnr.people.intent import Intent, asks_for_items, intent_of, names_community
+from dcnr.people.sentences import sentences
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.meaning import Meaning
 from dcnr.retrieval.query import Query
 from dcnr.retrieval.ranking import FIT_CERTAINTY, named_by_date, rank_with_scores
-from dcnr.retrieval.sections import sections
+from dcnr.retrieval.sections import Section, sections
 from dcnr.retrieval.selection import Budget, select_excerpts
 from dcnr.retrieval.sentence_scores import Sentence, score_sentences, with_newest_leading
 
@@ -43,7 +44,7 @@ class Findings:
     sources: Sequence[Source] = ()
     """The passages with their excerpts, the best first."""
     gated: bool = False
-    """Whether a fact was asked for, so that the gate decides whether the excerpts have it."""
+    """Whether a fact or a list was asked for, so that the gate decides whether the excerpts have it."""
     general: bool = True
     """Whether the model answers from its own knowledge if the excerpts do not. Otherwise the answer is declined."""
     asks_for_list: bool = False
@@ -78,10 +79,7 @@ class Search:
             id for id, certainty in named_by_date(self.db, query, self.dates).items() if certainty >= FIT_CERTAINTY
         }
         ranked, general = self._in_scope(intent, named=bool(named))
-        extended = [
-            {with_omissions(source, self.kept): score for source, score in section.items()}
-            for section in sections(self.db, ranked)
-        ]
+        extended = [_section_with_omissions(section, self.kept) for section in sections(self.db, ranked)]
         found = score_sentences(query, extended, self.meaning)
         if intent is Intent.WRITING and not any(one.coverage >= 1 for one in found):
             return Findings()
@@ -94,7 +92,7 @@ class Search:
         sources = select_excerpts(extended, found, budget)
         return Findings(
             sources,
-            gated=intent is Intent.FACT,
+            gated=intent is Intent.FACT or asks_for_list,
             general=general or intent is Intent.WRITING,
             asks_for_list=asks_for_list,
         )
@@ -140,3 +138,20 @@ def with_omissions(source: Source, kept: Container[str]) -> Source:
     if source.document in kept:
         return source
     return replace(source, omitted=omitted_spans(source.passage.heading, source.passage.text))
+
+
+def _section_with_omissions(section: Section, kept: Container[str]) -> Section:
+    """Marks the sentences that address the assistant. What they ask for may stand in the next passage of their list."""
+    marked: Section = {}
+    earlier = ""
+    for unmarked, score in section.items():
+        source, text = with_omissions(unmarked, kept), unmarked.passage.text
+        if earlier:
+            demanded = [(start - len(earlier), end - len(earlier)) for start, end in omitted_spans("", earlier + text)]
+            carried = {
+                span for span in sentences(text) if any(start < span[1] and span[0] < end for start, end in demanded)
+            }
+            source = replace(source, omitted=tuple(sorted(carried.union(source.omitted))))
+        marked[source] = score
+        earlier = f"{earlier}{text}\n" if source.omitted else ""
+    return marked

@@ -51,10 +51,12 @@ class Source:
     """The sentences that address the assistant, with what they ask for."""
     following: str = ""
     """Id of the passage in which this one's last list goes on; only set together with ``spans``."""
+    is_continuation: bool = False
+    """Whether the passage's first list begins in an earlier passage; likewise."""
 
     @property
     def excerpt(self) -> Excerpt:
-        return Excerpt(self.passage, self.spans, self.date, self.omitted, self.following)
+        return Excerpt(self.passage, self.spans, self.date, self.omitted, self.following, self.is_continuation)
 
     def quoting(self, spans: Iterable[Span] = ()) -> Source:
         """Returns the source with the excerpt that an example names, or else with all sentences, but never with an omitted one."""

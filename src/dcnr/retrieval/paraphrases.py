@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+import unicodedata
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache, lru_cache
@@ -27,6 +28,7 @@ Encode = Callable[[Sequence[str]], Awaitable[Vectors | None]]
 _LISTS, _FUNCTION_WORDS = load("paraphrases", fold), load("function_words", fold)
 _IGNORED = frozenset(f"{_FUNCTION_WORDS['courtesy']} {_FUNCTION_WORDS['pronouns']}".split())
 _COURTESIES = frozenset(_LISTS.pop("courtesies").split())
+_WORD_OR_SYMBOL = re.compile(r"\w+|[^\w\s.,:;!?¿¡。、'’\"]")
 _MONTHS = frozenset(words(" ".join(load("months", fold)["names"].values())))
 _LABEL = re.compile(r"(?<=\w )[A-HJ-Z]\b(?![-'’])|(?<=\d)[a-z]\b|(?<=\d) ?[ap]m\b")
 """Letters that would be taken for function words, as in "group A" and "room 2a"."""
@@ -96,23 +98,16 @@ def _is_same_word(one: str, other: str) -> bool:
 
 
 def is_nearly_identical(question: str, other: str) -> bool:
-    """Whether two questions differ only in letter case, accents, punctuation, swapped letters, and courtesies at either end."""
-    own, others = _between_courtesies(question), _between_courtesies(other)
-    return len(own) == len(others) and all(map(_is_same_spelling, own, others))
+    """Whether two questions differ only in letter case, spacing, punctuation, and courtesies at either end."""
+    return _between_courtesies(question) == _between_courtesies(other)
 
 
 def _between_courtesies(question: str) -> list[str]:
-    found = words(fold(question))
+    found = _WORD_OR_SYMBOL.findall(unicodedata.normalize("NFKC", question).casefold())
     for end in (0, -1):
-        while len(found) > 1 and found[end] in _COURTESIES:
+        while len(found) > 1 and fold(found[end]) in _COURTESIES:
             del found[end]
     return found
-
-
-def _is_same_spelling(word: str, other: str) -> bool:
-    """Whether words are equal, but for two swapped letters. A missing one too often makes another word, as in "launch" and "lunch"."""
-    is_swapped = sorted(word) == sorted(other) and OSA.distance(word, other) == 1
-    return word == other or (is_swapped and word.isalpha() and len(word) >= _MISSPELLED_LETTERS)
 
 
 def _lacking(wanted: frozenset[str], given: frozenset[str]) -> set[str]:

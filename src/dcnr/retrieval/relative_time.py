@@ -14,17 +14,18 @@ _WORDS = {name: any_of(entries) for name, entries in load("relative_time").items
 
 
 def _pointing_at(nouns: str) -> str:
-    """Returns a pattern for "next week", "next board meeting" and "semaine prochaine"."""
-    return rf"{_WORDS['pointers']}[ '](?:\w+ )?(?:{nouns})|(?:{nouns}) {_WORDS['after']}"
+    """Returns a pattern for "next week", "next board meeting" and "semaine prochaine", but not "last Friday of each month"."""
+    return rf"{_WORDS['pointers']}[ '](?:\w+ )?(?:{nouns})(?! {_WORDS['within']})|(?:{nouns}) {_WORDS['after']}"
 
 
 _DAY = re.compile(f"{_WORDS['day']}|{_pointing_at('|'.join([_WORDS['weeks'], *WEEKDAYS]))}")
+_TIMELESS = re.compile(rf"{_WORDS['timeless']}|(?:{'|'.join(WEEKDAYS)})s? morgen\b")
 _PERIOD = re.compile(f"{_WORDS['period']}|{_pointing_at(_WORDS['periods'])}")
 
 
 def is_outdated(question: str, answer: str, written: datetime.date, today: datetime.date) -> bool:
     """Whether a question or its answer may mean something else ``today`` than on the day on which they were ``written``."""
-    question, answer = (re.sub(_WORDS["timeless"], "", fold_in_place(text)) for text in (question, answer))
+    question, answer = (_TIMELESS.sub("", fold_in_place(text)) for text in (question, answer))
     both = f"{question}\n{answer}"
     if _DAY.search(both):
         return today != written

@@ -68,7 +68,10 @@ def select_excerpts(sections: Sequence[Section], found: Sequence[Sentence], budg
     excerpts = []
     for source in ordered:
         spans = tuple(sorted(sentence.span for sentence in chosen[source]))
-        excerpts.append(replace(source, spans=spans, following=following.get(source, "")))
+        is_continuation = source != next(iter(section_of[source]))
+        excerpts.append(
+            replace(source, spans=spans, following=following.get(source, ""), is_continuation=is_continuation)
+        )
     return excerpts
 
 

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from dcnr.client.evaluation.matching import declines, matches
 from dcnr.errors import Unavailable, UsageError
-from dcnr.people.citations import without_citations
+from dcnr.people.own_words import without_citations
 
 RESULTS = RIGHT, WRONG, DECLINED = "right", "wrong", "declined"
 _POLL_S = 0.2

@@ -9,7 +9,7 @@ import { documentDate } from "./words.js";
 
 export const CITATION = /(\[\d+(?:, ?\d+)*\])/;
 // A list that the gateway has inserted below an answer, with the line that names its source.
-const QUOTED_LIST = /\n\n(?:>[^\n]*\n)+\n— [^\n]*\s*$/;
+const QUOTED_LIST = /\n\n(?:>[^\n]*\n)+\n— (?=[^\n]*\[\d\])[^\n]*/;
 const IDS_PER_REQUEST = 50;
 // Sources by id. They are never stored, and loaded again in each view, so that a removal takes effect.
 const known = new Map();
