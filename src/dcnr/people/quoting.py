@@ -101,7 +101,7 @@ def quotation_markdown(
     if not quoted:
         return ""
     parts = list(quoted.values())
-    lines = []
+    lines: list[str] = []
     for line in textwrap.dedent(joined_text(parts, marks_ends=False)).splitlines():
         indent = len(line) - len(line.lstrip())
         if lines and not begins_in_list(line):

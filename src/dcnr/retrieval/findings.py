@@ -68,7 +68,7 @@ class Search:
         ranked = self._ranked(limit, nearest=False)
         alone = [{with_omissions(source, self.kept): score} for source, score in ranked.items()]
         found = score_sentences(self.query, alone, self.meaning)
-        results = []
+        results: list[Source] = []
         for section in alone:
             results += select_excerpts([section], found, _PREVIEW) or section
         return results
