@@ -20,7 +20,10 @@ from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
 
 Message = Mapping[str, Any]
 
-GATE_QUESTION = "Does the text above answer this question? Reply in English with Yes or No."
+GATE_QUESTION = (
+    "Does the text above contain the information needed to answer this question, one way or the other? "
+    "Reply in English with Yes or No."
+)
 """Without the last sentence, a model replies in the question's language, and the score of Yes against No depends on that."""
 _INSTRUCTIONS = {
     Intent.FACT: "Answer in one sentence from the text above",
