@@ -220,7 +220,8 @@ def _shown(
         if not any(set(quotation.sentences) <= set(longer.sentences) for longer in distinct):
             distinct.append(quotation)
     lists = (quotation_markdown(quotation, excerpts, language, partial(passage_url, url)) for quotation in distinct)
-    return shown | {"quoted": "".join(lists).strip()}
+    quoted = "".join(lists).strip()
+    return shown | {"quoted": quoted} if quoted else shown
 
 
 async def _prompts(

@@ -34,9 +34,6 @@ DOMPurify.addHook("afterSanitizeAttributes", (node) => {
   if (node.className !== "verbatim") node.removeAttribute("class");
 });
 
-// The elements whose numbers in brackets are citations. In a quoted list, they are the document's own.
-const CITING = ":not(a, a *, code, blockquote *)";
-
 // Returns the nodes for a citation such as `[1, 2]`: a button for each number that names one of `sources`.
 function cited(citation, sources) {
   const button = (number) =>
@@ -59,7 +56,9 @@ function cite(body, sources) {
       link.replaceWith(
         `${CITATION.test(link.text) ? link.text : `[${link.text}]`} (${link.getAttribute("href") ?? ""})`,
       );
-  for (const node of [...body.querySelectorAll(CITING)].flatMap((element) => [...element.childNodes]))
+  // In a quoted list, numbers in brackets are the document's own.
+  const citing = body.querySelectorAll(":not(a, a *, code, blockquote *)");
+  for (const node of [...citing].flatMap((element) => [...element.childNodes]))
     if (node instanceof Text)
       node.replaceWith(...node.data.split(CITATION).flatMap((piece, at) => (at % 2 ? cited(piece, sources) : piece)));
 }
