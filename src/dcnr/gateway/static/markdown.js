@@ -57,8 +57,8 @@ function cite(body, sources) {
         `${CITATION.test(link.text) ? link.text : `[${link.text}]`} (${link.getAttribute("href") ?? ""})`,
       );
   // In a quoted list, numbers in brackets are the document's own.
-  const citing = body.querySelectorAll(":not(a, a *, code, blockquote *)");
-  for (const node of [...citing].flatMap((element) => [...element.childNodes]))
+  const citing = [...body.querySelectorAll(":not(a, a *, code)")].filter((element) => !element.closest("blockquote"));
+  for (const node of citing.flatMap((element) => [...element.childNodes]))
     if (node instanceof Text)
       node.replaceWith(...node.data.split(CITATION).flatMap((piece, at) => (at % 2 ? cited(piece, sources) : piece)));
 }
