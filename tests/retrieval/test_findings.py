@@ -46,7 +46,9 @@ def decided(decision):
 )
 async def test_a_later_decision_leads_and_the_rule_stays_with_its_date_and_no_verdict(tmp_path, decision):
     (found,) = await find(decided(decision), tmp_path, QUESTION)
-    (message,) = with_excerpts([{"role": "user", "content": QUESTION}], [one.excerpt for one in found.sources], TODAY)
+    (message,) = with_excerpts(
+        [{"role": "user", "content": QUESTION}], [source.excerpt for source in found.sources], TODAY
+    )
     later = decision.replace("\n\n", "\n")
     assert f"(2024):\n{RULE}\n\n(2026-11-05):\n{later}\n\nQuestion" in message["content"]
 
@@ -61,11 +63,12 @@ async def test_a_decision_for_the_future_leads_from_its_day(tmp_path, decision):
     assert (texts(now)[1], texts(then)[0]) == (decision, decision)
 
 
-async def test_an_election_comes_with_the_list_that_it_may_overrule(tmp_path):
+@pytest.mark.parametrize("question", ["Who is the treasurer?", "Who are our board members?"])
+async def test_an_election_leads_and_comes_with_the_list_that_it_may_overrule(tmp_path, question):
     store = Store()
     store.add("rules", "The treasurer is Martin Vogel.", heading="Board members", date="2025")
     store.add("minutes", "The board met.\n\nPriya Nair was elected treasurer.", date="2026")
-    (found,) = await find(store, tmp_path, "Who is the treasurer?")
+    (found,) = await find(store, tmp_path, question)
     assert "Priya Nair" in texts(found)[0]
     assert "Martin Vogel" in texts(found)[1]
 
@@ -110,7 +113,7 @@ async def test_the_real_encoder_tells_general_questions_from_those_about_the_com
     store.set_encoder(default_encoder)
     questions = QUESTION, "Who is the secretary?", "What is the capital of Peru?", "what is 17 times 3"
     found = await find(store, tmp_path / "search", *questions, "How do I rent one of our lockers?")
-    assert [one.general for one in found[:4]] == [False, False, True, True]
+    assert [findings.general for findings in found[:4]] == [False, False, True, True]
     assert texts(found[0]) == ["Lockers now cost 30 euros.", RULE]
     assert (found[0].asks_for_list, found[4].asks_for_list) == (False, True)
 

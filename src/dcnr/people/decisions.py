@@ -18,6 +18,7 @@ _AMOUNT = rf" ?(?:[€$£]|{any_of(load('dates')['units'])})"
 _VAGUE_DATE = re.compile(
     rf"\b(?P<year>{YEAR})\b(?!{_AMOUNT})|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
+_HOLDER = re.compile(rf"(?P<office>{any_of(load('tables')['series']['offices'])})(?::| is| ist| est| es) ")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
 NOT_YET = " (not yet, this is in the future)"
@@ -32,6 +33,14 @@ def _has(text: str, *lists: str) -> bool:
 def is_change(sentence: str) -> bool:
     """Whether a sentence has the wording of a change. It may have been rejected, so this is only good for ranking."""
     return _has(sentence, "change", "repricing", "appointment")
+
+
+def fills_office(sentence: str, other: str) -> bool:
+    """Whether a sentence appoints somebody to an office whose holder ``other`` names, as in "The treasurer is Ann Lee"."""
+    holder = _HOLDER.search(fold_in_place(other))
+    if not holder or not other[holder.end() :][:1].isupper():
+        return False
+    return holder["office"] in fold_in_place(sentence) and _has(sentence, "appointment")
 
 
 def is_newer(date: str, other: str) -> bool:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from dcnr.people.decisions import NOT_YET, is_change, is_newer, with_future_marked
+from dcnr.people.decisions import NOT_YET, fills_office, is_change, is_newer, with_future_marked
 from dcnr.people.excerpts import Span
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.retrieval.encoder import Vectors
@@ -125,7 +125,9 @@ def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
     similarity = _similarity(sentence, best)
     is_restated = similarity >= _VERSION_SIMILARITY and sentence.score >= best.score - _VERSION_MARGIN
     is_changed = similarity >= _CHANGE_SIMILARITY and sentence.coverage >= 1 and is_change(sentence.text)
-    return (is_restated or is_changed) and NOT_YET not in with_future_marked(sentence.text, sentence.source.date, today)
+    if not (is_restated or is_changed or fills_office(sentence.text, best.text)):
+        return False
+    return NOT_YET not in with_future_marked(sentence.text, sentence.source.date, today)
 
 
 def _similarity(sentence: Sentence, other: Sentence) -> float:
