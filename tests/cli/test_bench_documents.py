@@ -103,7 +103,7 @@ def test_a_malformed_question_is_named_by_its_line(tmp_path):
 
 @pytest.mark.trial(long=True)
 def test_the_evidence_of_the_fictional_clubs_reaches_the_model(default_encoder):
-    figures = {one["figure"]: one["value"] for one in documents.measure(1, CLUBS)}
+    figures = {row["figure"]: row["value"] for row in documents.measure(1, CLUBS)}
     assert figures["rowing, dcnr: whole evidence"] >= 48
     assert figures["garden, dcnr: whole evidence"] >= 24
 
@@ -113,7 +113,7 @@ def test_it_asks_two_versions_and_withholds_the_evidence(default_encoder, tmp_pa
     folder, model = question_set(tmp_path, TICKET, SAUNA), str(small_qwen3.write(tmp_path / "model"))
     sources = Path(dcnr.__file__).parents[1]
     figures = {
-        one["figure"].removeprefix(folder.name): one for one in documents.measure(1, folder, model, baseline=sources)
+        row["figure"].removeprefix(folder.name): row for row in documents.measure(1, folder, model, baseline=sources)
     }
     assert [figures[f", {side}: whole evidence"]["value"] for side in ("dcnr", "baseline")] == [1, 1]
     assert figures[": time to the whole answer, facts"]["value"] > 0

@@ -137,7 +137,10 @@ async def test_a_correction_keeps_its_list_by_reference_and_ends_with_it(tmp_pat
     async with club.finder(tmp_path) as find:
         found = await find(QUESTION)
         assert found.quotation.to_json() == quotation
-        assert (found.answer, [one.passage.text for one in found.sources]) == ("95 euros. [1]", [STUDENTS, ADULTS])
+        assert (found.answer, [source.passage.text for source in found.sources]) == (
+            "95 euros. [1]",
+            [STUDENTS, ADULTS],
+        )
         club.ask(moderate(1, "remove"))
         assert await find(QUESTION) is None
 

@@ -73,7 +73,7 @@ class DateOrder:
         # A deadline of 25 March further down does not move 07.03.25 into 2007.
         days = self._certain & self._opening_days if may_begin_with_year else self._certain
         for supported in (
-            [one for one in readings if names_weekday(before, one)],
+            [reading for reading in readings if names_weekday(before, reading)],
             [date for date in readings if date in self._certain or date._replace(year=0) in days],
             [one for one in readings if one.month in self._named_months],
         ):

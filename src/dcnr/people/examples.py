@@ -108,7 +108,7 @@ class RatedExample:
         else:
             example = replace(self, prompt=(*self.prompt[:-1], message_with_passages(self.prompt[-1], left)))
         return replace(
-            example, passages=tuple(one.id for one in left.values()), excerpts=(), setting=None, quotation=None
+            example, passages=tuple(passage.id for passage in left.values()), excerpts=(), setting=None, quotation=None
         )
 
     def _grounded(self, excerpts: Sequence[Excerpt]) -> RatedExample:

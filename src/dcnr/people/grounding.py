@@ -76,7 +76,7 @@ def with_excerpts(
         question, quoted = questions[-1]["content"], _quoted(excerpts, today)
         if ending is None:
             may_conflict = NOT_YET in quoted or any(is_newer(excerpts[0].date, other.date) for other in excerpts[1:2])
-            ending = _instruction([one["content"] for one in questions], quoted, may_conflict=may_conflict)
+            ending = _instruction([turn["content"] for turn in questions], quoted, may_conflict=may_conflict)
         questions[-1] |= {"content": f"{quoted}{_QUESTION}{question}\n{ending}", HAS_PASSAGES: True}
     return turns
 

@@ -181,7 +181,7 @@ def _candidates(
         vectors = meaning.lookup(dict.fromkeys(one.passage for one in found + nearest))
         compared = meaning.compare(texts, vectors)
         encoded = (one for one in nearest if one.passage in compared)
-        found += first(_VECTOR_CANDIDATES, sorted(encoded, key=lambda one: -compared[one.passage].score()))
+        found += first(_VECTOR_CANDIDATES, sorted(encoded, key=lambda source: -compared[source.passage].score()))
     return {one: analyze_source(one) for one in dict.fromkeys(found)}, vectors
 
 

@@ -105,9 +105,11 @@ def cut(blocks: Iterable[Block], title: str) -> tuple[Passage, ...]:
         if is_heading or (given == BREAK and section):
             if above and above.level >= block.level:
                 section = [above]  # A heading without text or subheadings would otherwise be in no passage.
-            path = HEADING_SEPARATOR.join(one.text for one in headings if one.text != title).replace("\n", " ")
+            path = HEADING_SEPARATOR.join(heading.text for heading in headings if heading.text != title).replace(
+                "\n", " "
+            )
             section = list(_without_skipped_levels(section))
-            for page, text, *_ in _packed(section) if any(one.row for one in section) else _pieces(section):
+            for page, text, *_ in _packed(section) if any(block.row for block in section) else _pieces(section):
                 passages.append(Passage(title=title, heading=path[-HEADING_CHARACTERS:], page=page, text=text))
             section = []
         if is_heading:

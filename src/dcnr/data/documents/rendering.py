@@ -105,7 +105,7 @@ def render(
     for page, root in pages:
         renderer.styles = computed_styles(root)
         for has_tabs, group in groupby(
-            renderer.flow(root, has_lists=has_lists).blocks, lambda one: "\t" in one.text and not one.level
+            renderer.flow(root, has_lists=has_lists).blocks, lambda block: "\t" in block.text and not block.level
         ):
             blocks += [one._replace(page=page) for one in (renderer.tabbed(list(group)) if has_tabs else group)]
     if any(_UNKNOWN_SYMBOL.search(one.text) for one in blocks):

@@ -144,7 +144,7 @@ class _Slide:
         return is_outside or _is_set(shape, "*/cNvPr/@hidden")
 
     def _list_styles(self, shape: Element) -> list[Element]:
-        styles = [style for one in self._lineage(shape) for style in one.iterfind("txBody/lstStyle")]
+        styles = [style for ancestor in self._lineage(shape) for style in ancestor.iterfind("txBody/lstStyle")]
         return styles + (self._master.findall("txStyles/bodyStyle") if _role(shape) == "body" else [])
 
     def _shape(self, shape: Element) -> str:
@@ -202,13 +202,15 @@ def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, i
     lines = []
     counts: dict[int, int] = {}
     sequences: dict[int, tuple[str, int]] = {}
-    for one in shape.xpath("txBody/p[.//t[text()]]"):
-        depth = integer(value(one, "pPr/@lvl"))
+    for element in shape.xpath("txBody/p[.//t[text()]]"):
+        depth = integer(value(element, "pPr/@lvl"))
         levels = [
-            *one.iterfind("pPr"),
+            *element.iterfind("pPr"),
             *(level for style in list_styles for level in style.iterfind(f"lvl{depth + 1}pPr")),
         ]
-        marker = next((mark for level in levels for mark in level.iter("buNone", "buChar", "buBlip", "buAutoNum")), one)
+        marker = next(
+            (mark for level in levels for mark in level.iter("buNone", "buChar", "buBlip", "buAutoNum")), element
+        )
         scheme, start = marker.get("type", ""), integer(marker.get("startAt"), 1)
         if sequences.get(depth) != (scheme, start):
             counts.pop(depth, None)
@@ -223,7 +225,7 @@ def _paragraphs(shape: Element, list_styles: list[Element]) -> list[tuple[str, i
         else:
             label = ""
         defaults = [default for level in reversed(levels) for default in level.iterfind("defRPr")]
-        lines.append((label, depth + 1 if label else depth, "".join(_run(run, defaults) for run in one)))
+        lines.append((label, depth + 1 if label else depth, "".join(_run(run, defaults) for run in element)))
     return lines
 
 
