@@ -10,12 +10,12 @@ import pytest
 
 from dcnr.errors import NotInThisVersion, Unavailable
 from dcnr.gateway import calibration
-from dcnr.gateway.calibration import Calibrations
+from dcnr.gateway.calibration import Calibrations, Threshold
 from dcnr.gateway.gate import GateQuestion
 from dcnr.gateway.ports import ServingState
 from dcnr.inference.sampler import TokenQuery, penalized
 from dcnr.inference_types import LENGTH, TokenLogprobs
-from dcnr.people.grounding import GATE_QUESTION
+from dcnr.people.grounding import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.retrieval.corrections import Correction, Corrections
 from dcnr.retrieval.library import Library
 from tests.gateway.member import QUESTION, Refused, ask, member, read, user
@@ -269,7 +269,7 @@ async def test_a_greeting_starts_the_calibration():
 async def test_a_threshold_is_measured_once_for_the_same_weights_and_cases(tmp_path, monkeypatch):
     async def measured(folder=tmp_path, **changes):
         model = Reader(serving=replace(SERVING, **changes))
-        assert await calibrated(Calibrations(folder), model) == THRESHOLD
+        assert await calibrated(Calibrations(folder), model) == Threshold(THRESHOLD)
         return model.cases
 
     assert [await measured(), await measured()] == [2, 0]
@@ -280,6 +280,23 @@ async def test_a_threshold_is_measured_once_for_the_same_weights_and_cases(tmp_p
     assert await measured(file / "unwritable") == await measured(weights="weight") == 2
     monkeypatch.setattr(calibration, "calibration_cases", lambda: CASES[::-1])
     assert await measured() == 2
+
+
+async def test_a_model_that_fails_the_hard_cases_gets_the_simple_question_and_confirms_no_correction(
+    tmp_path, monkeypatch
+):
+    similar = Correction("c", "When is the pool open?", "At noon.", "2025-01-02", (), is_doubtful=True)
+    monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=similar))
+    monkeypatch.setattr(calibration, "easy_calibration_cases", lambda: CASES * 2)
+    monkeypatch.setattr(calibration, "choose_threshold", lambda scores, _: None if len(scores) == 2 else THRESHOLD)
+    async with gated(model := Reader()) as client:
+        assert outcome(await ask(client, user(QUESTION))) == ("declined", DECLINED)
+        model.score = THRESHOLD + 10
+        assert outcome(await ask(client, user(QUESTION))) == ("documents", f"{ANSWER} [1]")
+    assert model.gates[0][0].endswith(f"{SIMPLE_GATE_QUESTION}\n")
+    for cases in 6, 0:
+        assert await calibrated(Calibrations(tmp_path), model := Reader()) == Threshold(THRESHOLD, is_simple=True)
+        assert model.cases == cases
 
 
 @pytest.mark.parametrize(
@@ -305,4 +322,4 @@ async def test_calibration_uses_trusted_pnodes_is_retried_and_ends_on_a_busy_mod
     model.on_trusted_pnodes = lambda: trusted
     assert await calibrated(calibrations := Calibrations(None), model) is None
     trusted.error = None
-    assert (await calibrated(calibrations, model), model.cases, pause.called) == (THRESHOLD, 0, True)
+    assert (await calibrated(calibrations, model), model.cases, pause.called) == (Threshold(THRESHOLD), 0, True)

@@ -7,7 +7,9 @@ import hashlib
 import json
 import logging
 import math
+from collections.abc import Sequence
 from contextlib import aclosing, suppress
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
@@ -15,8 +17,9 @@ from dcnr.completions.messages import ChatInput
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Refused, Unavailable
 from dcnr.gateway.gate import GREEDY, THRESHOLD_MOST, GateQuestion, gate_question
-from dcnr.gateway.gate_questions import calibration_cases, choose_threshold
+from dcnr.gateway.gate_questions import Case, calibration_cases, choose_threshold, easy_calibration_cases
 from dcnr.gateway.ports import TextModel
+from dcnr.people.grounding import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.platform.durable import replace_whole
 
 logger = logging.getLogger(__name__)
@@ -30,18 +33,32 @@ _REPLY_LOGPROB_LEAST = math.log(0.02)
 """If Yes and No are both less probable in the first case, the model does not follow the question, and the other cases are skipped."""
 
 
+@dataclass(frozen=True, slots=True)
+class Threshold:
+    """A model's calibrated gate."""
+
+    score: float
+    """The value of log p(Yes) - log p(No) below which an answer is declined."""
+    is_simple: bool = False
+    """Whether the model only passed the easy cases. It then passes more questions without an answer, and confirms no correction."""
+
+    @property
+    def question(self) -> str:
+        return SIMPLE_GATE_QUESTION if self.is_simple else GATE_QUESTION
+
+
 class Calibrations:
     """The thresholds of all weights, each in a file of ``folder``; ``None`` = they are not stored."""
 
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
-        self._thresholds: dict[str, float | None] = {}
+        self._thresholds: dict[str, Threshold | None] = {}
         """The result for each id of weights; ``None`` = the model cannot tell."""
         self._running: dict[str, asyncio.Task[None]] = {}
         self._retry_at: dict[str, float] = {}
         self._turn = asyncio.Lock()
 
-    def threshold(self, model: TextModel) -> float | None:
+    def threshold(self, model: TextModel) -> Threshold | None:
         """Returns a model's threshold, or ``None`` if it has no gate now. Starts its calibration if that is due."""
         weights = model.serving.weights
         if not model.serving.constraints:
@@ -76,27 +93,43 @@ class Calibrations:
     @cached_property
     def _suffix(self) -> str:
         """The end of each file's name, which changes with the cases and the wording of their prompts."""
-        return f"-{hashlib.blake2b(json.dumps(calibration_cases()).encode(), digest_size=8).hexdigest()}.json"
+        cases = json.dumps(calibration_cases() + easy_calibration_cases())
+        return f"-{hashlib.blake2b(cases.encode(), digest_size=8).hexdigest()}.json"
 
     def _load(self, weights: str) -> bool:
         """Reads a stored result, and returns whether there is a valid one."""
         if self._folder:
             with suppress(OSError, ValueError, TypeError, KeyError):
-                threshold = json.loads((self._folder / (weights + self._suffix)).read_bytes())["threshold"]
-                if threshold is None or abs(threshold) <= THRESHOLD_MOST:
-                    self._thresholds[weights] = threshold
+                stored = json.loads((self._folder / (weights + self._suffix)).read_bytes())
+                if stored["threshold"] is None:
+                    self._thresholds[weights] = None
+                elif abs(stored["threshold"]) <= THRESHOLD_MOST:
+                    self._thresholds[weights] = Threshold(stored["threshold"], bool(stored["simple"]))
         return weights in self._thresholds
 
     def _store(self, weights: str) -> None:
         if self._folder:
             self._folder.mkdir(parents=True, exist_ok=True)
-            stored = json.dumps({"threshold": self._thresholds[weights]})
-            replace_whole(self._folder / (weights + self._suffix), stored.encode())
+            threshold = self._thresholds[weights]
+            stored = {"threshold": threshold.score, "simple": threshold.is_simple} if threshold else {"threshold": None}
+            replace_whole(self._folder / (weights + self._suffix), json.dumps(stored).encode())
 
 
-async def _measure(model: TextModel, weights: str) -> float | None:
-    """Scores the cases one at a time, and returns the threshold; ``None`` = the model cannot tell."""
-    cases, scores = calibration_cases(), list[float]()
+async def _measure(model: TextModel, weights: str) -> Threshold | None:
+    """Returns the threshold for the hardest cases that the model passes; ``None`` = it cannot tell even the easy ones."""
+    for is_simple, cases in (False, calibration_cases()), (True, easy_calibration_cases()):
+        scores = await _scores(model, weights, cases)
+        if not scores:
+            return None
+        score = choose_threshold(scores, [answerable for _, answerable in cases])
+        if score is not None and abs(score) <= THRESHOLD_MOST:
+            return Threshold(score, is_simple)
+    return None
+
+
+async def _scores(model: TextModel, weights: str, cases: Sequence[Case]) -> list[float]:
+    """Scores cases one at a time; none if the model replies neither Yes nor No."""
+    scores: list[float] = []
     for messages, _ in cases:
         question = await gate_question(model, ChatInput(messages, {"continue_final_message": False}, ()))
         if question is None:  # This is no result, because a later replica may have a longer context.
@@ -108,10 +141,9 @@ async def _measure(model: TextModel, weights: str) -> float | None:
         # Audits do not cover logprobs.
         yes, no = await _logprobs(model.on_trusted_pnodes() if model.serving.trusted else model, question, weights)
         if not scores and max(yes, no) < _REPLY_LOGPROB_LEAST:
-            return None
+            break
         scores.append(yes - no)
-    threshold = choose_threshold(scores, [answerable for _, answerable in cases])
-    return threshold if threshold is not None and abs(threshold) <= THRESHOLD_MOST else None
+    return scores
 
 
 async def _logprobs(model: TextModel, question: GateQuestion, weights: str) -> tuple[float, float]:

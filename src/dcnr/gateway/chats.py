@@ -11,6 +11,7 @@ from dcnr.completions.messages import ChatInput, read_chat_input
 from dcnr.completions.parameters import read_completions, read_length
 from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.structured import read_structure
+from dcnr.gateway.calibration import Threshold
 from dcnr.gateway.gate import gate_question
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest, read_generation
 from dcnr.gateway.passages import (
@@ -28,7 +29,7 @@ from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.sampling_defaults import own_sampling
 from dcnr.people.documents import Passage
 from dcnr.people.excerpts import Excerpt
-from dcnr.people.grounding import GATE_QUESTION, with_excerpts, with_setting
+from dcnr.people.grounding import with_excerpts, with_setting
 from dcnr.people.language import asked_language, reply
 from dcnr.people.own_words import without_citations
 from dcnr.people.sentences import sentences
@@ -156,10 +157,11 @@ async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
     elif request.plain and found.gated and library.count:
         unanswered = await _unanswered(request, answer, found, indexed=indexed)
         gated = await _gated(request, answer, answer.citable, threshold, unanswered) if answer.citable else unanswered
-    if correction and threshold is not None:
+    if correction and threshold and not threshold.is_simple:
         text = f"{correction.question}\n{without_citations(correction.answer)}"
         stored = Excerpt(Passage(title="", text=text), tuple(sentences(text)))
-        served = await _gated(request, _corrected(answer, correction), [stored], threshold + _CORRECTION_MARGIN, gated)
+        stricter = replace(threshold, score=threshold.score + _CORRECTION_MARGIN)
+        served = await _gated(request, _corrected(answer, correction), [stored], stricter, gated)
         if served.gate:
             return replace(served, gate=replace(served.gate, is_required=True))
     return gated
@@ -178,15 +180,15 @@ async def _gated(
     request: _ChatRequest,
     answer: GenerationRequest,
     excerpts: Sequence[Excerpt],
-    threshold: float | None,
+    threshold: Threshold | None,
     otherwise: GenerationRequest,
 ) -> GenerationRequest:
     """Returns ``answer`` behind the question whether ``excerpts`` have it; without a gate if the model cannot be asked that."""
     if threshold is None:
         return answer
-    asking = with_excerpts(request.chat.messages, excerpts, request.today, GATE_QUESTION)
+    asking = with_excerpts(request.chat.messages, excerpts, request.today, threshold.question)
     question = await gate_question(request.model, replace(request.chat, messages=asking))
-    return replace(answer, gate=Gate(question, threshold, otherwise)) if question else answer
+    return replace(answer, gate=Gate(question, threshold.score, otherwise)) if question else answer
 
 
 async def _unanswered(

@@ -11,8 +11,11 @@ from typing import Any
 
 from dcnr.people.documents import Passage
 from dcnr.people.excerpts import Excerpt
-from dcnr.people.grounding import GATE_QUESTION, Setting, with_excerpts, with_setting
+from dcnr.people.grounding import GATE_QUESTION, SIMPLE_GATE_QUESTION, Setting, with_excerpts, with_setting
 from dcnr.people.sentences import sentences
+
+Case = tuple[list[dict[str, Any]], bool]
+"""A conversation that ends with the gate's question, and whether the right reply is Yes."""
 
 _SETTING = Setting(community="", today="2026-01-15")
 _LEAST_AUC = 0.7
@@ -21,19 +24,35 @@ _LEAST_SHARE = 1 / 3
 """Least share of the way from the open questions' mean to the other. Very sure replies of Yes would otherwise lower the threshold."""
 
 
-def calibration_cases() -> list[tuple[list[dict[str, Any]], bool]]:
-    """Returns conversations that end with the gate's question, and whether the right reply is Yes. Neighbors share their prefixes."""
+def calibration_cases() -> list[Case]:
+    """Returns the cases of ``GATE_QUESTION``: each question with its evidence and without. Neighbors share their prefixes."""
     cases = []
-    for case in tomllib.loads((files(__package__) / "gate_questions.toml").read_text("utf-8"))["cases"]:
+    for case in _read_cases("gate_questions.toml"):
         for half in (0, 1):
             withheld = [evidence for _, evidence in case["questions"][half::2]]
             excerpts = [_without_lines(title, text, withheld) for title, text in case["excerpts"]]
             for question, evidence in case["questions"]:
-                messages = with_setting([{"role": "user", "content": question}], _SETTING)
-                cases.append(
-                    (with_excerpts(messages, excerpts, _SETTING.today, GATE_QUESTION), evidence not in withheld)
-                )
+                cases.append((_conversation(question, excerpts, GATE_QUESTION), evidence not in withheld))
     return cases
+
+
+def easy_calibration_cases() -> list[Case]:
+    """Returns the cases of ``SIMPLE_GATE_QUESTION``: short excerpts, with questions that they answer or do not touch."""
+    cases = []
+    for case in _read_cases("gate_questions_easy.toml"):
+        excerpts = [_without_lines(title, text, withheld=()) for title, text in case["excerpts"]]
+        for question in case["answered"] + case["open"]:
+            cases.append((_conversation(question, excerpts, SIMPLE_GATE_QUESTION), question in case["answered"]))
+    return cases
+
+
+def _read_cases(name: str) -> list[dict[str, Any]]:
+    return list(tomllib.loads((files(__package__) / name).read_text("utf-8"))["cases"])
+
+
+def _conversation(question: str, excerpts: Sequence[Excerpt], ending: str) -> list[dict[str, Any]]:
+    messages = with_setting([{"role": "user", "content": question}], _SETTING)
+    return with_excerpts(messages, excerpts, _SETTING.today, ending)
 
 
 def _without_lines(title: str, text: str, withheld: Sequence[str]) -> Excerpt:

@@ -25,6 +25,8 @@ GATE_QUESTION = (
     "Reply in English with Yes or No."
 )
 """Without the last sentence, a model replies in the question's language, and the score of Yes against No depends on that."""
+SIMPLE_GATE_QUESTION = "Is this information provided in the text?"
+"""For models such as SmolLM2-1.7B, whose replies to :data:`GATE_QUESTION` are no better than chance."""
 _INSTRUCTIONS = {
     Intent.FACT: "Answer in one sentence from the text above",
     Intent.OVERVIEW: "Answer briefly from the text above",
