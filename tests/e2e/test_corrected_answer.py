@@ -90,6 +90,7 @@ async def correct_a_list(page, ben):
     assert await page.locator("blockquote ol > li").count() == 3
     assert await page.locator("blockquote ol ul > li").all_inner_texts() == ["A photo is not enough"]
     assert await page.locator("blockquote button").count() == 0
+    assert await page.locator(".sources .verbatim").count() == 0
 
     await press(page, "Write a better one")
     assert await page.get_by_label("Better answer").input_value() == f"{WRONG} [1]"

@@ -84,3 +84,12 @@ def test_streaming_loses_and_repeats_no_text():
         answer = "".join(random.Random(seed).choices(pieces, k=14))
         shown = cited(answer)[0]
         assert shown.replace(" [1]", "").replace(" [2]", "") == without_citations(answer).replace(" [1]", ""), seed
+
+
+@pytest.mark.parametrize(
+    ("sentence", "added"),
+    [("Dr. Weiss has the keys.", " [1] (as of 2024-01-10)"), ("As of 2024-01-10, Dr. Weiss has the keys.", " [1]")],
+)
+def test_an_answer_says_once_as_of_when(sentence, added):
+    citer = Citer([Excerpt(EXCERPTS[1].passage, EXCERPTS[1].spans, "2024-01-10")])
+    assert citer.push(sentence) + citer.finish() == sentence + added

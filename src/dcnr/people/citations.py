@@ -198,7 +198,9 @@ class Citer:
             return ""
         self._marks[best + 1].update(marks)
         date = self._excerpts[best].date
-        as_of = "" if date in self._told_dates else f" ({reply('as_of', self._language).format(date)})"
+        as_of = (
+            "" if date in self._told_dates or date in sentence else f" ({reply('as_of', self._language).format(date)})"
+        )
         self._told_dates.add(date)
         return f" [{best + 1}]{as_of}"
 

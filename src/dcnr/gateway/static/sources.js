@@ -117,11 +117,15 @@ export function Source({ source, number, open = false, quoted = true, children }
 }
 
 // The numbered list of sources. Below the text of an `answer`, only those that it cites show their excerpts, or else
-// the best one.
+// the best one. Below a quoted list, none does.
 export function Sources({ sources, answer, open }) {
   if (!sources?.length) return null;
   const cited = citedNumbers(answer ?? "").filter((number) => number <= sources.length);
-  const isQuoted = (number) => answer === undefined || (cited.length ? cited.includes(number) : number === 1);
+  function isQuoted(number) {
+    if (answer === undefined) return true;
+    if (QUOTED_LIST.test(answer)) return false;
+    return cited.length ? cited.includes(number) : number === 1;
+  }
   return html`
     <ol class="sources" aria-label=${t("sources.title")}>
       ${sources.map((one, at) =>
