@@ -36,12 +36,11 @@ def decided(decision):
     [
         "The locker fee is raised to 30 euros.",
         "The locker fee is 30 euros.",
-        "The motion to raise the locker fee to 30 euros failed.",
+        "Tom moved to raise the locker fee to 30 euros.\n\nCarried.",
         "The locker fee for juniors is raised to 30 euros.",
         "The locker fee is now due on 1 March.",
         "The locker fee is raised by 10 euros.",
         "The locker fee will not be raised to 30 euros.",
-        "Tom proposed to raise the locker fee to 30 euros.\n\nRejected, 4 to 19.",
     ],
 )
 async def test_a_later_decision_leads_and_the_rule_stays_with_its_date_and_no_verdict(tmp_path, decision):
@@ -51,6 +50,21 @@ async def test_a_later_decision_leads_and_the_rule_stays_with_its_date_and_no_ve
     )
     later = decision.replace("\n\n", "\n")
     assert f"(2024):\n{RULE}\n\n(2026-11-05):\n{later}\n\nQuestion" in message["content"]
+
+
+@pytest.mark.parametrize(
+    "motion",
+    [
+        "The motion to raise the locker fee to 30 euros failed.",
+        "Tom proposed to raise the locker fee to 30 euros.\n\nRejected, 4 to 19.",
+        "Jon moved to raise the locker fee to 30 euros. After a long discussion, the motion failed, 8 to 15.",
+    ],
+)
+async def test_the_rule_leads_and_a_failed_motion_stays_with_its_date_and_no_verdict(tmp_path, motion):
+    fee, outcome = await find(decided(motion), tmp_path, QUESTION, "Was the locker fee raised to 30?")
+    assert texts(fee)[:2] == [RULE, motion.replace("\n\n", "\n")]
+    assert [source.date for source in fee.sources[:2]] == ["2024", "2026-11-05"]
+    assert texts(fee)[1] in texts(outcome)
 
 
 @pytest.mark.parametrize(

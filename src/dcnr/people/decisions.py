@@ -21,6 +21,8 @@ _VAGUE_DATE = re.compile(
 _HOLDER = re.compile(rf"(?P<office>{any_of(load('tables')['series']['offices'])})(?::| is| ist| est| es) ")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
+_OUTCOME_SENTENCES = 3
+"""Number of sentences, from a motion on, in which its outcome is looked for."""
 NOT_YET = " (not yet, this is in the future)"
 
 
@@ -33,6 +35,13 @@ def _has(text: str, *lists: str) -> bool:
 def is_change(sentence: str) -> bool:
     """Whether a sentence has the wording of a change. It may have been rejected, so this is only good for ranking."""
     return _has(sentence, "change", "repricing", "appointment")
+
+
+def begins_with_failed_motion(text: str) -> bool:
+    """Whether a text's first sentence has the wording of a motion that it or the next sentences reject. This is only good for ranking."""
+    parts = [text[start:end] for start, end in sentences(text)[:_OUTCOME_SENTENCES]]
+    outcome = next((part for part in parts if _has(part, "rejected", "accepted")), "")
+    return _has(outcome, "rejected") and _has(parts[0], "motion")
 
 
 def fills_office(sentence: str, other: str) -> bool:

@@ -8,7 +8,14 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from dcnr.people.decisions import NOT_YET, fills_office, is_change, is_newer, with_future_marked
+from dcnr.people.decisions import (
+    NOT_YET,
+    begins_with_failed_motion,
+    fills_office,
+    is_change,
+    is_newer,
+    with_future_marked,
+)
 from dcnr.people.excerpts import Span
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.retrieval.encoder import Vectors
@@ -63,6 +70,10 @@ class Sentence:
     def is_row(self) -> bool:
         return CELL_SEPARATOR in self.text
 
+    @property
+    def is_failed_motion(self) -> bool:
+        return begins_with_failed_motion(self.source.passage.text[self.span[0] :])
+
 
 def score_sentences(query: Query, sections: Sequence[Section], meaning: Meaning | None) -> list[Sentence]:
     """Returns the sentences of sections in their order, without the omitted ones."""
@@ -110,13 +121,26 @@ def _sentence(source: Source, span: Span, vector: Vectors | None, query: Query, 
 
 
 def with_newest_leading(found: Sequence[Sentence], today: str) -> list[Sentence]:
-    """Lets the newest sentence that resembles the best one lead. It may overrule that, and a model heeds the leading excerpt most."""
+    """Lets the newest sentence that resembles the best one lead. It may overrule that, and a model heeds the leading excerpt most.
+
+    So a failed motion gives way to the rule that it resembles."""
     if not found:
         return []
-    best = max(found, key=lambda sentence: sentence.score)
-    versions = [sentence for sentence in found if _may_overrule(sentence, best, today)]
-    newest = max(versions, key=lambda sentence: (sentence.source.date, sentence.score), default=None)
-    return [replace(sentence, score=best.score + _LEAD) if sentence is newest else sentence for sentence in found]
+    best = rule = max(found, key=lambda sentence: sentence.score)
+    if best.is_failed_motion:
+        rules = [sentence for sentence in found if _may_be_rule(sentence, motion=best)]
+        rule = max(rules, key=lambda sentence: sentence.score, default=best)
+    versions = [sentence for sentence in found if _may_overrule(sentence, rule, today)]
+    leading = max(versions, key=lambda sentence: (sentence.source.date, sentence.score), default=rule)
+    if leading is best:
+        return list(found)
+    return [replace(sentence, score=best.score + _LEAD) if sentence is leading else sentence for sentence in found]
+
+
+def _may_be_rule(sentence: Sentence, motion: Sentence) -> bool:
+    if sentence.only_mentions or sentence.source == motion.source or sentence.score < motion.score - _VERSION_MARGIN:
+        return False
+    return _similarity(sentence, motion) >= _CHANGE_SIMILARITY and not sentence.is_failed_motion
 
 
 def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
@@ -125,7 +149,7 @@ def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
     similarity = _similarity(sentence, best)
     is_restated = similarity >= _VERSION_SIMILARITY and sentence.score >= best.score - _VERSION_MARGIN
     is_changed = similarity >= _CHANGE_SIMILARITY and sentence.coverage >= 1 and is_change(sentence.text)
-    if not (is_restated or is_changed or fills_office(sentence.text, best.text)):
+    if not (is_restated or is_changed or fills_office(sentence.text, best.text)) or sentence.is_failed_motion:
         return False
     return NOT_YET not in with_future_marked(sentence.text, sentence.source.date, today)
 
