@@ -142,3 +142,8 @@ async def test_with_the_real_encoder_a_passage_that_answers_outranks_agendas(def
     store.set_encoder(default_encoder)
     (found,) = await find(store, tmp_path / "search", QUESTION)
     assert texts(found)[0] == answer
+
+
+async def test_a_numbered_item_of_a_later_agenda_does_not_lead(tmp_path):
+    (found,) = await find(decided("1. Locker fee\n2. Guests\n3. Other business"), tmp_path, QUESTION)
+    assert texts(found)[0] == RULE

@@ -7,6 +7,7 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from dcnr.people.dates import find_dates
+from dcnr.people.sentences import ITEM
 from dcnr.people.words import load
 from dcnr.retrieval.terms import UNSPACED, date_terms, fold, word_terms, words
 
@@ -47,9 +48,9 @@ class Question(NamedTuple):
     """Whether the question is a follow-up, with too few content words to stand without the conversation."""
 
     def new_words(self, text: str) -> float:
-        """Returns the number of different words in a text that the question lacks. A text with few only mentions the matter."""
-        count = 0.0
-        for word in set(words(fold(text))):
+        """Counts the different words of a text that the question lacks, without an item's number. A text with few only mentions the matter."""
+        marker, count = ITEM.match(text), 0.0
+        for word in set(words(fold(text[marker.end() :] if marker else text))):
             if UNSPACED.match(word):
                 count += sum(character not in self.terms for character in word) / _UNSPACED_WORD_CHARACTERS
             elif self.terms.keys().isdisjoint(word_terms(word)):

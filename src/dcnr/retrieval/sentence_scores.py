@@ -111,13 +111,19 @@ def _sentence(source: Source, span: Span, vector: Vectors | None, query: Query, 
     keywords = query.question.keywords.matched(analyzed)
     if query.topic and query.refers_back:
         keywords |= query.topic.keywords.matched(analyzed)
-    only_mentions = not query.leading.questions[-1].new_words(text)
+    only_mentions = not (query.leading.questions[-1].new_words(text) or _has_items_below(source.passage.text, span))
     if only_mentions:
         score -= _MENTION_PENALTY
     elif _NUMBER.search(text):
         score += _NUMBER_BONUS
     coverage = query.leading.keywords.fit(analyzed)
     return Sentence(source, span, analyzed, vector, frozenset(keywords), coverage, only_mentions, score)
+
+
+def _has_items_below(text: str, span: Span) -> bool:
+    """Whether the line after a sentence is indented further, as the notes on an item of minutes are."""
+    line_start = text[: span[0]].rpartition("\n")[2]
+    return text.startswith(f"\n{line_start} ", span[1])
 
 
 def with_newest_leading(found: Sequence[Sentence], today: str) -> list[Sentence]:
