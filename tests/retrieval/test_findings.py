@@ -147,3 +147,11 @@ async def test_with_the_real_encoder_a_passage_that_answers_outranks_agendas(def
 async def test_a_numbered_item_of_a_later_agenda_does_not_lead(tmp_path):
     (found,) = await find(decided("1. Locker fee\n2. Guests\n3. Other business"), tmp_path, QUESTION)
     assert texts(found)[0] == RULE
+
+
+async def test_an_empty_section_of_later_minutes_does_not_lead(tmp_path):
+    store = Store(**CLUB)
+    store.add("rules", RULE, date="2024")
+    store.add("minutes", "Locker fee report", heading="Locker fee report", date="2026")
+    (found,) = await find(store, tmp_path, QUESTION)
+    assert texts(found)[0] == RULE

@@ -16,6 +16,7 @@ from dcnr.people.decisions import (
     is_newer,
     with_future_marked,
 )
+from dcnr.people.documents import HEADING_SEPARATOR, Passage
 from dcnr.people.excerpts import Span
 from dcnr.people.sentences import CELL_SEPARATOR, sentences
 from dcnr.retrieval.encoder import Vectors
@@ -37,7 +38,7 @@ _VERSION_MARGIN, _VERSION_SIMILARITY = 0.6, 0.35
 _CHANGE_SIMILARITY = 0.25
 """The similarity that is enough if the newer sentence has the question's keywords and the wording of a change."""
 _LEAD = 0.01
-_MENTION_PENALTY = 0.3
+_MENTION_PENALTY, _EMPTY_SECTION_PENALTY = 0.3, 1.0
 _NUMBER_BONUS = 0.1
 """Bonus of a sentence with a number: sentences that answer have one more often than those that only mention a matter."""
 _NUMBER = re.compile(r"(?<=...)\d")
@@ -112,12 +113,19 @@ def _sentence(source: Source, span: Span, vector: Vectors | None, query: Query, 
     if query.topic and query.refers_back:
         keywords |= query.topic.keywords.matched(analyzed)
     only_mentions = not (query.leading.questions[-1].new_words(text) or _has_items_below(source.passage.text, span))
-    if only_mentions:
+    if _is_empty_section(source.passage):
+        only_mentions, score = True, score - _EMPTY_SECTION_PENALTY
+    elif only_mentions:
         score -= _MENTION_PENALTY
     elif _NUMBER.search(text):
         score += _NUMBER_BONUS
     coverage = query.leading.keywords.fit(analyzed)
     return Sentence(source, span, analyzed, vector, frozenset(keywords), coverage, only_mentions, score)
+
+
+def _is_empty_section(passage: Passage) -> bool:
+    """Whether a passage only repeats its heading, as an item of a template for minutes that nobody has filled in."""
+    return passage.text == passage.heading.rpartition(HEADING_SEPARATOR)[2]
 
 
 def _has_items_below(text: str, span: Span) -> bool:
