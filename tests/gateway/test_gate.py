@@ -295,7 +295,8 @@ async def test_a_model_that_fails_the_hard_cases_gets_the_simple_question_and_co
         assert outcome(await ask(client, user(QUESTION))) == ("documents", f"{ANSWER} [1]")
     assert model.gates[0][0].endswith(f"{SIMPLE_GATE_QUESTION}\n")
     for cases in 6, 0:
-        assert await calibrated(Calibrations(tmp_path), model := Reader()) == Threshold(THRESHOLD, is_simple=True)
+        model = Reader()
+        assert await calibrated(Calibrations(tmp_path), model) == Threshold(THRESHOLD, is_simple=True)
         assert model.cases == cases
 
 
