@@ -87,9 +87,13 @@ def test_streaming_loses_and_repeats_no_text():
 
 
 @pytest.mark.parametrize(
-    ("sentence", "added"),
-    [("Dr. Weiss has the keys.", " [1] (as of 2024-01-10)"), ("As of 2024-01-10, Dr. Weiss has the keys.", " [1]")],
+    ("sentence", "date", "added"),
+    [
+        ("Dr. Weiss has the keys.", "2024-01-10", " [1] (as of 2024-01-10)"),
+        ("As of 2024-01-10, Dr. Weiss has the keys.", "2024-01-10", " [1]"),
+        ("Dr. Weiss got the keys in 2024.", "2024", " [1] (as of 2024)"),
+    ],
 )
-def test_an_answer_says_once_as_of_when(sentence, added):
-    citer = Citer([Excerpt(EXCERPTS[1].passage, EXCERPTS[1].spans, "2024-01-10")])
+def test_an_answer_says_once_as_of_when(sentence, date, added):
+    citer = Citer([Excerpt(EXCERPTS[1].passage, EXCERPTS[1].spans, date)])
     assert citer.push(sentence) + citer.finish() == sentence + added

@@ -198,11 +198,10 @@ class Citer:
             return ""
         self._marks[best + 1].update(marks)
         date = self._excerpts[best].date
-        as_of = (
-            "" if date in self._told_dates or date in sentence else f" ({reply('as_of', self._language).format(date)})"
-        )
+        as_of = reply("as_of", self._language).format(date)
+        is_told = date in self._told_dates or as_of.casefold() in sentence.casefold()
         self._told_dates.add(date)
-        return f" [{best + 1}]{as_of}"
+        return f" [{best + 1}]" if is_told else f" [{best + 1}] ({as_of})"
 
 
 def _declines(sentence: str) -> bool:
