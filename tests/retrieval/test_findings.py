@@ -4,6 +4,7 @@ from contextlib import aclosing
 
 import pytest
 
+from dcnr.people.decisions import fills_office
 from dcnr.people.grounding import with_excerpts
 from dcnr.people.token_estimate import tokens
 from dcnr.retrieval.library import Library
@@ -68,6 +69,33 @@ async def test_the_rule_leads_and_a_failed_motion_stays_with_its_date_and_no_ver
 
 
 @pytest.mark.parametrize(
+    "other", ["The roof repair was deferred.", "Attendance fell on Mondays.", "The motion to buy a boat failed."]
+)
+async def test_the_outcome_of_another_matter_does_not_reject_a_motion(tmp_path, other):
+    (found,) = await find(decided(f"Motion to raise the locker fee to 30 euros.\n\n{other}"), tmp_path, QUESTION)
+    assert "30 euros" in texts(found)[0]
+
+
+@pytest.mark.parametrize("outcome", ["Carried.", "Rejected."])
+async def test_the_wording_of_an_outcome_does_not_decide_whether_a_decision_is_sent(tmp_path, outcome):
+    store = Store(**CLUB)
+    store.add("rules", RULE, heading="Locker fee", date="2024")
+    motion = (
+        "On a proposal by Tom and after a long debate among all who were present, the fee for a locker in the boathouse"
+    )
+    store.add("minutes", f"{motion} is raised to 30 euros per year.\n\n{outcome}", date="2026")
+    (found,) = await find(store, tmp_path, QUESTION)
+    assert {source.date for source in found.sources[:2]} == {"2024", "2026"}
+
+
+async def test_a_failed_motion_leads_if_the_question_asks_for_an_outcome(tmp_path):
+    store = decided("The motion to raise the locker fee to 30 euros failed.")
+    store.add("older", "The motion to raise the locker fee to 20 euros was approved.", date="2022")
+    (found,) = await find(store, tmp_path, "Was the motion to raise the locker fee approved?")
+    assert "failed" in texts(found)[0]
+
+
+@pytest.mark.parametrize(
     "decision", ["From 1 January 2027 the locker fee is 30 euros.", "The locker fee rises to 30 euros next year."]
 )
 async def test_a_decision_for_the_future_leads_from_its_day(tmp_path, decision):
@@ -85,6 +113,20 @@ async def test_an_election_leads_and_comes_with_the_list_that_it_may_overrule(tm
     (found,) = await find(store, tmp_path, question)
     assert "Priya Nair" in texts(found)[0]
     assert "Martin Vogel" in texts(found)[1]
+
+
+@pytest.mark.parametrize(
+    ("sentence", "fills"),
+    [
+        ("Priya Nair takes over as treasurer.", True),
+        ("Priya Nair wurde zum neuen Treasurer gewählt.", True),
+        ("The treasurer appointed a firm to clean the roof.", False),
+        ("The treasurer reported that Jo takes over the bar.", False),
+        ("Priya Nair was elected vice treasurer.", False),
+    ],
+)
+def test_only_an_appointment_to_an_office_fills_it(sentence, fills):
+    assert fills_office(sentence, "The treasurer is Martin Vogel.") == fills
 
 
 async def test_a_list_comes_whole_and_an_item_with_those_above_it(tmp_path):
@@ -144,8 +186,11 @@ async def test_with_the_real_encoder_a_passage_that_answers_outranks_agendas(def
     assert texts(found)[0] == answer
 
 
-async def test_a_numbered_item_of_a_later_agenda_does_not_lead(tmp_path):
-    (found,) = await find(decided("1. Locker fee\n2. Guests\n3. Other business"), tmp_path, QUESTION)
+@pytest.mark.parametrize(
+    "agenda", ["1. Locker fee\n2. Guests\n3. Other business", "1. Locker fee\n2. Guests", "- Locker fee\n- Guests"]
+)
+async def test_an_item_of_a_later_agenda_does_not_lead(tmp_path, agenda):
+    (found,) = await find(decided(agenda), tmp_path, QUESTION)
     assert texts(found)[0] == RULE
 
 
@@ -155,3 +200,11 @@ async def test_an_empty_section_of_later_minutes_does_not_lead(tmp_path):
     store.add("minutes", "Locker fee report", heading="Locker fee report", date="2026")
     (found,) = await find(store, tmp_path, QUESTION)
     assert texts(found)[0] == RULE
+
+
+async def test_a_heading_without_text_can_state_a_fact(tmp_path):
+    store = Store(**CLUB)
+    store.add("old", "The summer party is on 5 July.", heading="Summer party", date="2025")
+    store.add("new", "Summer party on 12 July", heading="Summer party on 12 July", date="2026")
+    (found,) = await find(store, tmp_path, "When is the summer party?")
+    assert texts(found)[0] == "Summer party on 12 July"

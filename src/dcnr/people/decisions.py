@@ -19,6 +19,7 @@ _VAGUE_DATE = re.compile(
     rf"\b(?P<year>{YEAR})\b(?!{_AMOUNT})|(?P<next_year>{_WORDS['next_year']})|(?:{_WORDS['next']} )?(?P<word>\w+)"
 )
 _HOLDER = re.compile(rf"(?P<office>{any_of(load('tables')['series']['offices'])})(?::| is| ist| est| es) ")
+_BARE_OUTCOME = re.compile(rf"\W*(?:{_WORDS['accepted']}|{_WORDS['rejected']})")
 _CONTEXT_CHARACTERS = 60
 """How far before a date the words that introduce it are looked for."""
 _OUTCOME_SENTENCES = 3
@@ -40,8 +41,24 @@ def is_change(sentence: str) -> bool:
 def begins_with_failed_motion(text: str) -> bool:
     """Whether a text's first sentence has the wording of a motion that it or the next sentences reject. This is only good for ranking."""
     parts = [text[start:end] for start, end in sentences(text)[:_OUTCOME_SENTENCES]]
-    outcome = next((part for part in parts if _has(part, "rejected", "accepted")), "")
-    return _has(outcome, "rejected") and _has(parts[0], "motion")
+    if not parts or not _has(parts[0], "motion"):
+        return False
+    for part in [parts[0], *filter(_refers_to_motion, parts[1:])]:
+        if _has(part, "rejected", "accepted"):
+            return _has(part, "rejected")
+    return False
+
+
+def _refers_to_motion(sentence: str) -> bool:
+    """Whether a sentence can be about the motion before it, like "Rejected" or "The motion failed", and unlike "The repair was deferred"."""
+    if _has(sentence, "another_motion"):
+        return False
+    return _has(sentence, "motion") or continues(sentence) or bool(_BARE_OUTCOME.match(fold_in_place(sentence)))
+
+
+def asks_about_motion(question: str) -> bool:
+    """Whether a question names a motion or an outcome, so that a failed motion may be its answer."""
+    return _has(question, "motion", "accepted", "rejected")
 
 
 def fills_office(sentence: str, other: str) -> bool:
@@ -49,7 +66,10 @@ def fills_office(sentence: str, other: str) -> bool:
     holder = _HOLDER.search(fold_in_place(other))
     if not holder or not other[holder.end() :][:1].isupper():
         return False
-    return holder["office"] in fold_in_place(sentence) and _has(sentence, "appointment")
+    appointment, as_office = _WORDS["appointment"], _WORDS["as_office"]
+    office = rf"(?:{_WORDS['before_office']} )*{re.escape(holder['office'])}\b"
+    pattern = f"{appointment} (?:{as_office} )?{office}|{as_office} {office} {appointment}"
+    return bool(re.search(pattern, fold_in_place(sentence)))
 
 
 def is_newer(date: str, other: str) -> bool:

@@ -86,7 +86,7 @@ class Search:
         if named:
             found = _favoring(found, named, intent)
         else:
-            found = with_newest_leading(found, today)
+            found = with_newest_leading(found, query.text, today)
         asks_for_list = self._asks_for_list(intent)
         budget = _LIST_BUDGET if asks_for_list and intent is Intent.FACT else _BUDGETS[intent]
         sources = select_excerpts(extended, found, budget)

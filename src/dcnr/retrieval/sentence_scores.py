@@ -10,6 +10,7 @@ import numpy as np
 
 from dcnr.people.decisions import (
     NOT_YET,
+    asks_about_motion,
     begins_with_failed_motion,
     fills_office,
     is_change,
@@ -18,7 +19,7 @@ from dcnr.people.decisions import (
 )
 from dcnr.people.documents import HEADING_SEPARATOR, Passage
 from dcnr.people.excerpts import Span
-from dcnr.people.sentences import CELL_SEPARATOR, sentences
+from dcnr.people.sentences import CELL_SEPARATOR, ITEM, sentences
 from dcnr.retrieval.encoder import Vectors
 from dcnr.retrieval.index import Source
 from dcnr.retrieval.meaning import CENTERING, Meaning
@@ -39,6 +40,8 @@ _CHANGE_SIMILARITY = 0.25
 """The similarity that is enough if the newer sentence has the question's keywords and the wording of a change."""
 _LEAD = 0.01
 _MENTION_PENALTY, _EMPTY_SECTION_PENALTY = 0.3, 1.0
+_EMPTY_SECTION_WORDS = 2
+"""A bare heading with more new words than this, or with a number, may state a fact itself."""
 _NUMBER_BONUS = 0.1
 """Bonus of a sentence with a number: sentences that answer have one more often than those that only mention a matter."""
 _NUMBER = re.compile(r"(?<=...)\d")
@@ -70,6 +73,10 @@ class Sentence:
     @property
     def is_row(self) -> bool:
         return CELL_SEPARATOR in self.text
+
+    @property
+    def is_agenda_item(self) -> bool:
+        return self.only_mentions and bool(ITEM.match(self.text)) and not self.text.endswith(".")
 
     @property
     def is_failed_motion(self) -> bool:
@@ -112,12 +119,13 @@ def _sentence(source: Source, span: Span, vector: Vectors | None, query: Query, 
     keywords = query.question.keywords.matched(analyzed)
     if query.topic and query.refers_back:
         keywords |= query.topic.keywords.matched(analyzed)
-    only_mentions = not (query.leading.questions[-1].new_words(text) or _has_items_below(source.passage.text, span))
-    if _is_empty_section(source.passage):
+    new_words, has_number = query.leading.questions[-1].new_words(text), _NUMBER.search(text)
+    only_mentions = not (new_words or _has_items_below(source.passage.text, span))
+    if _is_empty_section(source.passage) and new_words <= _EMPTY_SECTION_WORDS and not has_number:
         only_mentions, score = True, score - _EMPTY_SECTION_PENALTY
     elif only_mentions:
         score -= _MENTION_PENALTY
-    elif _NUMBER.search(text):
+    elif has_number:
         score += _NUMBER_BONUS
     coverage = query.leading.keywords.fit(analyzed)
     return Sentence(source, span, analyzed, vector, frozenset(keywords), coverage, only_mentions, score)
@@ -134,27 +142,33 @@ def _has_items_below(text: str, span: Span) -> bool:
     return text.startswith(f"\n{line_start} ", span[1])
 
 
-def with_newest_leading(found: Sequence[Sentence], today: str) -> list[Sentence]:
+def with_newest_leading(found: Sequence[Sentence], question: str, today: str) -> list[Sentence]:
     """Lets the newest sentence that resembles the best one lead. It may overrule that, and a model heeds the leading excerpt most.
 
-    So a failed motion gives way to the rule that it resembles."""
+    An item of an agenda gives way to the rule that it resembles. So does a failed motion, unless the question is about one. It then comes
+    second, because its wording may have been misread."""
     if not found:
         return []
+
+    def may_lead(sentence: Sentence) -> bool:
+        return not sentence.is_agenda_item and (asks_about_motion(question) or not sentence.is_failed_motion)
+
     best = rule = max(found, key=lambda sentence: sentence.score)
-    if best.is_failed_motion:
-        rules = [sentence for sentence in found if _may_be_rule(sentence, motion=best)]
+    if not may_lead(best):
+        rules = [sentence for sentence in found if _may_be_rule(sentence, best, today) and may_lead(sentence)]
         rule = max(rules, key=lambda sentence: sentence.score, default=best)
     versions = [sentence for sentence in found if _may_overrule(sentence, rule, today)]
-    leading = max(versions, key=lambda sentence: (sentence.source.date, sentence.score), default=rule)
-    if leading is best:
-        return list(found)
-    return [replace(sentence, score=best.score + _LEAD) if sentence is leading else sentence for sentence in found]
+    versions.sort(key=lambda sentence: (sentence.source.date, sentence.score), reverse=True)
+    leading = next(filter(may_lead, versions), rule)
+    scores = dict.fromkeys(versions[:1], best.score - _LEAD) | {leading: best.score + _LEAD}
+    scores.pop(best, None)
+    return [replace(sentence, score=scores[sentence]) if sentence in scores else sentence for sentence in found]
 
 
-def _may_be_rule(sentence: Sentence, motion: Sentence) -> bool:
-    if sentence.only_mentions or sentence.source == motion.source or sentence.score < motion.score - _VERSION_MARGIN:
+def _may_be_rule(sentence: Sentence, best: Sentence, today: str) -> bool:
+    if sentence.only_mentions or sentence.source == best.source or sentence.score < best.score - _VERSION_MARGIN:
         return False
-    return _similarity(sentence, motion) >= _CHANGE_SIMILARITY and not sentence.is_failed_motion
+    return _similarity(sentence, best) >= _CHANGE_SIMILARITY and _applies(sentence, today)
 
 
 def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
@@ -163,8 +177,11 @@ def _may_overrule(sentence: Sentence, best: Sentence, today: str) -> bool:
     similarity = _similarity(sentence, best)
     is_restated = similarity >= _VERSION_SIMILARITY and sentence.score >= best.score - _VERSION_MARGIN
     is_changed = similarity >= _CHANGE_SIMILARITY and sentence.coverage >= 1 and is_change(sentence.text)
-    if not (is_restated or is_changed or fills_office(sentence.text, best.text)) or sentence.is_failed_motion:
-        return False
+    return (is_restated or is_changed or fills_office(sentence.text, best.text)) and _applies(sentence, today)
+
+
+def _applies(sentence: Sentence, today: str) -> bool:
+    """Whether a sentence names no starting date after ``today``."""
     return NOT_YET not in with_future_marked(sentence.text, sentence.source.date, today)
 
 
