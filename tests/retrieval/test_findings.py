@@ -88,6 +88,14 @@ async def test_the_wording_of_an_outcome_does_not_decide_whether_a_decision_is_s
     assert {source.date for source in found.sources[:2]} == {"2024", "2026"}
 
 
+async def test_a_failed_motion_gives_way_to_a_rule_only_from_its_day(tmp_path):
+    store, rule = Store(**CLUB), "From 1 January 2027 the locker fee is 40 euros."
+    store.add("rules", rule, date="2024")
+    store.add("minutes", "The motion to raise the locker fee failed.", date="2026-11-05")
+    (now,), (then,) = [await find(store, tmp_path, QUESTION, today=today) for today in (TODAY, "2027-01-01")]
+    assert (texts(now)[1], texts(then)[0]) == (rule, rule)
+
+
 async def test_a_failed_motion_leads_if_the_question_asks_for_an_outcome(tmp_path):
     store = decided("The motion to raise the locker fee to 30 euros failed.")
     store.add("older", "The motion to raise the locker fee to 20 euros was approved.", date="2022")

@@ -160,8 +160,11 @@ def with_newest_leading(found: Sequence[Sentence], question: str, today: str) ->
     versions = [sentence for sentence in found if _may_overrule(sentence, rule, today)]
     versions.sort(key=lambda sentence: (sentence.source.date, sentence.score), reverse=True)
     leading = next(filter(may_lead, versions), rule)
-    scores = dict.fromkeys(versions[:1], best.score - _LEAD) | {leading: best.score + _LEAD}
-    scores.pop(best, None)
+    scores: dict[Sentence, float] = {}
+    if versions and versions[0] is not best:
+        scores[versions[0]] = best.score - _LEAD
+    if leading is not best:
+        scores[leading] = best.score + _LEAD
     return [replace(sentence, score=scores[sentence]) if sentence in scores else sentence for sentence in found]
 
 
