@@ -156,7 +156,7 @@ def _same_environment():
 def default_encoder(tmp_path_factory, worker_id):
     """The file of the real default encoder, which all workers share, because packing it takes seconds."""
     from dcnr.huggingface.encoder import pack_encoder
-    from tests.retrieval.tiny_encoder import default_folder
+    from tests.answers.tiny_encoder import default_folder
 
     own = tmp_path_factory.getbasetemp()
     file = (own if worker_id == "master" else own.parent) / "default-encoder"

@@ -59,6 +59,7 @@ MOVED = {
     "dcnr.inference.serving_process": "dcnr.workers.serving.serving_process",
     "dcnr.inference.stage_messages": "dcnr.workers.serving.stage_messages",
     "dcnr.network": "dcnr.model",
+    "dcnr.people.documents": "dcnr.documents.content.passages",
     "dcnr.runtime.children": "dcnr.platform.children",
     "dcnr.runtime.conversion": "dcnr.training.conversion",
     "dcnr.runtime.durable": "dcnr.platform.durable",
@@ -81,7 +82,7 @@ MOVED = {
     "dcnr.wiring": "dcnr.roles.client",
 }
 """Former name of a module or package, to its current name. Submodules follow their package, unless they have an entry."""
-LAYOUT = 5
+LAYOUT = 6
 """Revision of the modules that fork servers preload. Raise it, here and in ``roles/contributing.py`` and ``roles/serving.py``, when they
 move or change their interfaces: a worker that an older server has forked then starts a new interpreter."""
 _DISSOLVED = "dcnr.adapters"

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.cli.founding import command, restoring, services
 from dcnr.cli.founding.place import Place
 from dcnr.cli.founding.record import charter_file
@@ -19,7 +20,6 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import Directory
-from dcnr.retrieval.encoder import DEFAULT_ENCODER
 from dcnr.roles.joining import open_community, stored_charters
 from dcnr.roles.state import client_key, copy_home, joined_home, state_folder
 from dcnr.session import release, standby
@@ -29,10 +29,10 @@ from dcnr.store.opening import open_store
 from dcnr.system.charter_drafts import read_files
 from dcnr.trust.takeover import replacement_of
 from tests import hub_server, small_qwen3
+from tests.answers import tiny_encoder
 from tests.cli.test_usage import dcnr
 from tests.e2e.processes import Processes
 from tests.huggingface.gguf_files import exported
-from tests.retrieval import tiny_encoder
 from tests.store.mirror.stores import add_release, sha256
 from tests.waiting import until
 

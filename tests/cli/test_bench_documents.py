@@ -10,9 +10,9 @@ from dcnr.client.evaluation.documents import GatewayAnswer
 from dcnr.devtools.bench import documents, documents_meaning, documents_scale
 from dcnr.devtools.bench.documents_questions import question_sets
 from tests import small_qwen3
+from tests.answers import tiny_encoder
+from tests.answers.store import CLUB
 from tests.cli.test_usage import dcnr as command
-from tests.retrieval import tiny_encoder
-from tests.retrieval.store import CLUB
 
 CLUBS = Path(__file__).parents[2] / "examples" / "clubs"
 ASKED = {

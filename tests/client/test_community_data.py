@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from dcnr.client import community_data
+from dcnr.documents.content.passages import DocumentText, Passage, with_passages
 from dcnr.errors import InvalidData
-from dcnr.people.documents import DocumentText, Passage, with_passages
 from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.protocol import messages as m
 from tests.chats import talk

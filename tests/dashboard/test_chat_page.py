@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from dcnr.answers.ports import ServingState
 from dcnr.completions.outputs import Check
-from dcnr.gateway.ports import ServingState
 from tests.dashboard.browser import browser, shows
 from tests.family_templates import QWEN3_5
 from tests.gateway.scripted import Scripted

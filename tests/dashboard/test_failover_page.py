@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from dcnr.protocol import messages as m
+from tests.answers.store import Store
 from tests.dashboard.browser import browser, shows
 from tests.dashboard.test_join_page import Watched, enter
 from tests.dashboard.test_vote_page import TALLY
@@ -15,7 +16,6 @@ from tests.gateway.serving import Model, served
 from tests.gateway.test_joining import Calls
 from tests.gateway.test_siblings import EXPOSED, TWO_SERVERS, announce
 from tests.orchestrator.test_join_links import SECRET, club, confirm, names
-from tests.retrieval.store import Store
 
 pytestmark = pytest.mark.trial
 

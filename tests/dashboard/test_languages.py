@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from dcnr.answers.ports import ServingState
 from dcnr.completions.outputs import Check
 from dcnr.errors import Unavailable
-from dcnr.gateway.ports import ServingState
 from tests.dashboard.accessibility import violations
 from tests.dashboard.browser import browser, overflowing_fonts, shows
 from tests.dashboard.catalog import CATALOG, JARGON

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 import aiohttp
 import pytest
 
+from dcnr.answers.ports import ServingState
 from dcnr.completions.outputs import DECODING
-from dcnr.gateway.ports import ServingState
 from tests.dashboard.browser import browser, shows
 from tests.dashboard.test_vote_page import Voting
 from tests.gateway.serving import Model, Piece, served

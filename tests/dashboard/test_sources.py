@@ -6,14 +6,14 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from dcnr.people.documents import DocumentText, Passage
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
 from dcnr.protocol import messages as m
+from tests.answers.store import CLUB, Store
 from tests.dashboard.browser import shows
 from tests.dashboard.test_conversations import chat_page
 from tests.gateway.serving import Model
 from tests.gateway.test_people import ANA, Orchestrator
-from tests.retrieval.store import CLUB, Store
 
 pytestmark = pytest.mark.trial
 

@@ -13,9 +13,9 @@ from dcnr.completions.messages import read_chat_input, read_conversation
 from dcnr.config import LIMITS
 from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text import byte_tokenizer, load_tokenizer
+from dcnr.documents.content import passages as documents
+from dcnr.documents.content.passages import Passage, message_with_passages, with_passages
 from dcnr.gateway.passages import prompt_with_sources
-from dcnr.people import documents
-from dcnr.people.documents import Passage, message_with_passages, with_passages
 from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.training.chat import HAS_PASSAGES
 from tests.chats import talk

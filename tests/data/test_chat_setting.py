@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dcnr.people.grounding import Setting, with_setting
+from dcnr.documents.grounding.prompt import Setting, with_setting
 from tests.chats import talk
 from tests.data.test_chat_families import examples, model_with
 from tests.data.test_chat_targets import _without_sandbox  # noqa: F401 - A fixture.

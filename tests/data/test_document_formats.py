@@ -8,7 +8,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from dcnr.data.documents.extraction import extract
-from dcnr.people.documents import DocumentText
+from dcnr.documents.content.passages import DocumentText
 from tests.fonts import SANS, SERIF, font_variables
 from tests.llama_cpp import program
 

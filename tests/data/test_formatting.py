@@ -9,8 +9,8 @@ from dcnr.data.documents import archives
 from dcnr.data.documents.doubts import WHITE_TEXT
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.row_groups import UNGROUPED
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData
-from dcnr.people.documents import DocumentText
 from tests.data.document_files import saved
 from tests.data.office_files import STRICT, line, open_document, run, text_style, word, zipped
 

@@ -8,7 +8,7 @@ from docx.opc.constants import RELATIONSHIP_TYPE
 from docx.oxml import OxmlElement
 from docx.oxml.ns import qn
 
-from dcnr.people.document_date import document_date
+from dcnr.documents.content.document_date import document_date
 from tests.data.document_files import lines, pdf, saved
 from tests.data.office_files import open_document, run, word
 from tests.data.test_formatting import seen

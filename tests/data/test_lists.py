@@ -5,8 +5,8 @@ import pytest
 
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.passages import TOKENS_MOST, Block, cut, tokens
-from dcnr.people.document_date import document_date
-from dcnr.people.documents import DocumentText
+from dcnr.documents.content.document_date import document_date
+from dcnr.documents.content.passages import DocumentText
 from tests.data.document_files import pdf, saved
 from tests.data.office_files import line, open_document, word
 

@@ -5,8 +5,8 @@ from email.message import EmailMessage
 import pytest
 
 from dcnr.data.documents.reader import Reader
+from dcnr.documents.content.document_date import document_date
 from dcnr.errors import InvalidData
-from dcnr.people.document_date import document_date
 from tests.data.test_formatting import seen
 from tests.data.test_lists import read
 

@@ -5,7 +5,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dcnr.data.documents.passages import BREAK, Block, clean, cut, tokens
-from dcnr.people.documents import DocumentText
+from dcnr.documents.content.passages import DocumentText
 
 pytestmark = pytest.mark.portable
 

@@ -7,7 +7,7 @@ import pytest
 
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.reader import FORMATS
-from dcnr.people.documents import DocumentText
+from dcnr.documents.content.passages import DocumentText
 from tests.data.random_documents import WRITERS, as_docx, random_document
 from tests.fonts import font_variables
 from tests.llama_cpp import program

@@ -10,8 +10,8 @@ from docx.oxml.ns import nsdecls
 
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.reader import Reader
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData, UsageError
-from dcnr.people.documents import DocumentText
 from tests.data.document_files import encrypted_pdf, endless_pdf, lines, pdf, saved, scan, zip_bomb
 
 pytestmark = pytest.mark.portable

@@ -18,8 +18,8 @@ from dcnr.data.documents.doubts import COLORED_CELLS, WHITE_TEXT
 from dcnr.data.documents.extraction import extract
 from dcnr.data.documents.number_formats import shown
 from dcnr.data.documents.reader import read_upload
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData
-from dcnr.people.documents import DocumentText
 from tests.data.office_files import zipped
 
 

@@ -10,21 +10,21 @@ import pytest
 from typer.testing import CliRunner
 
 import dcnr
+from dcnr.answers.search.encoder import DEFAULT_ENCODER
+from dcnr.answers.search.stored_encoder import fetch_encoder
 from dcnr.cli.main import app
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
-from dcnr.retrieval.encoder import DEFAULT_ENCODER
-from dcnr.retrieval.stored_encoder import fetch_encoder
 from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import hub_server
+from tests.answers import tiny_encoder
 from tests.e2e.processes import Processes
 from tests.e2e.test_frozen import old_command
 from tests.e2e.test_moderation import send, waits_for
 from tests.e2e.test_people import call, texts_in
 from tests.e2e.test_standby_pages import Standby
 from tests.released import python_path
-from tests.retrieval import tiny_encoder
 from tests.waiting import until
 
 pytestmark = pytest.mark.trial

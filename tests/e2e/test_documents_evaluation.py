@@ -5,8 +5,8 @@ import json
 import pytest
 from typer.testing import CliRunner
 
+from dcnr.answers.corrections.lookup import Corrections
 from dcnr.cli.main import app
-from dcnr.retrieval.corrections import Corrections
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
 

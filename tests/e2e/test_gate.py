@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 import dcnr
-from dcnr.gateway import calibration
+from dcnr.answers.gate import calibration
 from dcnr.huggingface import read_pretrained
 from dcnr.roles.gateway import GatewayOptions, serve_gateway
 from dcnr.runtime.supervisor import LocalNetwork
@@ -49,7 +49,7 @@ def test_the_stored_threshold_decides_and_the_answer_reuses_the_gates_prompt(tmp
     cases = calibration.calibration_cases()[:2]
     monkeypatch.setattr(calibration, "calibration_cases", lambda: cases)
     monkeypatch.setattr(calibration, "_REPLY_LOGPROB_LEAST", -math.inf)  # The weights are random.
-    monkeypatch.setattr("dcnr.retrieval.library._PATIENCE_S", 60)
+    monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
     monkeypatch.setattr(small_qwen3, "POSITIONS", 2048)
     with LocalNetwork(tmp_path / "network", 1, 1, untrusted={0: ""}) as local, dcnr.connect(local.address) as net:
         net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")

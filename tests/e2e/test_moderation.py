@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 
 import dcnr
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import Refused
 from dcnr.membership.invite import Invite
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.protocol import messages as m
 from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork

@@ -15,9 +15,9 @@ import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
 from dcnr.client.chat_examples import examples_in
+from dcnr.documents.content.passages import DocumentText, Passage, with_passages
 from dcnr.errors import NoCapacity
 from dcnr.huggingface import read_pretrained
-from dcnr.people.documents import DocumentText, Passage, with_passages
 from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.training.dataset import Manifest

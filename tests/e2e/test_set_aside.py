@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import NotAdmitted, Unavailable, Unreachable
 from dcnr.huggingface import read_pretrained
 from dcnr.ids import sha256_of
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import HANDED_OVER
 from tests import small_qwen3

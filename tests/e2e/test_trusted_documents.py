@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.huggingface import read_pretrained
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
 from tests.waiting import until

@@ -8,9 +8,9 @@ import aiohttp
 import pytest
 
 from dcnr.protocol import messages as m
+from tests.answers.store import CLUB, Store
 from tests.gateway.serving import served
 from tests.gateway.test_people import ANA, KEYED, Orchestrator
-from tests.retrieval.store import CLUB, Store
 
 QUESTION = "When does the swimming pool open?"
 

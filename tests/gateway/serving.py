@@ -18,6 +18,8 @@ import aiohttp
 import tokenizers
 import uvicorn.server
 
+from dcnr.answers.library import Library
+from dcnr.answers.ports import ServingState
 from dcnr.completions.outputs import Check
 from dcnr.completions.ports import Prompt
 from dcnr.config import Limits
@@ -28,10 +30,9 @@ from dcnr.errors import UnknownName
 from dcnr.gateway.application import application
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_models import People
-from dcnr.gateway.ports import Listed, ServingState
+from dcnr.gateway.ports import Listed
 from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.inference_types import LENGTH, STOP, Answered, Sampling, TokenLogprobs
-from dcnr.retrieval.library import Library
 from dcnr.roles.web import server_of
 from tests.tool_templates import call_format
 

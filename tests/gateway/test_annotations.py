@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.people.documents import Passage
-from dcnr.retrieval.corrections import Correction, Corrections
+from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.documents.content.passages import Passage
+from tests.answers.store import CLUB
 from tests.gateway.member import QUESTION, ask, member, user
 from tests.gateway.serving import Model
-from tests.retrieval.store import CLUB
 
 MODEL = "current+documents"
 ANSWER = "The 🏊 pool opens at 7. A ticket costs 4 euros."

@@ -8,19 +8,19 @@ from unittest.mock import AsyncMock
 import numpy as np
 import pytest
 
+from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.answers.gate import calibration
+from dcnr.answers.gate.calibration import Calibrations, Threshold
+from dcnr.answers.gate.question import GateQuestion
+from dcnr.answers.library import Library
+from dcnr.answers.ports import ServingState
+from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.errors import NotInThisVersion, Unavailable
-from dcnr.gateway import calibration
-from dcnr.gateway.calibration import Calibrations, Threshold
-from dcnr.gateway.gate import GateQuestion
-from dcnr.gateway.ports import ServingState
 from dcnr.inference.sampler import TokenQuery, penalized
 from dcnr.inference_types import LENGTH, TokenLogprobs
-from dcnr.people.grounding import GATE_QUESTION, SIMPLE_GATE_QUESTION
-from dcnr.retrieval.corrections import Correction, Corrections
-from dcnr.retrieval.library import Library
+from tests.answers.store import CLUB, Store
 from tests.gateway.member import QUESTION, Refused, ask, member, read, user
 from tests.gateway.serving import Model, Piece
-from tests.retrieval.store import CLUB, Store
 
 YES, NO = b"YN"
 SERVING = ServingState(weights="weights", constraints=True)

@@ -6,11 +6,11 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 
-from dcnr.people.documents import Passage
-from dcnr.people.grounding import Excerpt, Setting, with_excerpts, with_setting
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.grounding.prompt import Excerpt, Setting, with_excerpts, with_setting
+from tests.answers.store import CLUB, Store
 from tests.gateway.member import QUESTION, Refused, ask, member, pair, read, user
 from tests.gateway.serving import Model, Network, served
-from tests.retrieval.store import CLUB, Store
 
 POOLS = [f"The swimming pool in {town} opens at 7. " + "It is warm. " * 15 for town in ("Aue", "Bonn", "Celle", "Diez")]
 

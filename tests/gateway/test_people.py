@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
+from dcnr.answers.ports import ServingState
 from dcnr.completions.ports import Prompt
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
@@ -17,11 +18,10 @@ from dcnr.gateway.ballots import answer_pair
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_keys import PersonalKeys
-from dcnr.gateway.ports import ServingState
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.protocol import messages as m
+from tests.answers.store import Store
 from tests.gateway.serving import Model, Piece, served
-from tests.retrieval.store import Store
 
 ANA, BEN = f"{KEY_PREFIX}ana", f"{KEY_PREFIX}ben"
 KEYED = Access(keys=("operator",), origins=frozenset("*"), public_url="https://chat.example.org")

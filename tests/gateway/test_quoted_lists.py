@@ -4,15 +4,15 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.content.quotation import read_quotation
+from dcnr.documents.grounding.prompt import Setting, with_setting
 from dcnr.errors import InvalidData
-from dcnr.people.documents import Passage
 from dcnr.people.examples import RatedExample
-from dcnr.people.grounding import Setting, with_setting
-from dcnr.people.quotation import read_quotation
-from dcnr.retrieval.corrections import Correction, Corrections
+from tests.answers.store import Store
 from tests.gateway.member import ask, member, pair, read, user
 from tests.gateway.serving import Model
-from tests.retrieval.store import Store
 
 QUESTION = "How do I fire the kiln?"
 SENTENCE = "Open the roof vent and set the controller."

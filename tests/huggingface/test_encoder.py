@@ -9,15 +9,15 @@ import pytest
 import torch
 from safetensors.numpy import load_file, save_file
 
+from dcnr.answers.search.encoder import Encoder
 from dcnr.errors import DCNRError
 from dcnr.huggingface.encoder import pack_encoder
 from dcnr.inference.encoder import EncoderModel
 from dcnr.inference.encoder_file import EMBEDDINGS, EncoderFile
 from dcnr.kernels.target import find_target
 from dcnr.platform import machine
-from dcnr.retrieval.encoder import Encoder
+from tests.answers.tiny_encoder import default_folder, write_folder
 from tests.children import children_running
-from tests.retrieval.tiny_encoder import default_folder, write_folder
 
 SENTENCES = [
     "How do I quit the club?",

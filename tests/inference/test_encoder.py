@@ -8,8 +8,8 @@ import zstandard
 
 from dcnr.inference.encoder import EncoderModel
 from dcnr.inference.encoder_file import EncoderFile
+from tests.answers.tiny_encoder import CLS, MAX_TOKENS, SEP, write_file
 from tests.kernels.running import NATIVE, RUNNABLE
-from tests.retrieval.tiny_encoder import CLS, MAX_TOKENS, SEP, write_file
 
 pytestmark = pytest.mark.portable
 

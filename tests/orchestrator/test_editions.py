@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.people.documents import DocumentText, Passage
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_moderation import moderate
 from tests.orchestrator.test_people import Orchestrator, has

@@ -6,12 +6,12 @@ from dataclasses import replace
 import pytest
 
 from dcnr.config import LIMITS
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import Refused
 from dcnr.ids import sha256_of
 from dcnr.membership.community import MEMBER, Caller
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.ownership.leases import lease_key
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.ids import sha256_of
 from dcnr.people.directory import Directory, key_sha256
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import tombstone_key
 from dcnr.protocol import messages as m

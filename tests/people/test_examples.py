@@ -6,8 +6,8 @@ import json
 import pytest
 
 from dcnr.data.chat.uploads import read_upload
+from dcnr.documents.content.passages import Passage, with_passages, without_passages
 from dcnr.errors import InvalidData
-from dcnr.people.documents import Passage, with_passages, without_passages
 from dcnr.people.examples import RatedExample, held_out
 
 ASK = {"role": "user", "content": "Größe?"}

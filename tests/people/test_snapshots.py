@@ -9,11 +9,11 @@ from dataclasses import MISSING, fields, is_dataclass
 
 import pytest
 
+from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
 from dcnr.people import joining, moderation
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
-from dcnr.people.editions import Details
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submissions import Submission, Submissions, Version, authored
 from dcnr.people.votes import Ballot, Vote, Votes

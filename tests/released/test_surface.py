@@ -127,7 +127,9 @@ def test_nothing_that_packages_with_node_types_import_is_gone() -> None:
     assert not released - {*of_node_types()}
 
 
-@pytest.mark.parametrize("module", ["adapters.torch.library", "network.node_type", "network.types", "wiring"])
+@pytest.mark.parametrize(
+    "module", ["adapters.torch.library", "network.node_type", "network.types", "people.documents", "wiring"]
+)
 def test_a_former_module_name_gives_the_current_module(module) -> None:
     """A second copy would have a catalogue and classes of its own."""
     former = importlib.import_module(f"dcnr.{module}")
@@ -150,7 +152,7 @@ def test_a_released_process_can_still_start_its_children(module) -> None:
 
 @pytest.mark.trial
 @pytest.mark.parametrize("role", ["contributing", "serving"])
-@pytest.mark.parametrize("release", ["20ec03c", "ad64d92"])
+@pytest.mark.parametrize("release", ["20ec03c", "ad64d92", "f53f83f5"])
 def test_a_child_of_a_released_fork_server_starts_a_new_interpreter(release, role) -> None:
     """The server has the released modules in memory, and finds the child's new file."""
     server = f"""

@@ -15,6 +15,8 @@ from typing import Any
 import pytest
 
 from dcnr import machine as e
+from dcnr.answers.library import Library
+from dcnr.answers.search.database import Threads
 from dcnr.config import LIMITS
 from dcnr.devtools.sim import community, releases, run_seed
 from dcnr.devtools.sim.client import TrainingClient
@@ -24,14 +26,12 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.run import ScenarioWorld
 from dcnr.devtools.sim.scenario import on_a_bucket, scenario
 from dcnr.devtools.sim.store import StoreQuirks
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.ids import sha256_of
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import key_sha256
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.protocol import messages as m
-from dcnr.retrieval.database import Threads
-from dcnr.retrieval.library import Library
 from dcnr.roles.text_models import TextModels
 from dcnr.training.dataset import manifest_key
 from tests.sim.occasions import calm

@@ -9,8 +9,8 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.huggingface import hub
-from dcnr.retrieval.encoder import DEFAULT_ENCODER
 from tests.e2e.namespaces import missing
 from tests.e2e.test_tutorials import World
 from tests.week import sizes

@@ -7,8 +7,9 @@ from functools import partial
 
 from huggingface_hub import constants
 
+from dcnr.answers.search.encoder import DEFAULT_ENCODER
 from dcnr.planning.recommended import FOR_COMMUNITIES
-from dcnr.retrieval.encoder import DEFAULT_ENCODER
+from tests.answers import tiny_encoder
 from tests.dashboard.browser import browser
 from tests.e2e.namespaces import run
 from tests.e2e.pages import Page
@@ -16,7 +17,6 @@ from tests.e2e.pebble import Pebble
 from tests.e2e.small_server import SmallServer
 from tests.e2e.test_tutorials import TUTORIALS
 from tests.llama_cpp import program
-from tests.retrieval import tiny_encoder
 from tests.week import ballot_sides
 from tests.week.installation import HomeMachine, install
 from tests.week.phone import PHONE

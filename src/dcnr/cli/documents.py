@@ -26,7 +26,7 @@ from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.people.documents import DocumentText
+    from dcnr.documents.content.passages import DocumentText
     from dcnr.protocol.messages import DocumentInfo
 
 _ENCODING_S = 30.0
@@ -131,7 +131,7 @@ def _name_outdated(documents: Iterable[DocumentInfo]) -> None:
 
 
 def _addressing(document: DocumentText) -> str:
-    from dcnr.people.document_hints import addressing_quotes
+    from dcnr.documents.grounding.injection_hints import addressing_quotes
 
     quotes = addressing_quotes(document.title, ((one.heading, one.text) for one in document.passages))
     quoted = ", ".join(f'"{one}"' for one in quotes)
@@ -144,7 +144,7 @@ def _addressing(document: DocumentText) -> str:
 
 def _delete(net: Client, document: DocumentInfo) -> list[str]:
     """Deletes a document, and the index of `dcnr documents search`. Returns the frozen datasets that hold its text."""
-    from dcnr.retrieval.index import Index
+    from dcnr.answers.search.index import Index
 
     Index(state_folder() / "search", "").delete()
     return list(net.moderate(document.id, "delete")["datasets"])
@@ -183,7 +183,7 @@ def set_date(
     json: JsonOption = False,
 ) -> None:
     """Correct or clear the date of a document."""
-    from dcnr.people.documents import check_date
+    from dcnr.documents.content.passages import check_date
 
     date = "" if date.lower() == "none" else date
     try:
@@ -258,7 +258,7 @@ def search(
     """Show the passages that the model would get for a question."""
     import asyncio
 
-    from dcnr.retrieval.library import Library
+    from dcnr.answers.library import Library
     from dcnr.roles.client import connect_async
 
     async def show() -> None:

@@ -44,7 +44,7 @@ def encoder(
 
 def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
     """Installs the default encoder if the user agrees, and says how documents are searched. A failure is only a warning."""
-    from dcnr.retrieval.encoder import DEFAULT_ENCODER
+    from dcnr.answers.search.encoder import DEFAULT_ENCODER
 
     outcome = _BY_KEYWORDS
     if yes or may_ask:
@@ -61,9 +61,9 @@ def offer_encoder(net: Client, *, may_ask: bool, yes: bool) -> None:
 
 def _install(net: Client, model: str, *, yes: bool) -> str:
     """Downloads, packs and stores an encoder, and returns its id."""
+    from dcnr.answers.search.encoder import DEFAULT_ENCODER
     from dcnr.huggingface import hub
     from dcnr.huggingface.encoder import pack_encoder, read_encoder_config
-    from dcnr.retrieval.encoder import DEFAULT_ENCODER
 
     net.check_encoder()
     source = hub.located(model or DEFAULT_ENCODER)

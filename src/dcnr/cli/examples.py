@@ -70,8 +70,8 @@ def unanswered(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List unanswered questions, the most frequent first."""
     import asyncio
 
-    from dcnr.retrieval.paraphrases import Matcher
-    from dcnr.retrieval.unanswered import GROUPED_MOST, frequent_questions
+    from dcnr.answers.corrections.paraphrases import Matcher
+    from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 
     with open_client(network) as net:
         submissions = list(islice(net.submissions(status="unanswered"), GROUPED_MOST))

@@ -10,10 +10,10 @@ from typing import Any
 
 from dcnr.client.ports import Progress
 from dcnr.client.releases import ReleaseRequests
+from dcnr.documents import calls as document_calls
+from dcnr.documents.content.passages import DocumentText, check_size
+from dcnr.documents.encoder_pieces import manifest_of, pieces_of
 from dcnr.ids import sha256_of
-from dcnr.people import document_calls
-from dcnr.people.documents import DocumentText, check_size
-from dcnr.people.encoder_pieces import manifest_of, pieces_of
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 
@@ -24,7 +24,7 @@ class DocumentRequests(ReleaseRequests):
     async def add_document(self, document: DocumentText, *, reader: int = 0) -> dict[str, Any]:
         """Add a document in place of the one with its name. Returns its ``id`` and ``number``, whether it is ``new``, whether it has
         ``replaced`` another, and the frozen ``datasets`` that hold text of that one. ``reader``: the version of the readers."""
-        from dcnr.people.document_date import document_date  # Its word lists would slow down every command.
+        from dcnr.documents.content.document_date import document_date  # Its word lists would slow down every command.
 
         text = document.to_bytes()
         check_size(len(text))

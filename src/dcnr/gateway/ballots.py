@@ -26,12 +26,21 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from dcnr.answers.library import Library
+from dcnr.answers.ports import TextModel
+from dcnr.answers.search.index import Source
+from dcnr.answers.truncation import prompt_room
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import read_chat_input
 from dcnr.completions.ports import Prompt
 from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.text_stream import TextChunk, interleave
 from dcnr.config import Limits
+from dcnr.documents.content.quotation import Quotation, read_quotation
+from dcnr.documents.grounding.citations import Citer
+from dcnr.documents.grounding.prompt import with_setting
+from dcnr.documents.grounding.quoting import quotation_markdown
+from dcnr.documents.language.detection import asked_language
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
@@ -45,24 +54,15 @@ from dcnr.gateway.passages import (
     prompt_with_sources,
 )
 from dcnr.gateway.personal_keys import Caller
-from dcnr.gateway.ports import TextModel
 from dcnr.gateway.queue_places import Waiter
-from dcnr.gateway.truncation import prompt_room
 from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.chat.output import OutputFormat, OutputParser
 from dcnr.inference.detokenizer import Detokenizer
 from dcnr.inference.validation import fitting_tokens
-from dcnr.people.citations import Citer
 from dcnr.people.directory import OWNER
 from dcnr.people.examples import question_sha256, read_excerpts
-from dcnr.people.grounding import with_setting
-from dcnr.people.language import asked_language
-from dcnr.people.quotation import Quotation, read_quotation
-from dcnr.people.quoting import quotation_markdown
 from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
-from dcnr.retrieval.index import Source
-from dcnr.retrieval.library import Library
 
 SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
 """The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""

@@ -6,13 +6,25 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from dcnr.answers.corrections.lookup import Correction
+from dcnr.answers.excerpts.findings import Findings
+from dcnr.answers.gate.calibration import Threshold
+from dcnr.answers.gate.question import gate_question
+from dcnr.answers.library import Library
+from dcnr.answers.ports import TextModel
+from dcnr.answers.search.index import Source
+from dcnr.answers.truncation import prompt_room, truncated
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import ChatInput, read_chat_input
 from dcnr.completions.parameters import read_completions, read_length
 from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.structured import read_structure
-from dcnr.gateway.calibration import Threshold
-from dcnr.gateway.gate import gate_question
+from dcnr.documents.content.excerpts import Excerpt
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.grounding.own_words import without_citations
+from dcnr.documents.grounding.prompt import with_excerpts, with_setting
+from dcnr.documents.language.detection import asked_language, reply
+from dcnr.documents.language.sentences import sentences
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest, read_generation
 from dcnr.gateway.passages import (
     SOURCES_TEMPERATURE,
@@ -24,19 +36,7 @@ from dcnr.gateway.passages import (
     reserved_tokens,
 )
 from dcnr.gateway.personal_models import People, shared_model
-from dcnr.gateway.ports import TextModel
-from dcnr.gateway.truncation import prompt_room, truncated
 from dcnr.inference.sampling_defaults import own_sampling
-from dcnr.people.documents import Passage
-from dcnr.people.excerpts import Excerpt
-from dcnr.people.grounding import with_excerpts, with_setting
-from dcnr.people.language import asked_language, reply
-from dcnr.people.own_words import without_citations
-from dcnr.people.sentences import sentences
-from dcnr.retrieval.corrections import Correction
-from dcnr.retrieval.findings import Findings
-from dcnr.retrieval.index import Source
-from dcnr.retrieval.library import Library
 
 _CORRECTION_MARGIN = 1.0
 """Added to the gate's threshold for a correction, which is served in the community's name."""

@@ -7,11 +7,11 @@ from contextlib import aclosing
 from dataclasses import replace
 
 from dcnr.completions.text_stream import CompletionParams, TextChunk, complete
+from dcnr.documents.content.quotation import Quotation
+from dcnr.documents.grounding.citations import Citer
+from dcnr.documents.grounding.quoting import quotation_markdown
 from dcnr.gateway.generation import GenerationRequest
 from dcnr.inference_types import LENGTH, STOP
-from dcnr.people.citations import Citer
-from dcnr.people.quotation import Quotation
-from dcnr.people.quoting import quotation_markdown
 
 
 async def cited_answer(

@@ -11,19 +11,19 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from dcnr.answers.corrections.paraphrases import Matcher
+from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.completions.fields import Fields
+from dcnr.documents.grounding.injection_hints import addressing_quotes
 from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People, shared_model
 from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.people.corrections import unanswered
-from dcnr.people.document_hints import addressing_quotes
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
 from dcnr.people.submissions import UNANSWERED
 from dcnr.protocol import messages as m
-from dcnr.retrieval.paraphrases import Matcher
-from dcnr.retrieval.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.session.release import CURRENT
 
 JSON = "application/json"

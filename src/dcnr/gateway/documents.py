@@ -10,16 +10,16 @@ from typing import Any
 from starlette.requests import Request
 from starlette.routing import Route
 
+from dcnr.answers.search.index import shown_label
 from dcnr.completions.fields import Fields
+from dcnr.documents.calls import list_documents
+from dcnr.documents.content.document_date import document_date
+from dcnr.documents.content.passages import DocumentText
+from dcnr.documents.grounding.injection import omitted_spans
 from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import addressing_in, key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
-from dcnr.people.document_calls import list_documents
-from dcnr.people.document_date import document_date
-from dcnr.people.documents import DocumentText
-from dcnr.people.injection import omitted_spans
 from dcnr.protocol import messages as m
-from dcnr.retrieval.index import shown_label
 
 ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
 """Reads a file in a sandbox, given its name and content. Returns its document, and a note on doubts."""

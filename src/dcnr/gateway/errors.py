@@ -8,6 +8,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
+from dcnr.answers.truncation import MESSAGE_TOO_LONG
 from dcnr.errors import (
     DCNRError,
     InvalidData,
@@ -54,8 +55,6 @@ _ABSENT = (
 """Beginnings of other servers' paths, each with why it does not exist here."""
 _RETRY_AFTER_S = 2
 """The ``Retry-After`` of 429 and 503 responses. Completions take seconds."""
-MESSAGE_TOO_LONG = "the message is too long"
-"""Start of the error for a message that exceeds the context even without the conversation before it."""
 
 
 def described(error: DCNRError) -> tuple[int, dict[str, Any]]:

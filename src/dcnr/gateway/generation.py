@@ -8,6 +8,8 @@ from typing import Any
 
 from starlette.requests import Request
 
+from dcnr.answers.gate.question import GateQuestion
+from dcnr.answers.ports import TextModel
 from dcnr.completions.fields import Fields
 from dcnr.completions.outputs import Check
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
@@ -15,17 +17,16 @@ from dcnr.completions.structured import Structure
 from dcnr.completions.text_stream import CompletionParams
 from dcnr.completions.tools import Tool
 from dcnr.config import Limits
+from dcnr.documents.content.quotation import Quotation
+from dcnr.documents.grounding.prompt import Excerpt
+from dcnr.documents.grounding.quoting import quotation_markdown
 from dcnr.errors import UnknownName
-from dcnr.gateway.gate import GateQuestion
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.passages import DOCUMENTS_SUFFIX, passage_url
 from dcnr.gateway.personal_models import People, PersonalModels
-from dcnr.gateway.ports import TextModel, TextModels
+from dcnr.gateway.ports import TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.unsupported import refuse_unsupported
-from dcnr.people.grounding import Excerpt
-from dcnr.people.quotation import Quotation
-from dcnr.people.quoting import quotation_markdown
 from dcnr.session.release import CURRENT
 
 

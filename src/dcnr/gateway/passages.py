@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from dcnr.answers.library import Library
+from dcnr.answers.ports import TextModel
+from dcnr.answers.search.index import Source
 from dcnr.completions.messages import ChatInput
 from dcnr.completions.ports import Prompt
-from dcnr.gateway.ports import TextModel
-from dcnr.people.grounding import Setting, with_excerpts, with_setting
-from dcnr.retrieval.index import Source
-from dcnr.retrieval.library import Library
+from dcnr.documents.grounding.prompt import Setting, with_excerpts, with_setting
 
 DOCUMENTS_SUFFIX = "+documents"
 """The end of a model name that asks for passages, for programs that cannot add a field to their requests."""

@@ -12,17 +12,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, cast
 
+from dcnr.answers.corrections.lookup import Corrections
+from dcnr.answers.gate.calibration import Calibrations
+from dcnr.answers.library import Library
+from dcnr.answers.ports import TextModel
 from dcnr.completions.outputs import TokenChunk
 from dcnr.config import Limits
 from dcnr.errors import Refused, UnknownName
-from dcnr.gateway.calibration import Calibrations
 from dcnr.gateway.fair_queue import FairQueue
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
-from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModel, TextModels
+from dcnr.gateway.ports import Listed, PeopleCalls, ReadExamples, TextModels
 from dcnr.gateway.queue_places import Waiter
 from dcnr.people.examples import RatedExample
-from dcnr.retrieval.corrections import Corrections
-from dcnr.retrieval.library import Library
 from dcnr.session.release import CURRENT
 
 _TOKENS_PER_COMPLETION = 256

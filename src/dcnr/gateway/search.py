@@ -7,10 +7,10 @@ from typing import Any
 
 from starlette.requests import Request
 
+from dcnr.answers.search.index import Source
 from dcnr.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, people_of, route
 from dcnr.gateway.passages import current_date, numbered
-from dcnr.retrieval.index import Source
 
 _RESULTS_DEFAULT = 3
 _RESULTS_MOST = 20

@@ -15,6 +15,8 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from dcnr.completions.text_stream import TextChunk, complete, interleave
+from dcnr.documents.content.quotation import without_quotation
+from dcnr.documents.grounding.citations import Citer
 from dcnr.errors import DCNRError, NotInThisVersion
 from dcnr.gateway.annotations import open_webui_event
 from dcnr.gateway.checks import check_entry, remember_checks
@@ -23,8 +25,6 @@ from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest
 from dcnr.gateway.personal_models import allowing_bias
 from dcnr.inference_types import STOP
-from dcnr.people.citations import Citer
-from dcnr.people.quotation import without_quotation
 
 
 class ResponseWriter(ABC):

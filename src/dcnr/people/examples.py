@@ -10,11 +10,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from dcnr.documents.content.excerpts import Excerpt, Span
+from dcnr.documents.content.passages import CITATION, PASSAGE_ID, Passage, check_date, message_with_passages
+from dcnr.documents.content.quotation import Quotation, read_quotation, read_spans, without_quotation
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.people.documents import CITATION, PASSAGE_ID, Passage, check_date, message_with_passages
-from dcnr.people.excerpts import Excerpt, Span
-from dcnr.people.quotation import Quotation, read_quotation, read_spans, without_quotation
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -114,8 +114,8 @@ class RatedExample:
     def _grounded(self, excerpts: Sequence[Excerpt]) -> RatedExample:
         """Builds the prompt, and strips the answers of their citations, which code attaches."""
         # The word lists of these modules would slow down every command.
-        from dcnr.people.grounding import Setting, with_excerpts, with_setting
-        from dcnr.people.own_words import without_citations
+        from dcnr.documents.grounding.own_words import without_citations
+        from dcnr.documents.grounding.prompt import Setting, with_excerpts, with_setting
 
         prompt = with_setting(self.prompt, Setting(**self.setting)) if self.setting else self.prompt
         if not excerpts:

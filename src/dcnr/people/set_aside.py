@@ -9,11 +9,11 @@ import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from dcnr.documents.content.editions import Details
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
 from dcnr.people import joining, moderation
 from dcnr.people.directory import NAME_CHARACTERS, Directory, Person
-from dcnr.people.editions import Details
 from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.submissions import Submissions
 

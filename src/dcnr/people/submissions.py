@@ -11,10 +11,10 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from dcnr.documents.content.editions import Details
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.people.directory import Person
-from dcnr.people.documents import DocumentText
-from dcnr.people.editions import Details
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import DOCUMENT, Entry, LogState, text_key
 

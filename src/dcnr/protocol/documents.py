@@ -12,7 +12,7 @@ class AddDocument(Message):
     """Adds a producer's document without a review, in place of the one with its name. Answered by a :class:`~.people.Document`."""
 
     text: bytes
-    """A serialized :class:`~dcnr.people.documents.DocumentText`."""
+    """A serialized :class:`~dcnr.documents.content.passages.DocumentText`."""
     by: str = ""
     """The caller's public key, which the server fills in; '' = the call is local, or there is no community."""
     reader: int = 0
@@ -116,7 +116,7 @@ class KeepAddressing(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddEncoderPiece(Message):
-    """Stores a piece of an encoder (:mod:`dcnr.people.encoder_pieces`). Answered by a :class:`~.people.Document` with ``stored``."""
+    """Stores a piece of an encoder (:mod:`dcnr.documents.encoder_pieces`). Answered by a :class:`~.people.Document` with ``stored``."""
 
     sha256: str
     data: bytes = b""

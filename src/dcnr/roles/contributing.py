@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.platform import allocator, processes
 
 # A fork server that was started before an upgrade has old modules loaded, which do not fit this file.
-if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 5:
+if getattr(sys.modules.get("dcnr.moved"), "LAYOUT", 0) < 6:
     processes.replace([sys.executable, *sys.orig_argv[1:]])
 
 from dcnr.config import LIMITS

@@ -1,4 +1,4 @@
-"""The child process of :class:`dcnr.retrieval.encoder.Encoder`. Its arguments are the encoder file, the threads and the priority.
+"""The child process of :class:`dcnr.answers.search.encoder.Encoder`. Its arguments are the encoder file, the threads and the priority.
 
 A request is a ``DATA`` frame with a JSON list of texts. Its reply is a ``DATA`` frame with the float32 vectors, whose number is their
 dimension, or an ``END`` frame with the reason why the process ends.

@@ -94,13 +94,13 @@ async def serve_gateway(
 ) -> None:
     """Serves until ``stopping`` is set, and closes ``client``. Personal links name this gateway when ``announcing`` is set. ``signals``:
     the gateway is its process's only role, so it handles signals and reports to a supervising parent."""
+    from dcnr.answers.library import Library
     from dcnr.client.dashboard.watch import DashboardFeed
     from dcnr.completions.sandboxes.chat_templates import ChatTemplates
     from dcnr.data.documents.reader import READER_VERSION, read_upload
     from dcnr.gateway.application import application
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
-    from dcnr.retrieval.library import Library
     from dcnr.roles.text_models import TextModels
 
     address = address_of(options.listen, listener)

@@ -7,15 +7,15 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from dcnr.answers.search.encoder import DEFAULT_ENCODER
+from dcnr.documents.encoder_pieces import ENCODERS, piece_key, pieces_of
 from dcnr.errors import CorruptObject, DCNRError, NotFound, ProtocolError
 from dcnr.huggingface import hub, read_pretrained
 from dcnr.huggingface.encoder import pack_encoder
 from dcnr.ids import VNodeId, sha256_of
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.positions import declared_length
-from dcnr.people.encoder_pieces import ENCODERS, piece_key, pieces_of
 from dcnr.platform.durable import Content, pieces
-from dcnr.retrieval.encoder import DEFAULT_ENCODER
 from dcnr.runtime.ports import Store
 from dcnr.session.log import definition_key
 from dcnr.session.release import DESCRIPTIONS, Release, weights_key

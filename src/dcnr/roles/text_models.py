@@ -10,6 +10,7 @@ from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, replace
 from typing import Any, Self
 
+from dcnr.answers.ports import ServingState
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model, ReplicaTracker, analysed, expected_context
@@ -18,7 +19,7 @@ from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName, Unreachable
-from dcnr.gateway.ports import Listed, ServingState
+from dcnr.gateway.ports import Listed
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import no_template_warning
 from dcnr.inference.special_tokens import import_advice
@@ -134,7 +135,7 @@ class UncachedGenerator:
 
 @dataclass(frozen=True, kw_only=True)
 class TextModel(ChatModel):
-    """One version of a language model. Implements :class:`~dcnr.gateway.ports.TextModel`, which describes the members."""
+    """One version of a language model. Implements :class:`~dcnr.answers.ports.TextModel`, which describes the members."""
 
     generator: CachedGenerator | UncachedGenerator
     context: int

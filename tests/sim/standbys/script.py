@@ -18,11 +18,11 @@ from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.run import _garbage_at_the_end
 from dcnr.devtools.sim.timeline import trace_line
 from dcnr.devtools.sim.violation import Violation
+from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.ids import sha256_of
 from dcnr.machine import Tick
 from dcnr.people.directory import key_sha256
-from dcnr.people.documents import DocumentText, Passage
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.session.standby import QUEUE

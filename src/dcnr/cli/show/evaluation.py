@@ -70,7 +70,7 @@ def _exact(result: EvalResult) -> str:
 
 def print_samples(results: Mapping[str, EvalResult]) -> None:
     """Prints each question with the expected answer, and the answer of each model under its label."""
-    from dcnr.people.grounding import question_of  # Its word lists would slow down every command.
+    from dcnr.documents.grounding.prompt import question_of  # Its word lists would slow down every command.
 
     blocks: dict[object, dict[str, str]] = {}
     # Different chat templates may change the text of the same question, as by joining it with the system prompt.

@@ -12,8 +12,8 @@ from typing import Any
 from urllib.parse import quote
 
 from dcnr.client.evaluation.matching import declines, matches
+from dcnr.documents.grounding.own_words import without_citations
 from dcnr.errors import Unavailable, UsageError
-from dcnr.people.own_words import without_citations
 
 RESULTS = RIGHT, WRONG, DECLINED = "right", "wrong", "declined"
 _POLL_S = 0.2

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import NamedTuple
 
-from dcnr.people.dates import AMBIGUOUS_NAMES, WEEKDAYS, find_dates, month_number
-from dcnr.people.words import any_of, fold_in_place, load
-from dcnr.retrieval.question import read_question
-from dcnr.retrieval.terms import UNSPACED, fold, stem, word_terms
+from dcnr.answers.search.question import read_question
+from dcnr.documents.language.dates import AMBIGUOUS_NAMES, WEEKDAYS, find_dates, month_number
+from dcnr.documents.language.terms import UNSPACED, fold, stem, word_terms
+from dcnr.documents.language.words import any_of, fold_in_place, load
 
 
 def _numbered(meanings: str) -> dict[str, int]:

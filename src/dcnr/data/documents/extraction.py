@@ -15,8 +15,8 @@ from pathlib import PurePosixPath
 from dcnr.data.documents import csv_reader, mail, markup, ods, odt, pdf, slides, word, xlsx
 from dcnr.data.documents.passages import HEADING_CHARACTERS, clean, cut
 from dcnr.data.documents.reader import FORMATS
+from dcnr.documents.content.passages import DocumentText, check_size
 from dcnr.errors import InvalidData
-from dcnr.people.documents import DocumentText, check_size
 from dcnr.platform import sandbox
 
 _READERS = {

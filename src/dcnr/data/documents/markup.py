@@ -16,8 +16,8 @@ from dcnr.data.documents.doubts import joined_note
 from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.rendering import render
+from dcnr.documents.content.passages import DOCUMENT_BYTES
 from dcnr.errors import InvalidData
-from dcnr.people.documents import DOCUMENT_BYTES
 
 _CHARSET_BYTES = 2048
 """Length of an HTML file's beginning that is searched for a declared encoding."""

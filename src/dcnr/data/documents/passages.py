@@ -16,9 +16,9 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby, product
 from typing import NamedTuple
 
-from dcnr.people.documents import HEADING_SEPARATOR, Passage
-from dcnr.people.sentences import CELL_SEPARATOR
-from dcnr.people.token_estimate import TOKEN_BYTES, tokens
+from dcnr.documents.content.passages import HEADING_SEPARATOR, Passage
+from dcnr.documents.language.sentences import CELL_SEPARATOR
+from dcnr.documents.language.token_estimate import TOKEN_BYTES, tokens
 
 TOKENS_LEAST, TOKENS_MOST = 200, 300
 _PASSAGE_CHARACTERS = TOKENS_MOST * TOKEN_BYTES

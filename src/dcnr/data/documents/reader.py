@@ -11,8 +11,8 @@ from importlib.util import find_spec
 from pathlib import Path, PurePosixPath
 
 from dcnr.data.documents.passages import clean
+from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText
 from dcnr.errors import InvalidData, UsageError
-from dcnr.people.documents import DOCUMENT_BYTES, DocumentText
 from dcnr.platform import children, sandbox
 
 _MODULE = "dcnr.data.documents.extraction"

@@ -33,7 +33,7 @@ from dcnr.data.documents.lists import with_typed_lists
 from dcnr.data.documents.passages import HEADING_CHARACTERS, Block, Extracted, clean
 from dcnr.data.documents.tables import Cell, table_blocks
 from dcnr.data.documents.typography import BOXES, BULLET, TICKED, UNKNOWN, UNTICKED, in_font, integer, numeral, script
-from dcnr.people.sentences import CELL_SEPARATOR
+from dcnr.documents.language.sentences import CELL_SEPARATOR
 
 _HEADINGS = {f"h{level}": level for level in range(1, 11)}
 _NO_CONTENT = {"title", "script", "style", "template", "noscript", "nav", "datalist", "rp"}

@@ -14,7 +14,7 @@ from dcnr.data.documents.passages import Block, Extracted
 from dcnr.data.documents.table_headers import is_column_name, value_kind
 from dcnr.data.documents.tables import Cell, check_slots, table_blocks
 from dcnr.data.documents.typography import BOXES
-from dcnr.people.documents import check_size
+from dcnr.documents.content.passages import check_size
 
 COLUMNS_MOST = 1 << 14
 STRUCK = f"{LEFT_OUT}struck text"

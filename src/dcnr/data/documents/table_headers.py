@@ -8,8 +8,8 @@ from functools import lru_cache
 from itertools import pairwise
 from statistics import mode
 
-from dcnr.people.dates import WEEKDAYS, month_number
-from dcnr.people.words import any_of, fold_in_place, load
+from dcnr.documents.language.dates import WEEKDAYS, month_number
+from dcnr.documents.language.words import any_of, fold_in_place, load
 
 _DEPTH_MOST = 4
 _NAME_CHARACTERS = 120

@@ -23,9 +23,9 @@ from dcnr.data.documents.table_headers import (
     texts,
     title_depth,
 )
+from dcnr.documents.content.passages import check_size
+from dcnr.documents.language.sentences import CELL_SEPARATOR
 from dcnr.errors import InvalidData
-from dcnr.people.documents import check_size
-from dcnr.people.sentences import CELL_SEPARATOR
 
 UNNAMED = "it is unclear whether a row of a table is a header, so the rows below it have no column names"
 SLOTS_MOST = 2_000_000

@@ -10,6 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import mean
 
+from dcnr.answers.search.index import Index
+from dcnr.answers.search.query import read_query
+from dcnr.answers.search.ranking import rank
 from dcnr.client.evaluation.documents import DECLINED, Questioner
 from dcnr.devtools.bench import documents_answers
 from dcnr.devtools.bench.documents_meaning import encoding, recall
@@ -23,9 +26,6 @@ from dcnr.devtools.bench.serve_models import model_folder
 from dcnr.errors import UsageError
 from dcnr.huggingface import read_pretrained
 from dcnr.huggingface.encoder import pack_encoder
-from dcnr.retrieval.index import Index
-from dcnr.retrieval.query import read_query
-from dcnr.retrieval.ranking import rank
 from dcnr.roles.client import connect
 
 QUESTIONS = 50

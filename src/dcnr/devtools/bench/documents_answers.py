@@ -20,9 +20,9 @@ from dcnr.devtools.bench.documents_questions import UNANSWERABLE, Question, Ques
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, progress, ratio
 from dcnr.devtools.bench.serve_load import NAME
 from dcnr.devtools.bench.versions import RunningVersion, running_up
-from dcnr.people.document_calls import document_texts
-from dcnr.people.documents import DocumentText
-from dcnr.people.token_estimate import tokens
+from dcnr.documents.calls import document_texts
+from dcnr.documents.content.passages import DocumentText
+from dcnr.documents.language.token_estimate import tokens
 from dcnr.platform import machine
 from dcnr.roles.client import connect, connect_async
 

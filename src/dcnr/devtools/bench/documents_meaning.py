@@ -10,14 +10,14 @@ from itertools import cycle
 from pathlib import Path
 from statistics import mean, median
 
+from dcnr.answers.library import Library
 from dcnr.devtools.bench.documents_sets import Labelled, held_out_sets, xquad
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.serve_load import complete, connected, serving
 from dcnr.devtools.bench.serve_models import model_folder
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Unavailable
 from dcnr.huggingface import read_pretrained
-from dcnr.people.documents import DocumentText
-from dcnr.retrieval.library import Library
 from dcnr.roles.client import connect_async
 from dcnr.runtime.supervisor import LocalNetwork
 

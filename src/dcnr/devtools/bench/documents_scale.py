@@ -14,13 +14,13 @@ from string import ascii_lowercase
 import numpy as np
 import psutil
 
+from dcnr.answers.library import Library
+from dcnr.answers.search.vectors import VectorCache, quantize
 from dcnr.devtools.bench.documents_sets import numbered_document
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, short_figure
 from dcnr.devtools.bench.processes import call, peak_bytes
+from dcnr.documents.content.passages import Passage
 from dcnr.inference.encoder_file import EncoderFile
-from dcnr.people.documents import Passage
-from dcnr.retrieval.library import Library
-from dcnr.retrieval.vectors import VectorCache, quantize
 from dcnr.roles.client import connect_async
 
 PAGES = 10_000

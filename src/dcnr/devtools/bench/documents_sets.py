@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dcnr.data.documents.passages import Block, cut
-from dcnr.people.documents import DocumentText, Passage
+from dcnr.documents.content.passages import DocumentText, Passage
 
 _COVID_ANSWERS, _COVID_PARAPHRASES = "faq_covidbert.csv", "eval_question_similarity_en.csv"
 _COVID_WORDS = 200

@@ -25,10 +25,10 @@ from dcnr.config import LIMITS
 from dcnr.devtools.bench.harness import reopened
 from dcnr.devtools.bench.serve_latency import stage_memory
 from dcnr.devtools.bench.serve_load import NAME, loaded
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.grounding.prompt import Excerpt, Setting, with_excerpts, with_setting
 from dcnr.errors import ComputeError
 from dcnr.inference_types import Sampling
-from dcnr.people.documents import Passage
-from dcnr.people.grounding import Excerpt, Setting, with_excerpts, with_setting
 from dcnr.roles.client import connect_async
 from dcnr.roles.text_models import TextModel, TextModels
 from dcnr.runtime.switch import Switch

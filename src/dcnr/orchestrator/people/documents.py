@@ -7,6 +7,9 @@ from dataclasses import replace
 from itertools import accumulate
 from typing import Any
 
+from dcnr.documents.calls import READ_DOCUMENTS
+from dcnr.documents.content.editions import FIRST_READER, Details, Succession
+from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, check_date, check_size
 from dcnr.errors import Unavailable
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.moderation import Moderation
@@ -14,9 +17,6 @@ from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import moderation
 from dcnr.people.directory import Person
-from dcnr.people.document_calls import READ_DOCUMENTS
-from dcnr.people.documents import DOCUMENT_BYTES, DocumentText, check_date, check_size
-from dcnr.people.editions import FIRST_READER, Details, Succession
 from dcnr.people.examples import EXAMPLE_BYTES
 from dcnr.people.log import Entry
 from dcnr.people.submissions import APPROVED, Submission, Submissions, approvals_needed, authored

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from dcnr.documents.encoder_pieces import ENCODERS, hashes_in, piece_key
 from dcnr.errors import InvalidData
 from dcnr.ids import sha256_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people.encoder_pieces import ENCODERS, hashes_in, piece_key
 from dcnr.protocol import messages as m
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, UsageError
 from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
@@ -13,7 +14,6 @@ from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
 from dcnr.people import moderation
 from dcnr.people.directory import Directory
-from dcnr.people.documents import DocumentText
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
 from dcnr.people.submissions import WITHDRAWN, Submission

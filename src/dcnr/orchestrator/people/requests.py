@@ -10,6 +10,7 @@ from dataclasses import asdict, replace
 from itertools import cycle, groupby
 from typing import Any
 
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
@@ -32,7 +33,6 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people import joining
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
-from dcnr.people.documents import DocumentText
 from dcnr.people.log import checked_id, checked_time
 from dcnr.people.set_aside import is_superseded
 from dcnr.people.submissions import approvals_needed

@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any
 
+from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData, NoCapacity, StoreUnavailable, Unavailable
 from dcnr.ids import sha256_of
 from dcnr.machine import StoreDelete
@@ -21,7 +22,6 @@ from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.people import moderation
 from dcnr.people.corrections import kind_of
 from dcnr.people.directory import Person
-from dcnr.people.documents import DocumentText
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
 from dcnr.people.log import DOCUMENT, TEXT_PREFIXES, TOMBSTONE, Entry, submission_of, text_key, text_keys, tombstone_key
 from dcnr.people.submissions import (

@@ -1,0 +1,1 @@
+"""Answers questions from a community's documents and corrections. Start reading at ``plan``."""

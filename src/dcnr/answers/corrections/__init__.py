@@ -1,0 +1,1 @@
+"""Matches questions with the corrections that members have reviewed. Start reading at ``lookup``."""

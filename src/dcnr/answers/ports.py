@@ -1,0 +1,55 @@
+"""The interface of a language model that a network serves."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Protocol
+
+from dcnr.completions.ports import LanguageModel
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServingState:
+    """Whether PNodes are ready to serve a model."""
+
+    name: str = ""
+    """Name of the release; '' = the weights are a session's."""
+    replicas: int = 1
+    """Number of replicas that are ready."""
+    progress: float = 0.0
+    """Share of the weights that the fastest loading replica has."""
+    reason: str = ""
+    """Why no replica is ready or loading."""
+    queued: bool = False
+    """Whether the model waits for its turn on PNodes whose memory other work has."""
+    weights: str = ""
+    """Id of the replicas' weights with adapter and precision, with which fingerprints begin; '' = there is no replica."""
+    constraints: bool = False
+    """Whether a ready or loading replica supports a logit bias."""
+    trusted: bool = False
+    """Whether a ready or loading replica is on trusted PNodes."""
+    busy: bool = False
+    """Whether a replica is computing a request of this process."""
+    unaudited: str = ""
+    """Why nothing can audit the untrusted replicas, and what would help; '' = something can, or there are none."""
+    validates: bool = False
+    """Whether there is an untrusted replica whose responses the charter holds back until their audit."""
+
+
+class TextModel(LanguageModel, Protocol):
+    """A language model that PNodes serve."""
+
+    @property
+    def serving(self) -> ServingState: ...
+
+    def on_trusted_pnodes(self) -> TextModel:
+        """The same model, whose requests never reach an untrusted PNode. Raises :class:`~dcnr.errors.Refused` if it cannot ensure that."""
+        ...
+
+    def patient(self) -> TextModel:
+        """The same model, whose requests wait for a replica that loads slowly, as over a home connection."""
+        ...
+
+    def validated(self, ballot: str = "") -> TextModel:
+        """The same model, which releases untrusted tokens only after their audit. ``ballot``: the vote that its responses are for."""
+        ...

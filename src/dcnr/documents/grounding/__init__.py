@@ -1,0 +1,1 @@
+"""Grounds an answer in excerpts: the prompt before it is generated, and citations and quoted lists afterwards."""
