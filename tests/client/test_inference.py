@@ -16,6 +16,7 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
 from dcnr.client.replicas import analysed, expected_context
 from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
@@ -703,7 +704,12 @@ async def test_only_a_patient_request_outlasts_a_slow_download_and_only_while_th
     async with network.client(replace(QUICK, client_patience_s=0.2)) as net, net.answers("it") as answers:
         generator = CachedGenerator(answers=answers, model=await answers.model())
         model = TextModel(templates=None, tokenizer=None, release=None, generator=generator, context=40)
-        patient = asyncio.create_task(ask(model.patient()))
+        params = CompletionParams(prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3, patient=True)
+
+        async def ask_patiently() -> list[TokenChunk]:
+            return [chunk async for chunk in model.stream(params)]
+
+        patient = asyncio.create_task(ask_patiently())
         for _ in range(2):
             with pytest.raises(Unavailable, match="do not finish loading"):
                 await ask(answers)

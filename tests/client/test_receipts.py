@@ -10,7 +10,8 @@ from dcnr.client import receipts
 from dcnr.client.connect import AsyncClient
 from dcnr.completions.outputs import DECODING
 from dcnr.completions.ports import Prompt
-from dcnr.completions.text_stream import CompletionParams, complete
+from dcnr.completions.request import CompletionParams
+from dcnr.completions.text_stream import complete
 from dcnr.errors import NotOwner, Unavailable, Unreachable, UsageError
 from dcnr.gateway.ballots import answer_pair
 from dcnr.inference_types import CONSTRAINTS
@@ -332,18 +333,20 @@ async def test_wrong_responses_at_once_do_not_make_a_first_stage_count_as_unreac
     assert not any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas))
 
 
-async def validated_model(answers, ballot=""):
+async def served_model(answers):
     model = Model(context=40)
-    model.stream = CachedGenerator(answers=answers, model=await answers.model(), validate=True, ballot=ballot).stream
+    model.stream = CachedGenerator(answers=answers, model=await answers.model()).stream
     return model
 
 
 @pytest.mark.parametrize(("first", "generated"), [(FIRST, 5), (OLD, 30)])
 async def test_a_stop_string_ends_a_response_that_is_held_back(first, generated):
     network, text = Audited(first), bytes(honest()).decode()
-    params = CompletionParams(prompt=PROMPT, max_tokens=30, sampling=m.Sampling(), seed=3, stop=(text[3:5],))
+    params = CompletionParams(
+        prompt=PROMPT, max_tokens=30, sampling=m.Sampling(), seed=3, stop=(text[3:5],), validate=True
+    )
     async with network.opened() as answers:
-        assert "".join([chunk.text async for chunk in complete(await validated_model(answers), params)]) == text[:3]
+        assert "".join([chunk.text async for chunk in complete(await served_model(answers), params)]) == text[:3]
     assert network.signed == [honest(generated)]
 
 
@@ -354,7 +357,7 @@ async def test_both_answers_of_a_ballot_are_checked_at_the_length_of_the_longer_
     networks, text = (Audited(FIRST, BUSY, lie=lie), Audited(SECOND)), bytes(honest(9)).decode()
     prompts = [Prompt(tokens=PROMPT, stop=(text[length - 1],)) for length in lengths]
     async with networks[0].opened() as one, networks[1].opened() as other:
-        pair = await answer_pair([await validated_model(each, "7") for each in (one, other)], prompts, 30)
+        pair = await answer_pair([await served_model(each) for each in (one, other)], prompts, 30, vote="7")
     assert [answer.text for answer in pair] == [text[: length - 1] for length in lengths]
     for network in networks:
         assert len(network.signed[0]) in (9, 10)  # One side is a token ahead.

@@ -25,11 +25,8 @@ class Replica(Model):
     """For each request, the function that sends its next message."""
     patient_requests: int = 0
 
-    def patient(self):
-        self.patient_requests += 1
-        return self
-
-    async def stream(self, prompt, **settings):
+    async def stream(self, params):
+        self.patient_requests += params.patient
         pieces, piece = asyncio.Queue(), Piece()
         self.arrived.put_nowait(pieces.put_nowait)
         while not piece.finish:
@@ -63,13 +60,14 @@ async def test_the_place_counts_down_through_the_fair_queue_the_loading_and_the_
         await page.keyboard.press("Enter")
         await then_shows("You are number 4 in the queue.")
         await shows(page, "The model is loading: 40 %")
-        assert (replica.patient_requests, replica.arrived.qsize()) == (1, 0)
+        assert (replica.patient_requests, replica.arrived.qsize()) == (0, 0)
 
         replica.serving = ServingState(validates=True)
         others[0](Piece(tokens=(65,)))
         await then_shows("number 3 in")
         others[1](DONE)
         own = await replica.arrived.get()
+        assert replica.patient_requests == 1
         await then_shows("number 2 in")
         own(Piece(queue_place=1))  # Its prompt is shorter than the one before it.
         others[2](Piece(queue_place=2))

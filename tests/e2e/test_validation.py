@@ -8,6 +8,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.completions.request import CompletionParams
 from dcnr.errors import NoCapacity, Refused
 from dcnr.huggingface import read_pretrained
 from dcnr.protocol import messages as m
@@ -19,9 +20,9 @@ from tests.waiting import until
 
 async def uncached(address, *, validate):
     async with dcnr.AsyncClient(address) as net:
-        generator = UncachedGenerator(client=net, target="base", fingerprint="", validate=validate)
-        plain = {"stop": (), "logprobs": -1, "prompt_logprobs": False, "min_tokens": 0}
-        return [chunk async for chunk in generator.stream((1,), max_tokens=2, sampling=m.Sampling(), seed=0, **plain)]
+        generator = UncachedGenerator(client=net, target="base", fingerprint="")
+        params = CompletionParams(prompt=(1,), max_tokens=2, sampling=m.Sampling(), seed=0, validate=validate)
+        return [chunk async for chunk in generator.stream(params)]
 
 
 @pytest.mark.trial

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from safetensors.numpy import load
 
+from dcnr.completions.request import CompletionParams
 from dcnr.huggingface import read_pretrained
 from dcnr.inference.decoder import Decoder
 from dcnr.inference.sampler import TokenQuery, process_logits
-from dcnr.inference_types import LENGTH, STOP, Sampling
+from dcnr.inference_types import LENGTH, STOP
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, rewritten
 from tests.gateway.serving import Model, Piece, tokenizer
@@ -32,15 +32,14 @@ class Computed(Model):
         self.decoder = Decoder(rewritten(analyse(read.definition), SERVING), weights, precision="float32")
         self.context = self.decoder.context
 
-    async def stream(
-        self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
-    ) -> AsyncGenerator[Piece]:
-        top, size, text = settings["logprobs"], tokenizer().vocab, list(prompt)
+    async def stream(self, params: CompletionParams) -> AsyncGenerator[Piece]:
+        prompt, max_tokens, sampling, seed = params.prompt, params.max_tokens, params.sampling, params.seed
+        top, size, text = params.logprobs, tokenizer().vocab, list(prompt)
         query = TokenQuery(
             position=0, known=-1, logprobs=top, sampling=replace(sampling, seed=seed or 0), prompt=prompt
         )
         (logits,) = self.decoder.step([(0, position, token) for position, token in enumerate(prompt)])
-        if settings["prompt_logprobs"]:
+        if params.prompt_logprobs:
             known = [replace(query, known=token) for token in prompt[1:]]
             yield Piece(
                 prompt_logprobs=tuple(
@@ -50,7 +49,7 @@ class Computed(Model):
         for count in range(1, max_tokens + 1):
             query = replace(query, position=len(text), answer=text[len(prompt) :])
             ((token, score),) = process_logits(logits[-1:], [query], size, self.decoder.backend)
-            finish = STOP if token in settings["stop"] else LENGTH if count == max_tokens else ""
+            finish = STOP if token in params.stop_tokens else LENGTH if count == max_tokens else ""
             yield Piece(tokens=(token,), logprobs=(score,) if score else (), finish=finish)
             if finish:
                 return

@@ -38,7 +38,8 @@ class Scripted(Model):
         self.prompts.append(result["text"])
         return Prompt(tokens=tuple(self.tokenizer.encode(result["text"])))
 
-    def stream(self, prompt, *, constraint, **settings):
+    def stream(self, params):
+        constraint = params.constraint
         self.says = self.script[min(len(self.constraints), len(self.script) - 1)]
         self.constraints.append(constraint)
         if constraint and constraint.grammar:
@@ -57,4 +58,4 @@ class Scripted(Model):
                 Grammar(vocabulary, constraint.grammar), replace(ask, constraint=constraint)
             ).next_mask(0)
             assert mask[self.end >> 3] >> (self.end & 7) & 1
-        return super().stream(prompt, **settings)
+        return super().stream(params)

@@ -22,6 +22,7 @@ from dcnr.answers.library import Library
 from dcnr.answers.ports import ServingState
 from dcnr.completions.outputs import Check
 from dcnr.completions.ports import Prompt
+from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
 from dcnr.data.chat.uploads import read_upload
 from dcnr.data.documents import reader
@@ -32,7 +33,7 @@ from dcnr.gateway.middleware import Access
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import Listed
 from dcnr.inference.chat.templates import PLAIN_STOPS
-from dcnr.inference_types import LENGTH, STOP, Answered, Sampling, TokenLogprobs
+from dcnr.inference_types import LENGTH, STOP, Answered, TokenLogprobs
 from dcnr.roles.web import server_of
 from tests.tool_templates import call_format
 
@@ -79,7 +80,7 @@ class Model:
     untrusted_peer: str = ""
     check: Check | None = None
     validations: list[str] = field(default_factory=list)
-    """The ballot of each call of :meth:`validated`."""
+    """The ballot of each request that is to be validated."""
     piece_tokens: int = 1
     """Tokens in one message."""
     fails: Exception | None = None
@@ -102,13 +103,6 @@ class Model:
             self._news.clear()
             await self._news.wait()
 
-    def patient(self) -> Model:
-        return self
-
-    def validated(self, ballot: str = "") -> Model:
-        self.validations.append(ballot)
-        return self
-
     async def call_format(self):
         return call_format(self.chat_template)
 
@@ -116,17 +110,20 @@ class Model:
         text = "".join(f"{one['role']}: {one['content']}\n" for one in messages)
         return Prompt(tokens=tuple(self.tokenizer.encode(text)), stop=PLAIN_STOPS)
 
-    async def stream(
-        self, prompt: Sequence[int], *, max_tokens: int, sampling: Sampling, seed: int | None, **settings: Any
-    ) -> AsyncGenerator[Piece]:
-        self.asked.append({"prompt": tuple(prompt), "max_tokens": max_tokens, "sampling": sampling, "seed": seed})
-        if "cache_salt" in settings:
-            self.asked[-1]["cache_salt"] = settings["cache_salt"]
+    async def stream(self, params: CompletionParams) -> AsyncGenerator[Piece]:
+        prompt, max_tokens = params.prompt, params.max_tokens
+        self.asked.append(
+            {"prompt": prompt, "max_tokens": max_tokens, "sampling": params.sampling, "seed": params.seed}
+        )
+        if params.cache_salt:
+            self.asked[-1]["cache_salt"] = params.cache_salt
+        if params.validate:
+            self.validations.append(params.ballot)
         self.open += 1
         self._news.set()
         try:
-            top = settings["logprobs"]
-            if settings["prompt_logprobs"]:
+            top = params.logprobs
+            if params.prompt_logprobs:
                 yield Piece(prompt_logprobs=tuple(logprobs_of(token, top) for token in prompt[1:]))
             said = self.says.encode() if isinstance(self.says, str) else self.says
             tokens = [*said, self.end][:max_tokens]

@@ -8,7 +8,7 @@ from tests.gateway.test_people import gateway
 
 
 class Drafting(Model):
-    async def stream(self, prompt, **settings):
+    async def stream(self, params):
         yield Piece(tokens=tuple(b"abc"), newly_drafted=3, newly_accepted=2)
         yield Piece(tokens=tuple(b"de"), newly_drafted=4, newly_accepted=1)
         yield Piece(tokens=tuple(b"f"), finish=LENGTH, drafted=7, accepted=3)

@@ -48,12 +48,12 @@ class Reader(Model):
     cases: int = 0
     gates: list = field(default_factory=list)
 
-    def stream(self, prompt, **settings):
-        if settings["max_tokens"] > 1 or self.go_on:
-            return super().stream(prompt, **settings)
-        return self._decide(bytes(prompt).decode(), **settings)
+    def stream(self, params):
+        if params.max_tokens > 1 or self.go_on:
+            return super().stream(params)
+        return self._decide(bytes(params.prompt).decode(), params.cache_salt, params.constraint)
 
-    async def _decide(self, text, cache_salt, constraint=None, **_):
+    async def _decide(self, text, cache_salt, constraint):
         if self.error:
             raise self.error
         if constraint:

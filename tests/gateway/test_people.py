@@ -260,11 +260,11 @@ class Endless(Model):
     after: "Endless | None" = None
     """The model whose memory this one waits for."""
 
-    async def stream(self, prompt, *, max_tokens, end_detector, drafts=True, **settings):
-        self.asked.append({"drafts": drafts})
+    async def stream(self, params):
+        self.asked.append({"drafts": params.drafts})
         if self.after:
             await self.after.ended.wait()
-        ends = end_detector()
+        ends, max_tokens = params.end_detector(), params.max_tokens
         for token in [*self.says.encode(), self.end, *b"x" * max_tokens][:max_tokens]:
             for _ in range(self.pause):
                 await asyncio.sleep(0)

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dcnr.completions.text_stream import CompletionParams, TextChunk, complete
+from dcnr.completions.request import CompletionParams
+from dcnr.completions.text_stream import TextChunk, complete
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.chat.tools import CALL_FORMATS
 from dcnr.inference.detokenizer import StopStrings

@@ -45,11 +45,3 @@ class TextModel(LanguageModel, Protocol):
     def on_trusted_pnodes(self) -> TextModel:
         """The same model, whose requests never reach an untrusted PNode. Raises :class:`~dcnr.errors.Refused` if it cannot ensure that."""
         ...
-
-    def patient(self) -> TextModel:
-        """The same model, whose requests wait for a replica that loads slowly, as over a home connection."""
-        ...
-
-    def validated(self, ballot: str = "") -> TextModel:
-        """The same model, which releases untrusted tokens only after their audit. ``ballot``: the vote that its responses are for."""
-        ...

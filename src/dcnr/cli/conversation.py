@@ -11,7 +11,8 @@ from dcnr.answers.ports import TextModel
 from dcnr.answers.truncation import prompt_room, truncated
 from dcnr.completions.ports import Prompt
 from dcnr.completions.reasoning import reasoning_after
-from dcnr.completions.text_stream import CompletionParams, TextChunk, complete
+from dcnr.completions.request import CompletionParams
+from dcnr.completions.text_stream import TextChunk, complete
 from dcnr.gateway.ports import TextModels
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.sampling_defaults import own_sampling

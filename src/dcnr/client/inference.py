@@ -18,9 +18,9 @@ from dcnr.client.rejections import Pretexts, Rejection
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.client.routing import Router, identity
 from dcnr.completions.outputs import DECODING, EndDetector, TokenChunk
+from dcnr.completions.request import CompletionParams
 from dcnr.errors import DCNRError, InvalidData, NoCapacity, NotInThisVersion, ProtocolError, Refused, Unavailable
 from dcnr.ids import PeerId
-from dcnr.inference.requests import new_request
 from dcnr.inference.validation import only_scores, too_long
 from dcnr.inference_types import CONSTRAINTS, LENGTH, STOP
 from dcnr.protocol import messages as m
@@ -134,7 +134,7 @@ class Answers:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
         return await choose_generator(self, tokens=tokens) is not None
 
-    async def stream(
+    def stream(
         self,
         prompt: Sequence[int],
         *,
@@ -154,47 +154,43 @@ class Answers:
         end_detector: EndDetector | None = None,
         patient: bool = False,
     ) -> AsyncGenerator[TokenChunk]:
-        """Streams a completion of up to ``max_tokens`` tokens, or until the context is full. Closing the generator aborts the request.
+        """Streams a completion of up to ``max_tokens`` tokens, as :meth:`generate` does. The arguments are the fields of
+        :class:`~dcnr.completions.request.CompletionParams`, and ``stop`` is its ``stop_tokens``."""
+        params = CompletionParams(
+            prompt=tuple(prompt),
+            max_tokens=max_tokens,
+            sampling=sampling or m.Sampling(),
+            seed=seed,
+            stop_tokens=tuple(stop),
+            logprobs=logprobs,
+            prompt_logprobs=prompt_logprobs,
+            min_tokens=min_tokens,
+            cache_salt=cache_salt,
+            constraint=constraint,
+            drafts=drafts,
+            trusted_only=trusted_only,
+            validate=validate,
+            ballot=ballot,
+            end_detector=end_detector,
+            patient=patient,
+        )
+        return self.generate(params)
 
-        ``seed`` replaces that of ``sampling``; ``None`` = a random one. ``stop``: stop tokens, which are suppressed for the first
-        ``min_tokens``. ``logprobs``: number of top logprobs beside each token's own, -1 = none; ``prompt_logprobs``: also for the prompt.
-        Only requests with the same ``cache_salt`` share entries of the prefix cache. ``constraint``: a grammar and a logit bias.
-        ``drafts``: whether replicas may decode speculatively, which changes no token, but makes the timing depend on the text.
-        ``trusted_only``: no untrusted PNode gets the request, not even after a failover, and so no auditor does.
-        ``patient``: the request waits for a loading replica even if that takes longer than ``client_patience_s`` to show progress.
-
-        With ``validate``, or the charter's rule, an untrusted replica's tokens are held back until they have passed an audit, and wrong
-        ones are generated again. The caller then cannot stop in time, so ``end_detector`` does. ``ballot``: the vote until whose end
-        evidence about this completion stays unpublished.
+    async def generate(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
+        """Streams a completion's tokens, at most until the context is full. Closing the generator aborts the request. The charter can
+        demand ``validate`` for all requests.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``, or nothing can validate its tokens.
         """
         with self._replicas.used():
             model = await self._replicas.model()
-            request = new_request(
-                prompt,
-                model.context,
-                max_tokens=max_tokens,
-                sampling=sampling or m.Sampling(),
-                seed=seed,
-                stop=stop,
-                logprobs=logprobs,
-                prompt_logprobs=prompt_logprobs,
-                min_tokens=min_tokens,
-                cache_salt=cache_salt,
-                constraint=constraint and replace(constraint, tokenizer=model.tokenizer),
-                drafts=drafts,
+            params = replace(
+                params,
+                constraint=params.constraint and replace(params.constraint, tokenizer=model.tokenizer),
+                validate=params.max_tokens > 0 and (params.validate or self._replicas.validate),
             )
-            completion = _Completion(
-                request=request,
-                tokenizer=model.tokenizer,
-                trusted_only=trusted_only,
-                validate=max_tokens > 0 and (validate or self._replicas.validate),
-                ballot=ballot,
-                end_detector=end_detector,
-                patient=patient,
-            )
+            completion = _Completion(params=params, request=params.to_ask(model.context), tokenizer=model.tokenizer)
             while not completion.finish:
                 if (finish := completion.ended()) and completion.lost is not None:  # Only the last message was lost.
                     yield replace(completion.origin, finish=finish)
@@ -202,7 +198,9 @@ class Answers:
                 # A failover without tokens costs no more than a new request, so it is not queued.
                 queued = completion.lost is not None and bool(completion.given)
                 if queued:
-                    await self._failover.acquire(len(prompt) + len(completion.given), max(1, len(self._replicas.ready)))
+                    await self._failover.acquire(
+                        len(params.prompt) + len(completion.given), max(1, len(self._replicas.ready))
+                    )
                 try:
                     async with aclosing(self._stream_from_replica(completion)) as chunks:
                         async for chunk in chunks:
@@ -222,7 +220,7 @@ class Answers:
             yield replace(completion.origin, finish=LENGTH)
             return
         response = ReplicaResponse(replica, completion.ask(replica), asyncio.get_running_loop().time())
-        holds, held = completion.validate and replica.audited, list[TokenChunk]()
+        holds, held = completion.params.validate and replica.audited, list[TokenChunk]()
         before, awaited = (completion.scored, completion.attempts), False
         try:
             async with aclosing(self._receive(response, completion)) as chunks:
@@ -232,7 +230,7 @@ class Answers:
                     yield replace(_KEEPALIVE, queue_place=DECODING if held else chunk.queue_place) if holds else chunk
             awaited = holds
         finally:
-            verdict = self._reports.report(response, required=awaited, ballot=completion.ballot)
+            verdict = self._reports.report(response, required=awaited, ballot=completion.params.ballot)
         if not held:
             return
         while verdict and not (await asyncio.wait({verdict}, timeout=self._client.limits.response_keepalive_s))[0]:
@@ -264,7 +262,11 @@ class Answers:
     async def _receive(self, response: ReplicaResponse, completion: _Completion) -> AsyncGenerator[TokenChunk]:
         """Adds the chunks of one replica to the completion, and yields them. Records the replica's failure."""
         replica, request, loop = response.replica, response.request, asyncio.get_running_loop()
-        ends = completion.end_detector() if completion.validate and completion.end_detector else lambda _: False
+        ends = (
+            completion.params.end_detector()
+            if completion.params.validate and completion.params.end_detector
+            else lambda _: False
+        )
         asked_at, enough = response.asked_at, _reaches_end(ends, completion.given)
         routed = self._router.send(replica, request, asked_at)
         try:
@@ -288,7 +290,7 @@ class Answers:
                     yield replace(new, finish=completion.finish, check=check)
                     if chunk.finish or completion.finish:
                         return
-                    self._reports.report_interim(response, completion.ballot)
+                    self._reports.report_interim(response, completion.params.ballot)
         except TimeoutError:
             self._record_failure(replica, completion, Unavailable(f"PNode {replica.peer[:12]} is silent"), asked_at)
         except (Unavailable, Refused, ProtocolError) as error:
@@ -392,7 +394,7 @@ class Answers:
         if self._replicas.queued:
             return _TURN_PATIENCE_S
         limits, loading = self._client.limits, [replica for replica in allowed if replica.state == "loading"]
-        if loading and completion.patient:
+        if loading and completion.params.patient:
             return _LOADING_PATIENCE_S
         if any(replica.progress >= 1 and not replica.audited for replica in loading):
             # A replica whose KV cache is resized has its weights, but first finishes its responses.
@@ -403,10 +405,10 @@ class Answers:
         """Why a request must not go to a replica because that is untrusted, or ''."""
         if not replica.audited:
             return ""
-        if completion.trusted_only:
+        if completion.params.trusted_only:
             return "they must not read this request. Ask again when a trusted one has loaded the model, or ask without documents"
         why = completion.unchecked.get(identity(replica), replica.unaudited)
-        return f"their response cannot be validated: {why}" if completion.validate and why else ""
+        return f"their response cannot be validated: {why}" if completion.params.validate and why else ""
 
     def _backoff_until(self, replica: m.Replica) -> float:
         failure = self._failures.get(identity(replica))
@@ -447,14 +449,10 @@ class Answers:
 class _Completion:
     """The state of one request and its completion so far, which survives a failover."""
 
+    params: CompletionParams
     request: m.Ask
     tokenizer: str
     """The sha256 of the tokenizer that the request's token ids belong to."""
-    trusted_only: bool
-    validate: bool
-    ballot: str
-    end_detector: EndDetector | None
-    patient: bool
     unchecked: dict[tuple[PeerId, str], str] = field(default_factory=dict)
     """For each replica whose tokens could not be validated, the reason."""
     rejection: Rejection | None = None

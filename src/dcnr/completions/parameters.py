@@ -7,9 +7,9 @@ from typing import Any
 
 from dcnr.completions.fields import Fields
 from dcnr.completions.ports import LanguageModel, Prompt
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.completions.structured import Structure, compiled, read_logit_bias
-from dcnr.completions.text_stream import CompletionParams
 from dcnr.config import Limits
 from dcnr.errors import UsageError
 from dcnr.inference.detokenizer import begins_text

@@ -6,10 +6,10 @@ from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from dcnr.completions.outputs import EndDetector, TokenChunk
+from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.request import CompletionParams
 from dcnr.inference import detokenizer
 from dcnr.inference.chat.tools import CallFormat
-from dcnr.inference_types import Constraint, Sampling
 
 
 class Tokenizer(detokenizer.Tokenizer, Protocol):
@@ -86,21 +86,6 @@ class LanguageModel(Protocol):
         :class:`~dcnr.errors.UsageError`."""
         ...
 
-    def stream(
-        self,
-        prompt: Sequence[int],
-        *,
-        max_tokens: int,
-        sampling: Sampling,
-        seed: int | None,
-        stop: Sequence[int],
-        logprobs: int,
-        prompt_logprobs: bool,
-        min_tokens: int,
-        cache_salt: str = "",
-        constraint: Constraint | None = None,
-        drafts: bool = True,
-        end_detector: EndDetector | None = None,
-    ) -> AsyncGenerator[TokenChunk]:
-        """Streams a completion; closing the generator aborts it. Raises the errors of :meth:`dcnr.client.inference.Answers.stream`."""
+    def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
+        """Streams a completion's tokens; closing the generator aborts it. Raises as :meth:`dcnr.client.inference.Answers.generate` does."""
         ...

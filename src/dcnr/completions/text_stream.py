@@ -4,42 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from dcnr.completions.outputs import Check
 from dcnr.completions.ports import LanguageModel, Tokenizer
-from dcnr.inference.chat.output import OutputFormat, OutputParser, Parsed, ToolCall
+from dcnr.completions.request import CompletionParams
+from dcnr.inference.chat.output import OutputParser, Parsed, ToolCall
 from dcnr.inference.detokenizer import Detokenizer, StopStrings, named_special
-from dcnr.inference_types import LENGTH, STOP, Constraint, Sampling, TokenLogprobs
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CompletionParams:
-    """The prompt and the sampling and stop parameters of one completion."""
-
-    prompt: tuple[int, ...]
-    max_tokens: int
-    sampling: Sampling
-    seed: int | None
-    """Sampling seed; ``None`` = a random one."""
-    stop: tuple[str, ...] = ()
-    logprobs: int = -1
-    """Number of top logprobs beside each token's own; -1 = no logprobs."""
-    prompt_logprobs: bool = False
-    begins: bool = False
-    """Whether the completion begins a text instead of continuing one, so that a SentencePiece tokenizer drops its leading space."""
-    min_tokens: int = 0
-    include_stop: bool = False
-    skip_special: bool = True
-    ignore_eos: bool = False
-    """Whether generation continues after the model's own end tokens."""
-    stop_tokens: tuple[int, ...] = ()
-    """Further tokens that end the completion."""
-    constraint: Constraint | None = None
-    output: OutputFormat = field(default_factory=OutputFormat)
-    include_reasoning: bool = True
+from dcnr.inference_types import LENGTH, STOP, TokenLogprobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,23 +144,16 @@ class _CompletionText:
 
 async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
     """Requests one completion, and detokenizes it while it arrives."""
-    if params.max_tokens == 0 and not params.prompt_logprobs:
+    if params.is_empty:
         yield TextChunk(finish=LENGTH)
         return
     stop_tokens = tuple(dict.fromkeys((*(() if params.ignore_eos else model.ends), *params.stop_tokens)))
     text = _CompletionText(model.tokenizer, stop_tokens, params)
-    chunks = model.stream(
-        params.prompt,
-        max_tokens=params.max_tokens,
-        sampling=params.sampling,
-        seed=params.seed,
-        stop=stop_tokens,
-        logprobs=params.logprobs,
-        prompt_logprobs=params.prompt_logprobs,
-        min_tokens=params.min_tokens,
-        constraint=params.constraint,
-        end_detector=lambda: _CompletionText(model.tokenizer, stop_tokens, params).stops_at,
-    )
+
+    def end_detector() -> Callable[[int], bool]:
+        return _CompletionText(model.tokenizer, stop_tokens, params).stops_at
+
+    chunks = model.stream(replace(params, stop_tokens=stop_tokens, end_detector=end_detector))
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
     has_increments = False  # An older PNode only reports the totals of its drafts, in the last chunk.
     async with aclosing(chunks):

@@ -34,6 +34,7 @@ from dcnr.completions.fields import Fields
 from dcnr.completions.messages import read_chat_input
 from dcnr.completions.ports import Prompt
 from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.text_stream import TextChunk, interleave
 from dcnr.config import Limits
 from dcnr.documents.content.quotation import Quotation, read_quotation
@@ -99,9 +100,9 @@ class _AnswerText:
 
 
 async def _decode(
-    model: TextModel, prompt: Prompt, max_tokens: int, most: int, unchecked: list[_AnswerText], side: int
+    model: TextModel, prompt: Prompt, shared: CompletionParams, most: int, unchecked: list[_AnswerText], side: int
 ) -> AsyncGenerator[TextChunk]:
-    """Yields an answer token by token. After its end, the model goes on decoding up to ``max_tokens``, and chunks have no text.
+    """Yields an answer token by token. After its end, the model goes on decoding up to ``shared.max_tokens``, and chunks have no text.
     ``unchecked``: both sides' answers before their validation, which begins when both have reached the longer one's length."""
 
     def end_detector() -> Callable[[int], bool]:
@@ -114,19 +115,8 @@ async def _decode(
 
         return ends
 
-    chunks = model.stream(
-        prompt.tokens,
-        max_tokens=max_tokens,
-        sampling=SAMPLING,
-        seed=secrets.randbits(63),
-        stop=(),
-        logprobs=-1,
-        prompt_logprobs=False,
-        min_tokens=0,
-        cache_salt=secrets.token_hex(16),
-        drafts=False,
-        end_detector=end_detector,
-    )
+    seed, salt = secrets.randbits(63), secrets.token_hex(16)
+    chunks = model.stream(replace(shared, prompt=prompt.tokens, seed=seed, cache_salt=salt, end_detector=end_detector))
     text = _AnswerText(model, prompt, most)
     async with aclosing(chunks):
         async for chunk in chunks:
@@ -144,6 +134,7 @@ async def answer_pair(
     most: int,
     reasoning_most: int = 0,
     waiter: Waiter | None = None,
+    vote: str = "",
 ) -> list[TextChunk]:
     """Generates one answer of each model, of up to ``most`` tokens. Models that reason get ``reasoning_most`` more. The time that it takes
     depends on the longer completion, but not on whose that is. ``waiter`` gets the queue place of the answer that is further back.
@@ -154,7 +145,17 @@ async def answer_pair(
     max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
     unchecked, sides = [_AnswerText(*pair, most) for pair in pairs], [Waiter() for _ in pairs]
-    streams = [_decode(*pair, max_tokens, most, unchecked, side) for side, pair in enumerate(pairs)]
+    shared = CompletionParams(
+        prompt=(),
+        max_tokens=max_tokens,
+        sampling=SAMPLING,
+        seed=None,
+        drafts=False,
+        patient=waiter is not None and waiter.is_patient,
+        validate=True,
+        ballot=vote,
+    )
+    streams = [_decode(*pair, shared, most, unchecked, side) for side, pair in enumerate(pairs)]
     async with aclosing(interleave(streams, None)) as chunks:
         async for number, chunk in chunks:
             if waiter:
@@ -283,7 +284,6 @@ def routes() -> list[Route]:
     async def generate(request: Request, prepared: m.BallotPrepared, messages: list[Any]) -> dict[str, Any]:
         gateway, caller = gateway_of(request), caller_of(request)
         models = [await request.app.state.gateway.network.model(id) for id in (prepared.candidate, prepared.current)]
-        models = [gateway.with_patience(model.validated(str(prepared.vote))) for model in models]
         library = people_of(request).library
         if prepared.prompt:
             found, today, quotations = await _held_out_sources(library, prepared)
@@ -294,16 +294,16 @@ def routes() -> list[Route]:
             found, quotes, quotations = findings.sources, findings.asks_for_list, []
         models = [allowed_model(model, library, found) if found else model for model in models]
         prompts, sources = await _prompts(models, messages, found, library, today, gateway.limits)
-        limits, waiter = gateway.limits, gateway.waiter
+        limits, waiter, vote = gateway.limits, gateway.waiter, str(prepared.vote)
         # While a model loads, the pair takes no slot from those who chat. Models that take turns would be loaded twice for that.
         loading = [model for model in models if not model.serving.replicas]
         if loading and not any(model.serving.queued for model in loading):
             with gateway.places.entered(waiter, loading[0].serving.name):
-                await answer_pair(models, prompts, 1, waiter=waiter)
+                await answer_pair(models, prompts, 1, waiter=waiter, vote=vote)
         with gateway.places.entered(waiter, models[1].serving.name):
             async with drawing[caller.person], people_of(request).slot(caller, waiter, models[1], len(models)):
                 answers = await answer_pair(
-                    models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter
+                    models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter, vote
                 )
         receipt, side, own = secrets.token_hex(16), secrets.choice(SIDES), pairs.setdefault(caller.person, {})
         own[receipt] = m.CastBallot(

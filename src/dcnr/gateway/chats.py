@@ -35,7 +35,7 @@ from dcnr.gateway.passages import (
     prompt_with_sources,
     reserved_tokens,
 )
-from dcnr.gateway.personal_models import People, shared_model
+from dcnr.gateway.personal_models import People
 from dcnr.inference.sampling_defaults import own_sampling
 
 _CORRECTION_MARGIN = 1.0
@@ -146,7 +146,7 @@ async def _searched(request: _ChatRequest, people: People) -> GenerationRequest:
         correction = await people.corrections.find(messages, found.sources)
     # Asking starts the calibration, so even a greeting prepares the gate.
     needs_gate = library.count or (correction and correction.is_doubtful)
-    threshold = people.calibrations.threshold(shared_model(request.model)) if needs_gate else None
+    threshold = people.calibrations.threshold(request.model) if needs_gate else None
     if guesses:
         return answer.reporting(answer_type="guess")
     if correction and not correction.is_doubtful:

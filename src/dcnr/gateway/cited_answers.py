@@ -6,7 +6,8 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
 
-from dcnr.completions.text_stream import CompletionParams, TextChunk, complete
+from dcnr.completions.request import CompletionParams
+from dcnr.completions.text_stream import TextChunk
 from dcnr.documents.content.quotation import Quotation
 from dcnr.documents.grounding.citations import Citer
 from dcnr.documents.grounding.quoting import quotation_markdown
@@ -15,11 +16,11 @@ from dcnr.inference_types import LENGTH, STOP
 
 
 async def cited_answer(
-    generation: GenerationRequest, params: CompletionParams, citer: Citer
+    stream: AsyncGenerator[TextChunk], generation: GenerationRequest, params: CompletionParams, citer: Citer
 ) -> AsyncGenerator[TextChunk]:
     """Yields one completion with citations. If its first sentence rests on a list, decoding ends there, and the list follows."""
     used_tokens, last_token = 0, -1
-    async with aclosing(complete(generation.model, params)) as chunks:
+    async with aclosing(stream) as chunks:
         async for chunk in chunks:
             used_tokens += chunk.tokens
             last_token = chunk.token_ids[-1] if chunk.token_ids else last_token

@@ -17,7 +17,7 @@ from dcnr.completions.fields import Fields
 from dcnr.documents.grounding.injection_hints import addressing_quotes
 from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.personal_models import People, shared_model
+from dcnr.gateway.personal_models import People
 from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.people.corrections import unanswered
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
@@ -103,7 +103,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "validates": serving.validates,
         "queue": people.queue.waiting,
         "place": gateway.places.place(gateway.waiter, people.queue.unadmitted()),
-        "gate": people.calibrations.state(shared_model(model)) if people.library.count else "off",
+        "gate": people.calibrations.state(model) if people.library.count else "off",
         "thinking_switch": has_thinking_switch(model.chat_template),
     }
 

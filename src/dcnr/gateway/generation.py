@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -12,9 +12,10 @@ from dcnr.answers.gate.question import GateQuestion
 from dcnr.answers.ports import TextModel
 from dcnr.completions.fields import Fields
 from dcnr.completions.outputs import Check
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.completions.structured import Structure
-from dcnr.completions.text_stream import CompletionParams
+from dcnr.completions.text_stream import TextChunk, complete
 from dcnr.completions.tools import Tool
 from dcnr.config import Limits
 from dcnr.documents.content.quotation import Quotation
@@ -23,6 +24,7 @@ from dcnr.documents.grounding.quoting import quotation_markdown
 from dcnr.errors import UnknownName
 from dcnr.gateway.monitoring import Metrics
 from dcnr.gateway.passages import DOCUMENTS_SUFFIX, passage_url
+from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
@@ -43,17 +45,24 @@ class Gateway:
     """The model for requests that name none. It is listed first, because programs often take the first one."""
     url: str = ""
     """The address of the gateway's page, as in personal links. It never depends on a request's headers."""
-    person: str = ""
-    """The person whose key the request has; '' = it has none, or a key of the gateway."""
+    caller: Caller | None = None
+    """The person whose key the request has; ``None`` = it has none, or a key of the gateway."""
     checks: dict[tuple[str, str], frozenset[Check]] = field(default_factory=dict)
     """The audits of the newest responses of untrusted PNodes, by person and response id."""
     places: QueuePlaces = field(default_factory=QueuePlaces)
     waiter: Waiter = field(default_factory=Waiter)
     """The request in ``places``."""
 
-    def with_patience(self, model: TextModel) -> TextModel:
-        """Lets a page's request wait for a slow download. Other programs cannot show why they wait, so they get an error."""
-        return model.patient() if self.waiter.page else model
+    @property
+    def person(self) -> str:
+        return self.caller.person if self.caller else ""
+
+    def complete(self, model: TextModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
+        """Streams a completion for this request. That of a person waits in the fair queue."""
+        params = replace(params, patient=self.waiter.is_patient)
+        if self.people and self.caller and not params.is_empty:
+            return self.people.complete(self.caller, self.waiter, model, params)
+        return complete(model, params)
 
     def model_name(self, fields: Fields) -> str:
         return fields.text("model") or self.default_model
@@ -67,8 +76,7 @@ def gateway_of(request: Request) -> Gateway:
     gateway: Gateway = replace(request.app.state.gateway, waiter=waiter)
     if gateway.people is None or caller is None:
         return gateway
-    network = PersonalModels(gateway.network, gateway.people, caller, waiter)
-    return replace(gateway, network=network, default_model=CURRENT, person=caller.person)
+    return replace(gateway, network=PersonalModels(gateway.network), default_model=CURRENT, caller=caller)
 
 
 async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields, TextModel]:
@@ -157,9 +165,9 @@ def read_generation(
     """Parses the fields that say how the completions are sent. Raises :class:`UsageError`."""
     return GenerationRequest(
         name=gateway.model_name(fields),
-        model=gateway.with_patience(model.validated() if fields.flag("validate") else model),
+        model=model,
         prompts=prompts,
-        completions=completions,
+        completions=[replace(params, validate=fields.flag("validate")) for params in completions],
         tools=structure.tools,
         stream=fields.flag("stream"),
         include_usage=fields.fields("stream_options").flag("include_usage"),

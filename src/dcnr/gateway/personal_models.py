@@ -10,13 +10,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, cast
 
 from dcnr.answers.corrections.lookup import Corrections
 from dcnr.answers.gate.calibration import Calibrations
 from dcnr.answers.library import Library
 from dcnr.answers.ports import TextModel
-from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.request import CompletionParams
+from dcnr.completions.text_stream import TextChunk, complete
 from dcnr.config import Limits
 from dcnr.errors import Refused, UnknownName
 from dcnr.gateway.fair_queue import FairQueue
@@ -59,11 +59,27 @@ class People:
         self.queue.slots = max(model.serving.replicas, 1) * self._limits.max_num_seqs + 1
         return self.queue.slot(caller.person, completions / caller.weight, caller.weight, waiter)
 
+    async def complete(
+        self, caller: Caller, waiter: Waiter, model: TextModel, params: CompletionParams
+    ) -> AsyncGenerator[TextChunk]:
+        """Streams a completion in the person's turn, and with the person's own prefix cache."""
+        salt = hashlib.blake2b(caller.person.encode(), key=self._secret, digest_size=16).hexdigest()
+        stream = complete(model, replace(params, cache_salt=salt))
+        async with self.slot(caller, waiter, model), aclosing(stream) as chunks:
+            async for chunk in chunks:
+                self.queue.charge(caller.person, chunk.tokens / _TOKENS_PER_COMPLETION / caller.weight)
+                yield chunk
+
+    def check_blind(self, params: CompletionParams) -> None:
+        """Raises :class:`Refused` if a completion that a person asks for could unblind an open vote."""
+        is_biased = params.constraint and params.constraint.logit_bias
+        if self.keys.voting and not params.is_empty and (params.logprobs >= 0 or params.prompt_logprobs or is_biased):
+            raise Refused(
+                "logprobs and logit_bias are not available while a vote is open: they would tell which answer is whose"
+            )
+
     async def read_examples(self, name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:
         return await asyncio.get_running_loop().run_in_executor(self._reader, self._read_examples, name, content)
-
-    def cache_salt(self, caller: Caller) -> str:
-        return hashlib.blake2b(caller.person.encode(), key=self._secret, digest_size=16).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +87,6 @@ class PersonalModels:
     """Implements :class:`~dcnr.gateway.ports.TextModels` for one person."""
 
     network: TextModels
-    people: People
-    caller: Caller
-    waiter: Waiter
 
     async def models(self) -> Sequence[Listed]:
         return [model for model in await self.network.models() if model.name == CURRENT]
@@ -81,52 +94,4 @@ class PersonalModels:
     async def model(self, name: str) -> TextModel:
         if name != CURRENT:
             raise UnknownName(f"a personal key only reaches the model {CURRENT!r}, found {name[:80]!r}")
-        return cast(TextModel, _QueuedModel(await self.network.model(name), self.people, self.caller, self.waiter))
-
-
-@dataclass(frozen=True, slots=True)
-class _QueuedModel:
-    """A model whose completions wait in the fair queue. Its other members are those of ``model``."""
-
-    model: TextModel
-    people: People
-    caller: Caller
-    waiter: Waiter
-    allows_bias: bool = False
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.model, name)
-
-    def on_trusted_pnodes(self) -> _QueuedModel:
-        return _QueuedModel(self.model.on_trusted_pnodes(), self.people, self.caller, self.waiter)
-
-    def patient(self) -> _QueuedModel:
-        return replace(self, model=self.model.patient())
-
-    def validated(self, ballot: str = "") -> _QueuedModel:
-        return replace(self, model=self.model.validated(ballot))
-
-    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
-        people, caller = self.people, self.caller
-        biased = (constraint := settings.get("constraint")) and constraint.logit_bias and not self.allows_bias
-        if people.keys.voting and (settings["logprobs"] >= 0 or settings["prompt_logprobs"] or biased):
-            raise Refused(
-                "logprobs and logit_bias are not available while a vote is open: they would tell which answer is whose"
-            )
-        async with (
-            people.slot(caller, self.waiter, self.model),
-            aclosing(self.model.stream(prompt, **settings, cache_salt=people.cache_salt(caller))) as chunks,
-        ):
-            async for chunk in chunks:
-                people.queue.charge(caller.person, len(chunk.tokens) / _TOKENS_PER_COMPLETION / caller.weight)
-                yield chunk
-
-
-def shared_model(model: TextModel) -> TextModel:
-    """The model without a person's queue and prefix cache, for the gateway's own requests."""
-    return model.model if isinstance(model, _QueuedModel) else model
-
-
-def allowing_bias(model: TextModel) -> TextModel:
-    """The model for the gate, whose logit bias is not the person's choice, and so is allowed while a vote is open."""
-    return cast(TextModel, replace(model, allows_bias=True)) if isinstance(model, _QueuedModel) else model
+        return await self.network.model(name)

@@ -27,6 +27,11 @@ class Waiter:
     reported: int = 0
     """The place that a replica has reported last, or ``DECODING``; 0 = none has."""
 
+    @property
+    def is_patient(self) -> bool:
+        """Whether the request waits for a slow download. Only a page can show why it waits, so other programs get an error."""
+        return bool(self.page)
+
     def note(self, chunk: TextChunk) -> None:
         self.reported = DECODING if chunk.tokens else chunk.queue_place or self.reported
 

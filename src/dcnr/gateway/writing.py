@@ -14,7 +14,7 @@ from typing import Any
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from dcnr.completions.text_stream import TextChunk, complete, interleave
+from dcnr.completions.text_stream import TextChunk, interleave
 from dcnr.documents.content.quotation import without_quotation
 from dcnr.documents.grounding.citations import Citer
 from dcnr.errors import DCNRError, NotInThisVersion
@@ -23,7 +23,6 @@ from dcnr.gateway.checks import check_entry, remember_checks
 from dcnr.gateway.cited_answers import cited_answer
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gate, Gateway, GenerationRequest
-from dcnr.gateway.personal_models import allowing_bias
 from dcnr.inference_types import STOP
 
 
@@ -149,12 +148,12 @@ async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[
             yield number, TextChunk(finish=STOP)
         return
     metrics.prompt_tokens.inc(writer.prompt_tokens)
-    streams = [
-        cited_answer(generation, params, writer.citer(number))
-        if generation.citable
-        else complete(generation.model, params)
-        for number, params in enumerate(generation.completions)
-    ]
+    streams = []
+    for number, params in enumerate(generation.completions):
+        if gateway.people and gateway.caller:
+            gateway.people.check_blind(params)
+        stream = gateway.complete(generation.model, params)
+        streams.append(cited_answer(stream, generation, params, writer.citer(number)) if generation.citable else stream)
     async with aclosing(interleave(streams, gateway.limits.http_silence_s)) as chunks:
         async for number, chunk in chunks:
             if chunk.tokens and not writer.total.tokens:
@@ -170,7 +169,8 @@ async def _generate(gateway: Gateway, writer: ResponseWriter) -> AsyncGenerator[
 
 async def _ask_gate(gateway: Gateway, writer: ResponseWriter, gate: Gate) -> AsyncGenerator[TextChunk]:
     """Yields keepalives until the model has decided. Then the writer's request loses the gate, or after a No is replaced."""
-    stream = complete(allowing_bias(writer.generation.model), gate.question.completion(gate.threshold))
+    params = replace(gate.question.completion(gate.threshold), validate=writer.generation.completions[0].validate)
+    stream = gateway.complete(writer.generation.model, params)
     passes = not gate.is_required
     with suppress(NotInThisVersion):  # Only replicas without constraints are left.
         async with aclosing(stream) as chunks:

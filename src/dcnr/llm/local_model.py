@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Any
 
 from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.config import LIMITS
 from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import load_tokenizer
 from dcnr.errors import Unavailable, UsageError
 from dcnr.inference.model_runner import load, threads_for
-from dcnr.inference.requests import new_request
 from dcnr.inference.serving_class import backend_for, find_backend
 from dcnr.json_documents import field_values
 from dcnr.llm.async_engine import AsyncEngine
@@ -41,9 +41,8 @@ class LocalModel(ChatModel):
     def context(self) -> int:
         return self.engine.context
 
-    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
-        settings.pop("end_detector", None)  # No token is held back here.
-        async with aclosing(self.engine.generate(new_request(prompt, self.context, **settings))) as chunks:
+    async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
+        async with aclosing(self.engine.generate(params.to_ask(self.context))) as chunks:
             async for chunk in chunks:
                 yield TokenChunk(**field_values(chunk), fingerprint="")
 

@@ -13,9 +13,9 @@ from dcnr.completions.parameters import TEXT_MAX_TOKENS, read_completions
 from dcnr.completions.ports import LanguageModel
 from dcnr.completions.prompts import read_prompts
 from dcnr.completions.reasoning import reasoning_after
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.completions.structured import read_structure
-from dcnr.completions.text_stream import CompletionParams
 from dcnr.config import LIMITS
 from dcnr.data.in_memory import is_column, is_table, rows_of
 from dcnr.errors import UsageError

@@ -8,13 +8,14 @@ import secrets
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, replace
-from typing import Any, Self
+from typing import Self
 
 from dcnr.answers.ports import ServingState
 from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
 from dcnr.client.replicas import Model, ReplicaTracker, analysed, expected_context
-from dcnr.completions.outputs import EndDetector, TokenChunk
+from dcnr.completions.outputs import TokenChunk
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
@@ -44,25 +45,16 @@ class CachedGenerator:
     answers: Answers
     model: Model
     trusted_only: bool = False
-    validate: bool = False
-    ballot: str = ""
-    patient: bool = False
 
-    async def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
+    async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
         if _text_format(await self.answers.model()) != _text_format(self.model):
             raise Unavailable(
                 f"{self.model.name!r} has just become another model: ask again", reason_code="model_changed"
             )
-        stream = self.answers.stream(
-            prompt,
-            **settings,
-            trusted_only=self.trusted_only,
-            validate=self.validate,
-            ballot=self.ballot,
-            patient=self.patient,
-        )
-        async with aclosing(stream) as chunks:
+        if self.trusted_only:
+            params = replace(params, trusted_only=True)
+        async with aclosing(self.answers.generate(params)) as chunks:
             async for chunk in chunks:
                 yield chunk
 
@@ -81,7 +73,6 @@ class UncachedGenerator:
     target: str
     """Id of the release or session with whose weights text is generated."""
     fingerprint: str
-    validate: bool = False
 
     async def _check_trusted(self) -> None:
         """Raises :class:`Refused` if the orchestrator may use untrusted PNodes, because no audit covers generation without a KV cache."""
@@ -91,43 +82,32 @@ class UncachedGenerator:
                 "a model without a KV cache cannot be validated. `dcnr charter propose --validate-responses` keeps it on trusted PNodes"
             )
 
-    async def stream(
-        self,
-        prompt: Sequence[int],
-        *,
-        max_tokens: int,
-        sampling: m.Sampling,
-        seed: int | None,
-        stop: Sequence[int],
-        logprobs: int,
-        prompt_logprobs: bool,
-        min_tokens: int,
-        cache_salt: str = "",
-        constraint: m.Constraint | None = None,
-        drafts: bool = True,
-        end_detector: EndDetector | None = None,
-    ) -> AsyncGenerator[TokenChunk]:
-        if self.validate:
+    async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
+        if params.validate:
             await self._check_trusted()
+        sampling = params.sampling
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
-        if sampling != plain or logprobs >= 0 or prompt_logprobs or min_tokens or constraint:
+        scores = params.logprobs >= 0 or params.prompt_logprobs
+        if sampling != plain or scores or params.min_tokens or params.constraint:
             raise NotInThisVersion(
                 "this model is generated without a KV cache, so it only has the settings temperature, top_p and seed, and no logprobs, "
                 "min_tokens, logit_bias or structured output"
             )
         request = m.Generate(
             target=self.target,
-            prompt=tuple(prompt),
-            max_tokens=max_tokens,
+            prompt=params.prompt,
+            max_tokens=params.max_tokens,
             temperature=sampling.temperature,
             top_p=sampling.top_p,
-            seed=secrets.randbelow(2**31) if seed is None else seed,
+            seed=secrets.randbelow(2**31) if params.seed is None else params.seed,
         )
         count = 0
         async with aclosing(uncached_tokens(self.client, request)) as tokens:
             async for token in tokens:
                 count += 1
-                finish = STOP if token in stop else LENGTH if count == max_tokens else ""
+                finish = LENGTH if count == params.max_tokens else ""
+                if token in params.stop_tokens:
+                    finish = STOP
                 yield TokenChunk(tokens=(token,), finish=finish, fingerprint=self.fingerprint)
                 if finish:
                     return
@@ -176,18 +156,8 @@ class TextModel(ChatModel):
             self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
         )
 
-    def patient(self) -> TextModel:
-        if isinstance(self.generator, UncachedGenerator):
-            return self
-        return replace(self, generator=replace(self.generator, patient=True))
-
-    def validated(self, ballot: str = "") -> TextModel:
-        if isinstance(self.generator, UncachedGenerator):
-            return replace(self, generator=replace(self.generator, validate=True))
-        return replace(self, generator=replace(self.generator, validate=True, ballot=ballot))
-
-    def stream(self, prompt: Sequence[int], **settings: Any) -> AsyncGenerator[TokenChunk]:
-        return self.generator.stream(prompt, **settings)
+    def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
+        return self.generator.stream(params)
 
 
 class TextModels:

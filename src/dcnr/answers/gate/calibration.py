@@ -17,6 +17,7 @@ from dcnr.answers.gate.cases import Case, calibration_cases, choose_threshold, e
 from dcnr.answers.gate.question import GREEDY, THRESHOLD_MOST, GateQuestion, gate_question
 from dcnr.answers.ports import TextModel
 from dcnr.completions.messages import ChatInput
+from dcnr.completions.request import CompletionParams
 from dcnr.config import LIMITS
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.errors import DCNRError, Refused, Unavailable
@@ -148,19 +149,16 @@ async def _scores(model: TextModel, weights: str, cases: Sequence[Case]) -> list
 
 async def _logprobs(model: TextModel, question: GateQuestion, weights: str) -> tuple[float, float]:
     """The logprobs of Yes and No. One that is not among the top logprobs gets the lowest of those."""
-    stream = model.stream(
-        question.prompt,
+    params = CompletionParams(
+        prompt=question.prompt,
         max_tokens=1,
         sampling=GREEDY,
         seed=0,
-        stop=(),
         logprobs=LIMITS.max_logprobs,
-        prompt_logprobs=False,
-        min_tokens=0,
         cache_salt="calibration",
     )
     top: dict[int, float] = {}
-    async with aclosing(stream) as chunks:
+    async with aclosing(model.stream(params)) as chunks:
         async for chunk in chunks:
             if chunk.logprobs and chunk.fingerprint.startswith(weights):
                 top.update(zip(chunk.logprobs[0].top_tokens, chunk.logprobs[0].top_logprobs, strict=False))

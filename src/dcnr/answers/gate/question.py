@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from dcnr.answers.ports import TextModel
 from dcnr.completions.messages import ChatInput
 from dcnr.completions.reasoning import reasoning_after
-from dcnr.completions.text_stream import CompletionParams
+from dcnr.completions.request import CompletionParams
 from dcnr.inference_types import LOGIT_BIAS_MOST, Constraint, Sampling
 
 GREEDY = Sampling(temperature=0.0)
