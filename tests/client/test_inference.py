@@ -268,7 +268,7 @@ async def test_questions_that_are_lost_together_count_as_one_failure() -> None:
     async with network.client(replace(QUICK, serving_retry_s=60.0)) as client, client.answers("it") as answers:
         async with asyncio.timeout(5):
             found = await asyncio.gather(*(ask(answers, 2) for _ in range(9)))
-        assert len(answers._failures) <= 1
+        assert len(answers._chooser._failures) <= 1
     assert [len(tokens(pieces)) for pieces in found] == [2] * 9
     assert [message.avoid for message in network.asked if isinstance(message, m.FollowReplicas)] == [()]
 

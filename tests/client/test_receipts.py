@@ -262,7 +262,7 @@ async def test_an_invalid_request_fails_if_no_other_replica_accepts_it_and_delay
         with pytest.raises(UsageError, match="the grammar is invalid"):
             await ask(answers)
         assert len(network.questions) == len(replicas)
-        assert not answers._failures
+        assert not answers._chooser._failures
 
 
 async def test_a_disproved_rejection_does_not_end_a_request_that_waits_for_a_spare():

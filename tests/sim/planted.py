@@ -472,7 +472,7 @@ PLANTED = (
     ),
     _bug(
         "a lost answer goes on without its last token",
-        "dcnr.client.inference",
+        "dcnr.client.completion",
         "prompt=(*self.request.prompt, *self.given),",
         "prompt=(*self.request.prompt, *self.given[:-1]),",
         "Answers",
