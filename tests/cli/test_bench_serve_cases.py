@@ -29,7 +29,8 @@ class FakePools:
     async def conversation(self, _messages, _variables):
         return SimpleNamespace(tokens=(1, 2))
 
-    async def stream(self, _prompt, max_tokens, drafts=True, **_):
+    async def stream(self, params):
+        max_tokens, drafts = params.max_tokens, params.drafts
         self.now_s += 100
         for _ in range(max_tokens):
             self.now_s += 1 if drafts else 2

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 from tokenizers import AddedToken, Tokenizer, normalizers
 
+from dcnr.answers.prompts import Conversation
 from dcnr.cli.data_export import _records
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import read_chat_input, read_conversation
@@ -15,7 +16,6 @@ from dcnr.data.chat.chat_format import ChatFormat
 from dcnr.data.text import byte_tokenizer, load_tokenizer
 from dcnr.documents.content import passages as documents
 from dcnr.documents.content.passages import Passage, message_with_passages, with_passages
-from dcnr.gateway.passages import prompt_with_sources
 from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.training.chat import HAS_PASSAGES
 from tests.chats import talk
@@ -54,7 +54,8 @@ async def test_an_excerpt_is_escaped_in_a_prompt_and_in_every_exported_form():
     fields = Fields({"messages": talk("Why?"), "chat_template_kwargs": {"enable_thinking": False}})
     chat = await read_chat_input(fields, model, LIMITS)
     whole = ExcerptReference(spans=())
-    prompt, _ = await prompt_with_sources(model, chat, [SimpleNamespace(excerpt=whole.of(passage))], 9999, "2025-01-01")
+    conversation = Conversation(model=model, chat=chat, max_tokens=1, today="2025-01-01")
+    prompt = (await conversation.prompt([SimpleNamespace(excerpt=whole.of(passage))])).rendered
     assert "<tool_call>" in model.tokenizer.decode(prompt.tokens)
     assert added_tokens(model, prompt.tokens) == added_tokens(model, (await chat.prompt(model)).tokens)
 

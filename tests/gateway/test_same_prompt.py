@@ -5,8 +5,8 @@ import datetime
 from dataclasses import replace
 from unittest.mock import Mock, patch
 
+from dcnr.answers import prompts
 from dcnr.documents.content.passages import Passage
-from dcnr.gateway import passages
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
 from tests.answers.store import Store
@@ -62,7 +62,7 @@ async def test_a_chat_a_ballot_and_the_frozen_dataset_have_the_same_tokens_on_an
     model.conversation = real.conversation
     with asking(orchestrator):
         async with member(model) as client:
-            with patch.object(passages, "datetime", Mock(**{"date.today.return_value": datetime.date(2020, 3, 1)})):
+            with patch.object(prompts, "datetime", Mock(**{"date.today.return_value": datetime.date(2020, 3, 1)})):
                 reply = await ask(client, talk(QUESTION), guess=True, chat_template_kwargs={"enable_thinking": False})
                 own = await pair(client, question=QUESTION)
             hold_out(orchestrator, reply)

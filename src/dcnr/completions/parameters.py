@@ -59,7 +59,7 @@ async def read_completions(
         raise UsageError(
             f"{len(prompts)} prompts with {count} completions each: one request has at most {limits.http_answers} completions"
         )
-    sampling, seed = _read_sampling(fields, model.generation)
+    sampling, seed = read_sampling(fields, model.generation)
     stops = (*_read_stop(fields, limits), *(chat.stop if chat and not structure.grammar else ()))
     stop_tokens = _read_stop_tokens(fields, limits, model)
     length = read_length(fields, limits.default_max_tokens if max_tokens is None else max_tokens, limits)
@@ -112,7 +112,7 @@ def read_length(fields: Fields, default: int, limits: Limits) -> int:
     return fields.integer(name, default, 0, limits.integer_most)
 
 
-def _read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampling, int | None]:
+def read_sampling(fields: Fields, generation: Mapping[str, Any]) -> tuple[Sampling, int | None]:
     own = own_sampling(generation)
     sampling = Sampling(
         temperature=fields.number("temperature", own.temperature, *RANGES["temperature"]),

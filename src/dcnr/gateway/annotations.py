@@ -6,27 +6,29 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from dcnr.gateway.generation import GenerationRequest
+from dcnr.gateway.generation import Gateway, GenerationRequest
 
 URL_CITATION = "url_citation"
 _CODE_OR_CITATION = re.compile(r"```.*?(?:```|\Z)|`[^`\n]*`|\[(?P<numbers>\d\d?(?:, ?\d\d?)*)\](?!\()", re.DOTALL)
 """Matches Markdown code too, so that brackets inside it are skipped. Brackets before a parenthesis are a link."""
 
 
-def url_citations(generation: GenerationRequest, text: str) -> list[dict[str, Any]]:
+def url_citations(gateway: Gateway, generation: GenerationRequest, text: str) -> list[dict[str, Any]]:
     """The members of an annotation for each source that a citation in ``text`` names. Indexes count code points."""
+    if not (generation.outcome and generation.outcome.citable):
+        return []
     citations = []
-    for match in _CODE_OR_CITATION.finditer(text if generation.citable else ""):
+    for match in _CODE_OR_CITATION.finditer(text):
         sources = generation.about_prompt["sources"]
         for number in map(int, re.findall(r"\d+", match["numbers"] or "")):
             if 1 <= number <= len(sources):
                 source = sources[number - 1]
-                link = {"title": _title(source), "url": generation.passage_url(source["id"])}
+                link = {"title": _title(source), "url": gateway.passage_url(source["id"])}
                 citations.append({"start_index": match.start(), "end_index": match.end(), **link})
     return citations
 
 
-def open_webui_event(generation: GenerationRequest) -> dict[str, Any]:
+def open_webui_event(gateway: Gateway, generation: GenerationRequest) -> dict[str, Any]:
     """The member of a stream's first event that gives Open WebUI all sources; empty if there are none.
 
     Open WebUI takes "[2]" for the second source that it has received, so the annotations of the cited ones would be misnumbered. Once it
@@ -37,7 +39,7 @@ def open_webui_event(generation: GenerationRequest) -> dict[str, Any]:
         return {}
     # Without "external", it shows the URL in place of the name.
     metadata = [
-        {"source": generation.passage_url(source["id"]), "name": _title(source), "external": True} for source in sources
+        {"source": gateway.passage_url(source["id"]), "name": _title(source), "external": True} for source in sources
     ]
     excerpts = [source["excerpt"] for source in sources]
     return {"event": {"type": "source", "data": {"source": {}, "document": excerpts, "metadata": metadata}}}

@@ -18,7 +18,6 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
-from functools import partial
 from itertools import zip_longest
 from typing import Any
 
@@ -28,32 +27,22 @@ from starlette.routing import Route
 
 from dcnr.answers.library import Library
 from dcnr.answers.ports import TextModel
-from dcnr.answers.search.index import Source
-from dcnr.answers.truncation import prompt_room
+from dcnr.answers.prompts import Conversation, allowed_model, answer_prompts, current_date
+from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import read_chat_input
 from dcnr.completions.ports import Prompt
 from dcnr.completions.reasoning import reasoning_after
 from dcnr.completions.request import CompletionParams
 from dcnr.completions.text_stream import TextChunk, interleave
-from dcnr.config import Limits
 from dcnr.documents.content.quotation import Quotation, read_quotation
 from dcnr.documents.grounding.citations import Citer
-from dcnr.documents.grounding.prompt import with_setting
 from dcnr.documents.grounding.quoting import quotation_markdown
 from dcnr.documents.language.detection import asked_language
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.passages import (
-    allowed_model,
-    current_date,
-    fitting_setting,
-    numbered,
-    passage_url,
-    prompt_with_sources,
-)
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.queue_places import Waiter
 from dcnr.gateway.writing import EventStream, event
@@ -201,7 +190,7 @@ def _shown(
     quotations: list[Quotation],
     *,
     quotes: bool,
-    url: str,
+    passage_url: Callable[[str], str],
 ) -> dict[str, Any]:
     """Returns the JSON of both sides' answers with their citations. The lists that they rest on, and ``quotations``, are shown once."""
     excerpts, shown = [source.excerpt for source in sources], dict[str, Any]()
@@ -220,33 +209,9 @@ def _shown(
     for quotation in sorted(quotations, key=lambda quotation: -len(quotation.sentences)):
         if not any(set(quotation.sentences) <= set(longer.sentences) for longer in distinct):
             distinct.append(quotation)
-    lists = (quotation_markdown(quotation, excerpts, language, partial(passage_url, url)) for quotation in distinct)
+    lists = (quotation_markdown(quotation, excerpts, language, passage_url) for quotation in distinct)
     quoted = "".join(lists).strip()
     return shown | {"quoted": quoted} if quoted else shown
-
-
-async def _prompts(
-    models: Sequence[TextModel],
-    messages: list[Any],
-    sources: Sequence[Source],
-    library: Library,
-    today: str,
-    limits: Limits,
-) -> tuple[list[Prompt], Sequence[Source]]:
-    """Returns each model's prompt, and the sources that all of them have room for, which are in every prompt."""
-    # People judge the models as the chat page asks them, and as their corrections were trained.
-    asked, prompts = Fields({"messages": messages, "chat_template_kwargs": {"enable_thinking": False}}), []
-    settings = [await fitting_setting(model, library, today) for model in models]
-    setting = settings[0] if all(settings) else None
-    for model in models:
-        chat, room = await read_chat_input(asked, model, limits), prompt_room(model, limits.ballot_tokens)
-        if setting:
-            chat = replace(chat, messages=with_setting(chat.messages, setting))
-        prompt, given = await prompt_with_sources(model, chat, sources, room, today)
-        if len(given) < len(sources):
-            return await _prompts(models, messages, given, library, today, limits)
-        prompts.append(prompt)
-    return prompts, sources
 
 
 def routes() -> list[Route]:
@@ -292,9 +257,15 @@ def routes() -> list[Route]:
             today = current_date()
             findings = await library.find(messages, today)
             found, quotes, quotations = findings.sources, findings.asks_for_list, []
-        models = [allowed_model(model, library, found) if found else model for model in models]
-        prompts, sources = await _prompts(models, messages, found, library, today, gateway.limits)
         limits, waiter, vote = gateway.limits, gateway.waiter, str(prepared.vote)
+        models = [allowed_model(model, library, found) if found else model for model in models]
+        # People judge the models as the chat page asks them, and as their corrections were trained.
+        conversations = []
+        for model in models:
+            chat = await read_chat_input(Fields({"messages": messages}), model, limits)
+            conversations.append(Conversation(model=model, chat=chat, max_tokens=limits.ballot_tokens, today=today))
+        grounded = await answer_prompts(conversations, library, found)
+        prompts, sources = [prompt.rendered for prompt in grounded], grounded[0].sources
         # While a model loads, the pair takes no slot from those who chat. Models that take turns would be loaded twice for that.
         loading = [model for model in models if not model.serving.replicas]
         if loading and not any(model.serving.queued for model in loading):
@@ -312,7 +283,9 @@ def routes() -> list[Route]:
         if len(own) > _PAIRS_KEPT:
             del own[next(iter(own))]
         ordered = answers if side == SIDES[0] else answers[::-1]
-        shown = _shown(ordered, sources, asked_language(messages), quotations, quotes=quotes, url=gateway.url)
+        shown = _shown(
+            ordered, sources, asked_language(messages), quotations, quotes=quotes, passage_url=gateway.passage_url
+        )
         return {"receipt": receipt, "prompt": messages, "sources": numbered(sources), **shown}
 
     async def events(request: Request, generating: asyncio.Task[dict[str, Any]]) -> AsyncGenerator[bytes]:

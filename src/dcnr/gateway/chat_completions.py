@@ -13,10 +13,11 @@ from starlette.routing import Route
 from dcnr.completions.text_stream import TextChunk
 from dcnr.completions.tools import Tool
 from dcnr.gateway.annotations import URL_CITATION, url_citations
-from dcnr.gateway.chats import read_chat
+from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.generation import gateway_of, read_request
+from dcnr.gateway.responding import respond
 from dcnr.gateway.tokenization import logprob_entries
-from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
+from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
 from dcnr.inference.chat.output import ToolCall
 from dcnr.inference_types import STOP
 
@@ -28,8 +29,8 @@ async def _chat(request: Request) -> Response:
     scored = fields.flag("logprobs")
     if top and not scored:
         raise fields.refused("top_logprobs", "it needs logprobs: true")
-    generation = await read_chat(
-        gateway, fields, model, "messages", fields.fields("response_format"), logprobs=top if scored else -1
+    chat = await ChatFields(gateway, fields, "messages", fields.fields("response_format"), top if scored else -1).read(
+        model
     )
     texts: dict[int, list[str]] = defaultdict(list)
 
@@ -38,12 +39,12 @@ async def _chat(request: Request) -> Response:
             message |= {"reasoning": part.reasoning, "reasoning_content": part.reasoning}
         if part.calls:  # They all come in the last chunk.
             message["tool_calls"] = [
-                _call_entry(call, generation.tools[call.name]) | ({"index": index} if key == "delta" else {})
+                _call_entry(call, writer.generation.tools[call.name]) | ({"index": index} if key == "delta" else {})
                 for index, call in enumerate(part.calls)
             ]
         texts[number].append(part.text)
         # Annotations all come in the last chunk, because the openai package cannot merge several lists of them.
-        if part.finish and (citations := url_citations(writer.generation, "".join(texts[number]))):
+        if part.finish and (citations := url_citations(gateway, writer.generation, "".join(texts[number]))):
             message["annotations"] = [{"type": URL_CITATION, URL_CITATION: citation} for citation in citations]
         logprobs = {"content": logprob_entries(model.tokenizer, part)} if scored else None
         finish = "tool_calls" if part.calls and part.finish == STOP else part.finish or None
@@ -60,8 +61,8 @@ async def _chat(request: Request) -> Response:
     choice_format = ChoiceFormat(
         prefix="chatcmpl", kind="chat.completion", chunk_kind="chat.completion.chunk", choice=whole, chunk=chunk
     )
-    writer = ChoiceWriter(generation, choice_format)
-    return await respond(gateway, writer)
+    writer = ChoiceWriter(gateway, fields, choice_format)
+    return await respond(chat, writer)
 
 
 def _call_entry(call: ToolCall, tool: Tool) -> dict[str, Any]:

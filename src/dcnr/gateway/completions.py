@@ -15,8 +15,9 @@ from dcnr.completions.prompts import read_prompts
 from dcnr.completions.structured import read_structure
 from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_generation, read_request
+from dcnr.gateway.responding import respond
 from dcnr.gateway.tokenization import finite, token_text
-from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter, respond
+from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
 from dcnr.inference_types import TokenLogprobs
 
 
@@ -40,7 +41,7 @@ async def _complete(request: Request) -> Response:
         logprobs=fields.integer("logprobs", 0, 0, gateway.limits.http_logprobs) if scored else -1,
         prompt_logprobs=echo and scored,
     )
-    generation = read_generation(gateway, fields, model, prompts, structure, completions)
+    generation = read_generation(fields, model, prompts, structure, completions)
     texts = [_Formatter(model.tokenizer, params.prompt, echo=echo, scored=scored) for params in generation.completions]
     choice_format = ChoiceFormat(
         prefix="cmpl",
@@ -49,7 +50,7 @@ async def _complete(request: Request) -> Response:
         choice=lambda number, part: texts[number].choice(number, part),
         chunk=lambda number, part, first: texts[number].choice(number, part),
     )
-    return await respond(gateway, ChoiceWriter(generation, choice_format))
+    return await respond(generation, ChoiceWriter(gateway, fields, choice_format))
 
 
 class _Formatter:

@@ -8,8 +8,9 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.answers.gate.question import GateQuestion
+from dcnr.answers.outcome import Outcome
 from dcnr.answers.ports import TextModel
+from dcnr.answers.search.index import numbered
 from dcnr.completions.fields import Fields
 from dcnr.completions.outputs import Check
 from dcnr.completions.request import CompletionParams
@@ -18,18 +19,17 @@ from dcnr.completions.structured import Structure
 from dcnr.completions.text_stream import TextChunk, complete
 from dcnr.completions.tools import Tool
 from dcnr.config import Limits
-from dcnr.documents.content.quotation import Quotation
-from dcnr.documents.grounding.prompt import Excerpt
-from dcnr.documents.grounding.quoting import quotation_markdown
 from dcnr.errors import UnknownName
 from dcnr.gateway.monitoring import Metrics
-from dcnr.gateway.passages import DOCUMENTS_SUFFIX, passage_url
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.session.release import CURRENT
+
+DOCUMENTS_SUFFIX = "+documents"
+"""The end of a model name that asks for passages, for programs that cannot add a field to their requests."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,6 +64,10 @@ class Gateway:
             return self.people.complete(self.caller, self.waiter, model, params)
         return complete(model, params)
 
+    def passage_url(self, passage_id: str) -> str:
+        """The URL that opens a passage in its document on the gateway's page."""
+        return f"{self.url}/#/documents/{passage_id}"
+
     def model_name(self, fields: Fields) -> str:
         return fields.text("model") or self.default_model
 
@@ -97,81 +101,40 @@ async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields,
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GenerationRequest:
-    """A parsed HTTP request for one or more completions."""
+    """The completions that an HTTP request asks for."""
 
-    name: str
-    """The model's name as the client gave it."""
     model: TextModel
     prompts: Sequence[tuple[int, ...]]
     completions: Sequence[CompletionParams]
     """The parameters of each completion: ``n`` per prompt, in the order of the prompts."""
     tools: Mapping[str, Tool]
     """The tools that may be called, by the names that the model writes."""
-    stream: bool
-    include_usage: bool
-    """Whether a stream ends with a ``usage`` event. A response that is not streamed always has ``usage``."""
-    continuous_usage: bool
-    """Whether every streamed chunk carries the token counts so far (``usage``). It has no effect without ``include_usage``."""
+    has_stop: bool
+    """Whether the request has stop strings or stop tokens of its own."""
     about_prompt: Mapping[str, Any] = field(default_factory=dict)
     """The members of the response, or of its first chunk, that say what was added to the conversation or left out of it."""
-    citable: Sequence[Excerpt] | None = None
-    """The excerpts whose numbers are attached to the sentences that they support; ``None`` = the request does not search."""
-    language: str = ""
-    """The language in which code adds to an answer from excerpts."""
-    quotes: bool = False
-    """Whether the list that an answer's first sentence rests on is inserted after it."""
-    has_stop: bool = False
-    """Whether the request has stop strings or stop tokens of its own."""
-    fixed_text: str = ""
-    """The text of all completions, if no model generates them."""
-    fixed_quotation: Quotation | None = None
-    """The list with which ``fixed_text`` ends."""
-    gate: Gate | None = None
-    gateway_url: str = ""
+    outcome: Outcome | None = None
+    """How the question is answered; ``None`` = the request does not search."""
 
-    def passage_url(self, passage_id: str) -> str:
-        return passage_url(self.gateway_url, passage_id)
-
-    def reporting(self, **members: Any) -> GenerationRequest:
-        return replace(self, about_prompt={**self.about_prompt, **members})
-
-    def replaced_by(
-        self, text: str, citable: Sequence[Excerpt] = (), quotation: Quotation | None = None
-    ) -> GenerationRequest:
-        if quotation:
-            text += quotation_markdown(quotation, citable, self.language, self.passage_url)
-        return replace(self, fixed_text=text, fixed_quotation=quotation, prompts=(), citable=citable, quotes=False)
-
-
-@dataclass(frozen=True, slots=True)
-class Gate:
-    """The question that a model is asked before an answer, and what replaces the answer after a No. That may have a gate too."""
-
-    question: GateQuestion
-    threshold: float
-    unanswered: GenerationRequest
-    is_required: bool = False
-    """Whether it counts as a No if no replica can be asked."""
+    def with_outcome(self, outcome: Outcome) -> GenerationRequest:
+        about = {**self.about_prompt, "sources": numbered(outcome.sources), "answer_type": outcome.answer_type}
+        if correction := outcome.correction:
+            about["correction"] = {"id": correction.id, "question": correction.question, "date": correction.date}
+        return replace(self, prompts=self.prompts if outcome.is_generated else (), about_prompt=about, outcome=outcome)
 
 
 def read_generation(
-    gateway: Gateway,
     fields: Fields,
     model: TextModel,
     prompts: Sequence[tuple[int, ...]],
     structure: Structure,
     completions: Sequence[CompletionParams],
 ) -> GenerationRequest:
-    """Parses the fields that say how the completions are sent. Raises :class:`UsageError`."""
+    """Adds the fields that only a gateway reads to parsed completions. Raises :class:`UsageError`."""
     return GenerationRequest(
-        name=gateway.model_name(fields),
         model=model,
         prompts=prompts,
         completions=[replace(params, validate=fields.flag("validate")) for params in completions],
         tools=structure.tools,
-        stream=fields.flag("stream"),
-        include_usage=fields.fields("stream_options").flag("include_usage"),
-        continuous_usage=fields.fields("stream_options").flag("continuous_usage_stats"),
         has_stop=bool(fields.get("stop") or fields.get("stop_token_ids")),
-        gateway_url=gateway.url,
     )

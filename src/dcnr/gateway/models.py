@@ -9,8 +9,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.passages import DOCUMENTS_SUFFIX
+from dcnr.gateway.generation import DOCUMENTS_SUFFIX, gateway_of
 from dcnr.gateway.ports import Listed
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from dcnr.answers.corrections.lookup import Corrections
 from dcnr.answers.gate.calibration import Calibrations
 from dcnr.answers.library import Library
+from dcnr.answers.plan import Planner
 from dcnr.answers.ports import TextModel
 from dcnr.completions.request import CompletionParams
 from dcnr.completions.text_stream import TextChunk, complete
@@ -44,6 +45,7 @@ class People:
         self.calls, self.library = calls, library
         self.corrections = Corrections(calls, library)
         self.calibrations = Calibrations(thresholds)
+        self.planner = Planner(library, self.corrections, self.calibrations)
         self._read_examples = read_examples
         self._reader = ThreadPoolExecutor(1)
         """The thread that reads uploads. Those of asyncio are needed by every chat request."""

@@ -12,17 +12,20 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from dcnr.answers.ports import TextModel
 from dcnr.completions.fields import Fields
+from dcnr.completions.parameters import read_sampling
 from dcnr.completions.text_stream import TextChunk
 from dcnr.completions.tools import Tool
 from dcnr.errors import DCNRError
 from dcnr.gateway.annotations import URL_CITATION, open_webui_event, url_citations
-from dcnr.gateway.chats import read_chat
+from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.errors import described
-from dcnr.gateway.generation import GenerationRequest, gateway_of, read_request
+from dcnr.gateway.generation import Gateway, gateway_of, read_request
+from dcnr.gateway.responding import respond
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
-from dcnr.gateway.writing import ResponseWriter, event, respond
+from dcnr.gateway.writing import ResponseWriter, event
 from dcnr.inference_types import LENGTH
 
 _ITEMS = {
@@ -41,18 +44,18 @@ async def _create(request: Request) -> Response:
     top = fields.integer("top_logprobs", 0, 0, gateway.limits.http_logprobs)
     included = fields.get("include")
     scored = top or (isinstance(included, list) and "message.output_text.logprobs" in included)
-    generation = await read_chat(
-        gateway, fields, model, "input", fields.fields("text").fields("format"), logprobs=top if scored else -1
-    )
-    return await respond(gateway, _ItemWriter(generation, fields))
+    chat = await ChatFields(
+        gateway, fields, "input", fields.fields("text").fields("format"), top if scored else -1
+    ).read(model)
+    return await respond(chat, _ItemWriter(gateway, fields, model))
 
 
 class _ItemWriter(ResponseWriter):
     """Turns the chunks of one completion into output items, and into the events that build them."""
 
-    def __init__(self, generation: GenerationRequest, fields: Fields) -> None:
-        super().__init__(generation, "resp_")
-        sampling = generation.completions[0].sampling
+    def __init__(self, gateway: Gateway, fields: Fields, model: TextModel) -> None:
+        super().__init__(gateway, fields, "resp_")
+        sampling, _ = read_sampling(fields, model.generation)
         self._sequence = count()
         self._items: list[dict[str, Any]] = []
         self._begun = False
@@ -61,7 +64,7 @@ class _ItemWriter(ResponseWriter):
             "object": "response",
             "created_at": int(time.time()),
             "status": "in_progress",
-            "model": generation.name,
+            "model": gateway.model_name(fields),
             "output": self._items,
             **dict.fromkeys(("error", "incomplete_details", "previous_response_id", "usage")),
             "instructions": fields.text("instructions") or None,
@@ -96,10 +99,12 @@ class _ItemWriter(ResponseWriter):
     def _events(self, chunk: TextChunk) -> Iterator[bytes]:
         if not self._begun:
             self._begun = True
-            # The gate may have replaced the request.
+            # Its default depends on the outcome.
             temperature = self.generation.completions[0].sampling.temperature
             self._response |= {"temperature": temperature, **self.generation.about_prompt}
-            yield self._event("response.created", response=self._response, **open_webui_event(self.generation))
+            yield self._event(
+                "response.created", response=self._response, **open_webui_event(self.gateway, self.generation)
+            )
             yield self._event("response.in_progress", response=self._response)
         if chunk.reasoning:
             yield from self._add_text("reasoning", chunk.reasoning, [])
@@ -162,7 +167,7 @@ class _ItemWriter(ResponseWriter):
             yield self._event("response.output_item.done", output_index=len(self._items) - 1, item=item)
 
     def _annotate(self, part: dict[str, Any]) -> Iterator[bytes]:
-        for index, citation in enumerate(url_citations(self.generation, part["text"])):
+        for index, citation in enumerate(url_citations(self.gateway, self.generation, part["text"])):
             annotation = {"type": URL_CITATION, **citation}
             part["annotations"].append(annotation)
             yield self._item_event(

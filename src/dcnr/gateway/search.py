@@ -7,10 +7,10 @@ from typing import Any
 
 from starlette.requests import Request
 
-from dcnr.answers.search.index import Source
+from dcnr.answers.prompts import current_date
+from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, people_of, route
-from dcnr.gateway.passages import current_date, numbered
 
 _RESULTS_DEFAULT = 3
 _RESULTS_MOST = 20

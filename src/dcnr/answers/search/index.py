@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -70,6 +70,11 @@ class Source:
         spans = {"spans": list(map(list, self.spans)), "omitted": list(map(list, self.omitted))}
         labels = {"title": shown_label(self.passage.title), "heading": shown_label(self.passage.heading)}
         return about | asdict(self.passage) | labels | {"excerpt": self.excerpt.text} | spans
+
+
+def numbered(sources: Sequence[Source]) -> list[dict[str, Any]]:
+    """The JSON of sources, with the numbers by which an answer cites them."""
+    return [source.to_json() | {"number": number} for number, source in enumerate(sources, 1)]
 
 
 def shown_label(label: str) -> str:

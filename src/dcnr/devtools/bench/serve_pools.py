@@ -13,13 +13,14 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from importlib.resources import files
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import psutil
 
 from dcnr.cli.show.output import warn
 from dcnr.client.inference import Answers
 from dcnr.client.ports import Pretrained
+from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.config import LIMITS
 from dcnr.devtools.bench.harness import reopened
@@ -127,11 +128,16 @@ class TimedResponse:
     accepted: int = 0
 
 
-async def respond(model: TextModel, prompt: Sequence[int], max_tokens: int, **settings: Any) -> TimedResponse:
+async def respond(
+    model: TextModel, prompt: Sequence[int], max_tokens: int, *, cache_salt: str = "", drafts: bool = True
+) -> TimedResponse:
     """Requests a greedy completion."""
     response, begun = TimedResponse(), time.perf_counter()
-    stream = model.stream(prompt, max_tokens=max_tokens, sampling=Sampling(temperature=0), seed=0, **settings)
-    async with aclosing(stream) as chunks:
+    greedy = Sampling(temperature=0)
+    params = CompletionParams(
+        prompt=tuple(prompt), max_tokens=max_tokens, sampling=greedy, seed=0, cache_salt=cache_salt, drafts=drafts
+    )
+    async with aclosing(model.stream(params)) as chunks:
         async for chunk in chunks:
             response.tokens += chunk.tokens
             response.arrivals_s += [time.perf_counter() - begun] * len(chunk.tokens)

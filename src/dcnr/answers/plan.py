@@ -1,0 +1,120 @@
+"""Decides how a question to a community's documents is answered: by a correction, from excerpts, or not at all."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.answers.gate.calibration import Calibrations, Threshold
+from dcnr.answers.gate.question import gate_question
+from dcnr.answers.library import Library
+from dcnr.answers.outcome import AnswerType, Outcome
+from dcnr.answers.ports import TextModel
+from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts
+from dcnr.completions.request import CompletionParams
+from dcnr.documents.content.excerpts import Excerpt
+from dcnr.documents.content.passages import Passage
+from dcnr.documents.grounding.own_words import without_citations
+from dcnr.documents.grounding.prompt import with_excerpts
+from dcnr.documents.language.sentences import sentences
+
+_CORRECTION_MARGIN = 1.0
+"""Added to the gate's threshold for a correction, which is served in the community's name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AnswerRequest:
+    """A conversation whose last question is to be answered from the documents."""
+
+    conversation: Conversation
+    is_plain: bool
+    """Whether the reply is prose for a user's message. All other replies must be exactly what the model has generated."""
+    guesses: bool
+    """Whether the model answers in any case, without a correction or the gate."""
+    allows_corrections: bool
+
+
+class Asker(Protocol):
+    """The side that has received a request, and sends its completions to the model."""
+
+    async def check(self, prompt: ChatPrompt) -> None:
+        """Raises :class:`~dcnr.errors.UsageError` if the request's other settings do not go with this prompt."""
+        ...
+
+    async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
+        """Returns the gate's token, once the request has had its turn; ``None`` = no replica supports the gate."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Planner:
+    """A gateway's means to decide outcomes."""
+
+    library: Library
+    corrections: Corrections
+    calibrations: Calibrations
+
+    async def decide(self, request: AnswerRequest, asker: Asker) -> Outcome:
+        """Searches, looks for a correction, and asks the gate. Raises the errors of the search, of ``asker`` and of the model."""
+        library, conversation = self.library, request.conversation
+
+        # Search.
+        findings = await library.find(conversation.chat.messages, conversation.today)
+        has_documents, is_indexed = library.count > 0, library.is_complete
+        model = allowed_model(conversation.model, library, findings.sources)
+        [prompt] = await answer_prompts([replace(conversation, model=model)], library, findings.sources)
+        await asker.check(prompt)
+        answer_type = AnswerType.DOCUMENTS if prompt.sources else AnswerType.GENERAL
+        answer = Outcome(answer_type, prompt, cites=request.is_plain, quotes=findings.asks_for_list)
+        # Asking starts the calibration, so even a greeting prepares the gate.
+        threshold = self.calibrations.threshold(model) if has_documents else None
+        if request.guesses:
+            return replace(answer, answer_type=AnswerType.GUESS)
+        if not request.is_plain:
+            return answer
+
+        # Correction.
+        if request.allows_corrections:
+            correction = await self.corrections.find(conversation.chat.messages, findings.sources)
+            if correction and correction.is_doubtful and not await self._confirms(asker, prompt, correction):
+                correction = correction.fallback
+            if correction:
+                return Outcome(AnswerType.CORRECTION, prompt, correction=correction)
+
+        # Gate. An answer passes if the model cannot be asked.
+        if not (findings.gated and has_documents):
+            return answer
+        if prompt.sources and await _gate_reply(asker, prompt, answer.citable, threshold) is not False:
+            return answer
+        if findings.general:
+            return Outcome(AnswerType.GENERAL, await prompt.conversation.prompt())
+        if not is_indexed or len(prompt.sources) < len(findings.sources):  # The documents may still have the answer.
+            return replace(answer, answer_type=AnswerType.GUESS)
+        return Outcome(AnswerType.DECLINED, prompt)
+
+    async def _confirms(self, asker: Asker, prompt: ChatPrompt, correction: Correction) -> bool:
+        """Whether the model says that the correction of a similar question answers this one. A simple gate cannot tell."""
+        threshold = self.calibrations.threshold(prompt.conversation.model)
+        if threshold is None or threshold.is_simple:
+            return False
+        text = f"{correction.question}\n{without_citations(correction.answer)}"
+        excerpt = Excerpt(Passage(title="", text=text), tuple(sentences(text)))
+        stricter = replace(threshold, score=threshold.score + _CORRECTION_MARGIN)
+        return await _gate_reply(asker, prompt, [excerpt], stricter) is True
+
+
+async def _gate_reply(
+    asker: Asker, prompt: ChatPrompt, excerpts: Sequence[Excerpt], threshold: Threshold | None
+) -> bool | None:
+    """Whether the model says that ``excerpts`` answer the prompt's question; ``None`` = it cannot be asked."""
+    if threshold is None:
+        return None
+    conversation = prompt.conversation
+    messages = with_excerpts(conversation.chat.messages, excerpts, conversation.today, threshold.question)
+    question = await gate_question(conversation.model, replace(conversation.chat, messages=messages))
+    if question is None:
+        return None
+    token = await asker.ask_gate(conversation.model, question.completion(threshold.score))
+    return None if token is None else token != question.no
