@@ -84,8 +84,9 @@ EXTRA = {
     # Control characters in a document, and whether its date exists.
     "dcnr.documents.content.passages": {"re", "datetime"},
     # Dates and sentences in a document. The word lists are constants that come with the package.
-    "dcnr.documents.language.words": {"re", "unicodedata", "tomllib", "importlib"},
-    "dcnr.documents.language.terms": {"re", "unicodedata"},
+    "dcnr.documents.language.words": {"re", "tomllib", "importlib"},
+    "dcnr.documents.language.terms": {"re"},
+    "dcnr.documents.language.folding": {"re", "unicodedata"},
     "dcnr.documents.language.dates": {"re", "datetime"},
     "dcnr.documents.content.date_order": {"re", "datetime"},
     "dcnr.documents.content.document_date": {"re", "unicodedata"},
@@ -109,9 +110,7 @@ EXTRA = {
     "dcnr.session.events": {"re"},
     "dcnr.session.notices": {"re"},
     "dcnr.membership.names": {"re"},
-    "dcnr.people.directory": {"unicodedata"},
     "dcnr.people.joining": {"unicodedata"},
-    "dcnr.people.examples": {"unicodedata"},
     # When a result was wrong, in words.
     "dcnr.trust.ledger": {"datetime"},
     # "Did you mean ...?" in its errors.

@@ -3,7 +3,7 @@
 import pytest
 
 from dcnr.documents.language.dates import find_dates, month_number
-from dcnr.documents.language.terms import fold
+from dcnr.documents.language.folding import fold_for_search
 from dcnr.documents.language.words import load
 
 SPELLINGS = {
@@ -40,12 +40,12 @@ NO_DATES = """Members under 16 may row; Only 2 may go; May 3 guests come?; In 20
 
 @pytest.mark.parametrize("date", SPELLINGS)
 def test_spellings(date: tuple[int, int, int]) -> None:
-    texts = [form for text in SPELLINGS[date].split(";") for form in (text, fold(text))]
+    texts = [form for text in SPELLINGS[date].split(";") for form in (text, fold_for_search(text))]
     assert [text for text in texts if [one.readings for one in find_dates(text)] != [(date,)]] == []
 
 
 def test_other_numbers_are_no_dates() -> None:
-    assert [text for text in NO_DATES.split(";") if find_dates(text) or find_dates(fold(text))] == []
+    assert [text for text in NO_DATES.split(";") if find_dates(text) or find_dates(fold_for_search(text))] == []
 
 
 def test_an_ambiguous_date_has_both_readings() -> None:
@@ -65,7 +65,7 @@ def test_no_month_is_another_one_in_another_language() -> None:
         for months in languages.values():
             for number, forms in enumerate(months.split(", "), 1):
                 for form in forms.split("/"):
-                    assert [one.month for one in find_dates(fold(f"7 {form} 2025"))] == [number], form
+                    assert [one.month for one in find_dates(fold_for_search(f"7 {form} 2025"))] == [number], form
 
 
 def test_month_number_takes_only_full_names() -> None:

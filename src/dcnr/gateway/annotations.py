@@ -23,7 +23,7 @@ def url_citations(gateway: Gateway, generation: GenerationRequest, text: str) ->
         for number in map(int, re.findall(r"\d+", match["numbers"] or "")):
             if 1 <= number <= len(sources):
                 source = sources[number - 1]
-                link = {"title": _title(source), "url": gateway.passage_url(source["id"])}
+                link = {"title": _link_title(source), "url": gateway.passage_url(source["id"])}
                 citations.append({"start_index": match.start(), "end_index": match.end(), **link})
     return citations
 
@@ -39,13 +39,14 @@ def open_webui_event(gateway: Gateway, generation: GenerationRequest) -> dict[st
         return {}
     # Without "external", it shows the URL in place of the name.
     metadata = [
-        {"source": gateway.passage_url(source["id"]), "name": _title(source), "external": True} for source in sources
+        {"source": gateway.passage_url(source["id"]), "name": _link_title(source), "external": True}
+        for source in sources
     ]
     excerpts = [source["excerpt"] for source in sources]
     return {"event": {"type": "source", "data": {"source": {}, "document": excerpts, "metadata": metadata}}}
 
 
-def _title(source: Mapping[str, Any]) -> str:
+def _link_title(source: Mapping[str, Any]) -> str:
     """The title of a source's document, or else its file name, with the passage's heading."""
     title: str = source["title"] or source["name"]
     return title if source["heading"] in ("", title) else f"{title} · {source['heading']}"

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import unicodedata
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from dcnr.documents.language.folding import fold_case as folded
 from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
 from dcnr.ids import is_sha256
 from dcnr.people.log import Entry, LogState
@@ -65,10 +65,6 @@ class JoinLink:
     uses: int
     until_unix_s: float
     revoked: bool = False
-
-
-def folded(name: str) -> str:
-    return unicodedata.normalize("NFKC", name).casefold()
 
 
 class Directory(LogState):

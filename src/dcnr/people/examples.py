@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -13,6 +12,7 @@ from typing import Any
 from dcnr.documents.content.excerpts import Excerpt, Span
 from dcnr.documents.content.passages import CITATION, PASSAGE_ID, Passage, check_date, message_with_passages
 from dcnr.documents.content.quotation import Quotation, read_quotation, read_spans, without_quotation
+from dcnr.documents.language.folding import fold_case
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
 
@@ -256,7 +256,7 @@ def check_batch(count: int, size_bytes: int = 0) -> None:
 
 def question_sha256(text: str) -> str:
     """The hash of a question, whatever its letter case, spacing and final punctuation."""
-    words = unicodedata.normalize("NFKC", text).casefold().split()
+    words = fold_case(text).split()
     return hashlib.sha256(" ".join(words).rstrip(" ?!.").encode()).hexdigest()
 
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import unicodedata
 
+from dcnr.documents.language.folding import fold_case
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.ids import is_sha256
-from dcnr.people.directory import NAME_CHARACTERS, OWNER, PEOPLE_MOST, Directory, JoinLink, folded, key_sha256
+from dcnr.people.directory import NAME_CHARACTERS, OWNER, PEOPLE_MOST, Directory, JoinLink, key_sha256
 from dcnr.people.log import Entry
 
 USES, DAYS = 50, 7.0
@@ -41,7 +42,8 @@ def unknown_link() -> Refused:
 
 def _skeleton(name: str) -> str:
     """Returns what names that look alike have in common."""
-    return unicodedata.normalize("NFD", folded(name).translate(_INVISIBLE)).translate(_LOOKALIKES).translate(_CONFUSED)
+    letters = unicodedata.normalize("NFD", fold_case(name).translate(_INVISIBLE))
+    return letters.translate(_LOOKALIKES).translate(_CONFUSED)
 
 
 def create(directory: Directory, secret_sha256: str, uses: int, valid_s: float, unix_s: float) -> Entry | None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import math
 import re
-import unicodedata
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache, lru_cache
@@ -20,16 +19,17 @@ from rapidfuzz.distance import OSA
 
 from dcnr.answers.search.encoder import Vectors
 from dcnr.documents.language.detection import language_of
-from dcnr.documents.language.terms import UNSPACED, fold, stem, words
+from dcnr.documents.language.folding import fold_case, fold_for_search
+from dcnr.documents.language.terms import UNSPACED, without_inflection, words
 from dcnr.documents.language.words import load
 
 Encode = Callable[[Sequence[str]], Awaitable[Vectors | None]]
 
-_LISTS, _FUNCTION_WORDS = load("paraphrases", fold), load("function_words", fold)
+_LISTS, _FUNCTION_WORDS = load("paraphrases", fold_for_search), load("function_words", fold_for_search)
 _IGNORED = frozenset(f"{_FUNCTION_WORDS['courtesy']} {_FUNCTION_WORDS['pronouns']}".split())
 _COURTESIES = frozenset(_LISTS.pop("courtesies").split())
 _WORD_OR_SYMBOL = re.compile(r"\w+|[^\w\s.,:;!?¿¡。、'’\"]")
-_MONTHS = frozenset(words(" ".join(load("months", fold)["names"].values())))
+_MONTHS = frozenset(words(" ".join(load("months", fold_for_search)["names"].values())))
 _LABEL = re.compile(r"(?<=\w )[A-HJ-Z]\b(?![-'’])|(?<=\d)[a-z]\b|(?<=\d) ?[ap]m\b")
 """Letters that would be taken for function words, as in "group A" and "room 2a"."""
 _MISSPELLED_LETTERS = 6
@@ -69,7 +69,7 @@ def _entries(language: str) -> tuple[re.Pattern[str], list[tuple[str, str]]]:
 
 @lru_cache(4096)
 def wording(text: str) -> Wording:
-    folded = " ".join(fold(text).replace("’", "'").split())
+    folded = " ".join(fold_for_search(text).replace("’", "'").split())
     given = set(words(folded))
     language = max(_LISTS, key=lambda name: len(given.intersection(_FUNCTION_WORDS[name].split())))
     language = "unspaced" if UNSPACED.search(folded) else language
@@ -89,9 +89,11 @@ def wording(text: str) -> Wording:
     return Wording(*(frozenset(found[name]) for name in Wording._fields))
 
 
-def _is_same_word(one: str, other: str) -> bool:
-    short, long = sorted((one, other), key=len)
-    if {short, stem(short)} & {stem(long), stem(stem(long)), re.sub(r"(.)\1$", r"\1", stem(long))}:
+def _is_same_word(word: str, other: str) -> bool:
+    short, long = sorted((word, other), key=len)
+    long_stem = without_inflection(long)
+    long_forms = {long_stem, without_inflection(long_stem), re.sub(r"(.)\1$", r"\1", long_stem)}
+    if {short, without_inflection(short)} & long_forms:
         return True
     is_slip = len(short) < len(long) or sorted(short) == sorted(long)
     return len(long) >= _MISSPELLED_LETTERS and short[0] == long[0] and is_slip and OSA.distance(short, long) == 1
@@ -103,16 +105,20 @@ def is_nearly_identical(question: str, other: str) -> bool:
 
 
 def _between_courtesies(question: str) -> list[str]:
-    found = _WORD_OR_SYMBOL.findall(unicodedata.normalize("NFKC", question).casefold())
+    found = _WORD_OR_SYMBOL.findall(fold_case(question))
     for end in (0, -1):
-        while len(found) > 1 and fold(found[end]) in _COURTESIES:
+        while len(found) > 1 and fold_for_search(found[end]) in _COURTESIES:
             del found[end]
     return found
 
 
 def _lacking(wanted: frozenset[str], given: frozenset[str]) -> set[str]:
     """Returns the ``wanted`` words of which ``given`` has no form."""
-    return {word for word in wanted - given if not any(_is_same_word(word, one) for one in given if one[0] == word[0])}
+    lacking = set()
+    for word in wanted - given:
+        if not any(form[0] == word[0] and _is_same_word(word, form) for form in given):
+            lacking.add(word)
+    return lacking
 
 
 def mentions(text: str, question: str) -> bool:
@@ -122,29 +128,37 @@ def mentions(text: str, question: str) -> bool:
     return 2 * len(_lacking(subject, frozenset().union(*wording(text)))) < len(subject)
 
 
-def _is_reversed(one: str, other: str) -> bool:
+def _is_reversed(question: str, other: str) -> bool:
     """Whether the texts have the same words, but in exchanged roles, as in "from A to B" and "from B to A"."""
-    first, second = (list(dict.fromkeys(words(fold(text)))) for text in (one, other))
-    return set(first) == set(second) and any(a > b > c for a, b, c in combinations(map(first.index, second), 3))
+    own_words = list(dict.fromkeys(words(fold_for_search(question))))
+    other_words = list(dict.fromkeys(words(fold_for_search(other))))
+    if set(own_words) != set(other_words):
+        return False
+    positions = [own_words.index(word) for word in other_words]
+    return any(first > second > third for first, second, third in combinations(positions, 3))
 
 
-def _allowed_distance(one: str, other: str) -> float:
+def _stem_endings(topics: set[str]) -> set[str]:
+    return {without_inflection(word)[-_ENDING_LETTERS:] for word in topics}
+
+
+def _allowed_distance(question: str, other: str) -> float:
     """Returns the cosine distance up to which two questions are the same: infinite or 0 if the words decide."""
-    a, b = wording(one), wording(other)
-    if a.asks != b.asks or a.decisive != b.decisive or len(a.topics ^ b.topics) > _FORMS_MOST:
+    own, its = wording(question), wording(other)
+    if own.asks != its.asks or own.decisive != its.decisive or len(own.topics ^ its.topics) > _FORMS_MOST:
         return 0
-    if (a.modals - b.modals and b.modals - a.modals) or (a.verbs - b.verbs and b.verbs - a.verbs):
+    if (own.modals - its.modals and its.modals - own.modals) or (own.verbs - its.verbs and its.verbs - own.verbs):
         return 0
-    fewer, more = sorted((_lacking(a.topics, b.topics), _lacking(b.topics, a.topics)), key=len)
-    if len(more) > 2 or _is_reversed(one, other):
+    fewer, more = sorted((_lacking(own.topics, its.topics), _lacking(its.topics, own.topics)), key=len)
+    if len(more) > 2 or _is_reversed(question, other):
         return 0
     if len(fewer) == 1 and any(_is_same_word(min(fewer), first + second) for first, second in permutations(more, 2)):
         return math.inf  # A compound and its parts.
-    shared = len(a.topics - fewer - more) + len(a.decisive) + len(a.optional & b.optional)
+    shared = len(own.topics - fewer - more) + len(own.decisive) + len(own.optional & its.optional)
     if not more:
-        return math.inf if shared or words(fold(one)) == words(fold(other)) else 0
-    is_contrast = any(stem(word)[-_ENDING_LETTERS:] == stem(its)[-_ENDING_LETTERS:] for word in fewer for its in more)
-    if not shared or is_contrast or _MONTHS & (fewer | more) or language_of(f"{one} {other}") not in _LISTS:
+        return math.inf if shared or words(fold_for_search(question)) == words(fold_for_search(other)) else 0
+    is_contrast = _stem_endings(fewer) & _stem_endings(more)
+    if not shared or is_contrast or _MONTHS & (fewer | more) or language_of(f"{question} {other}") not in _LISTS:
         return 0
     return (_DISTANCE_REPLACED if len(fewer) == len(more) else _DISTANCE_ADDED) / (shared + len(more) + 1)
 
@@ -158,13 +172,14 @@ class Matcher:
 
     async def same(self, question: str, others: Sequence[str]) -> list[str]:
         """Returns those of ``others`` that ask the same as ``question``, in their order."""
-        allowed = await asyncio.to_thread(lambda: {one: _allowed_distance(question, one) for one in others})
-        same = {one for one in others if allowed[one] == math.inf}
-        doubtful = sorted((one for one in allowed if 0 < allowed[one] < math.inf), key=lambda one: -allowed[one])
-        doubtful, vectors = doubtful[:_ENCODED_MOST], self._vectors
-        new = [one for one in (question, *doubtful) if one not in vectors]
+        allowed = await asyncio.to_thread(lambda: {other: _allowed_distance(question, other) for other in others})
+        same = {other for other in others if allowed[other] == math.inf}
+        doubtful = [other for other in allowed if 0 < allowed[other] < math.inf]
+        doubtful = sorted(doubtful, key=lambda other: -allowed[other])[:_ENCODED_MOST]
+        vectors = self._vectors
+        new = [text for text in (question, *doubtful) if text not in vectors]
         if doubtful and new and self._encode and (encoded := await self._encode(new)) is not None:
             vectors.update(zip(new, encoded, strict=True))
         if vectors.keys() >= {question, *doubtful}:
-            same.update(one for one in doubtful if 1 - vectors[one] @ vectors[question] <= allowed[one])
-        return [one for one in others if one in same]
+            same.update(other for other in doubtful if 1 - vectors[other] @ vectors[question] <= allowed[other])
+        return [other for other in others if other in same]

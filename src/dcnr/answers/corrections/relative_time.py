@@ -6,7 +6,8 @@ import datetime
 import re
 
 from dcnr.documents.language.dates import WEEKDAYS
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import any_of, load
 
 _PERIOD_DAYS = 7
 """Days for which a statement about "this year" or "the next meeting" holds, unless the month ends first."""

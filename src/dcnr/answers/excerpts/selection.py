@@ -11,7 +11,7 @@ from dcnr.answers.excerpts.sections import Section
 from dcnr.answers.excerpts.sentence_scores import Sentence
 from dcnr.answers.search.index import Source
 from dcnr.documents.content.outline import Block, outline
-from dcnr.documents.grounding.prompt import excerpt_label
+from dcnr.documents.grounding.prompt import short_dated_label
 from dcnr.documents.language.token_estimate import tokens
 
 _NEXT_PENALTY, _PREVIOUS_PENALTY = 0.15, 0.35
@@ -57,7 +57,7 @@ def select_excerpts(sections: Sequence[Section], found: Sequence[Sentence], budg
             break
         added = [sentence for sentence in extent.sentences if sentence not in chosen.get(sentence.source, ())]
         new_sources = {sentence.source for sentence in added} - chosen.keys()
-        cost = _tokens(added) + sum(tokens(excerpt_label(source.excerpt)) for source in new_sources)
+        cost = _tokens(added) + sum(tokens(short_dated_label(source.excerpt)) for source in new_sources)
         if not chosen or (cost <= left and len(chosen) + len(new_sources) <= budget.passages):
             for sentence in added:
                 chosen.setdefault(sentence.source, set()).add(sentence)

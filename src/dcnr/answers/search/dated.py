@@ -10,8 +10,9 @@ from sqlite3 import Connection
 from dcnr.answers.search.index import opening
 from dcnr.answers.search.question import Question, read_question
 from dcnr.documents.language.dates import AMBIGUOUS_NAMES, YEAR, Date, find_dates, month_number
-from dcnr.documents.language.terms import UNSPACED, fold, terms, words
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_for_search, fold_in_place
+from dcnr.documents.language.terms import UNSPACED, terms, words
+from dcnr.documents.language.words import any_of, load
 
 _KINDS, _RECENCY = load("document_date"), load("recency")
 _MEETING = re.compile(any_of(f"{_KINDS['meeting']} {_KINDS['minutes']}"))
@@ -56,7 +57,7 @@ def _dates_in(text: str) -> list[Date]:
         return [date for mention in mentions for date in mention.readings]
     months = [
         Date(0, month_number(word))
-        for before, word in pairwise(["", *words(fold(text))])
+        for before, word in pairwise(["", *words(fold_for_search(text))])
         if month_number(word) and (word not in AMBIGUOUS_NAMES or _BEFORE_MONTH.fullmatch(before))
     ]
     years = [Date(int(year)) for year in re.findall(rf"(?<!\d){YEAR}(?!\d)", text)]
@@ -82,7 +83,7 @@ def _kind_of_latest(question: Question) -> str:
     text = fold_in_place(question.text)
     if not (marker := _LATEST.search(text)):
         return ""
-    after = words(fold(text[marker.end() :]))
+    after = words(fold_for_search(text[marker.end() :]))
     if UNSPACED.match(marker[0]):
         return "".join(after[:1])[: 2 * _KIND_WORDS]
     if after and _PERIOD.fullmatch(after[0]):
@@ -96,7 +97,8 @@ def _kind_of_latest(question: Question) -> str:
         return " ".join(kind)
     if marker[0] == "last":  # "How long does a meeting last?"
         return ""
-    return " ".join([word for word in words(fold(text[: marker.start()])) if word in question.words][-_KIND_WORDS:])
+    before = [word for word in words(fold_for_search(text[: marker.start()])) if word in question.words]
+    return " ".join(before[-_KIND_WORDS:])
 
 
 def _latest_of_kind(db: Connection, kind: str, newest: list[str]) -> str | None:

@@ -9,7 +9,7 @@ from sqlite3 import Connection
 from rapidfuzz import process
 from rapidfuzz.distance import OSA
 
-from dcnr.documents.language.terms import UNSPACED, stem
+from dcnr.documents.language.terms import UNSPACED, without_inflection
 
 SCHEMA = """CREATE TABLE IF NOT EXISTS lexicon (word TEXT PRIMARY KEY, backward TEXT, passages) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS by_ending ON lexicon (backward, passages);"""
@@ -43,7 +43,8 @@ def count_words(db: Connection, changes: Mapping[str, int]) -> None:
 
 def correction(db: Connection, word: str) -> str | None:
     """Returns the nearest word by edit distance, if the passages have no form of ``word``, and one is near enough."""
-    if not _is_listed(word) or any(stem(other) == stem(word) for other in _beginning(db, "word", stem(word))):
+    stem = without_inflection(word)
+    if not _is_listed(word) or stem in map(without_inflection, _beginning(db, "word", stem)):
         return None
     known = _beginning(db, "word", word[:_INTACT_LETTERS]) | _beginning(db, "backward", word[::-1][:_INTACT_LETTERS])
     matches = process.extract_iter(word, list(known), scorer=OSA.distance, score_cutoff=2)
@@ -56,7 +57,7 @@ def compounds(db: Connection, word: str) -> list[str]:
     if not _is_listed(word):
         return []
     passages = {}
-    for form in sorted({word, *(stem(word) + ending for ending in _INFLECTIONS)}):
+    for form in sorted({word, *(without_inflection(word) + ending for ending in _INFLECTIONS)}):
         for other, count in _beginning(db, "backward", form[::-1]).items():
             if len(other) >= len(form) + _MODIFIER_LETTERS:
                 passages[other] = count

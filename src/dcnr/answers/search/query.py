@@ -9,7 +9,7 @@ from sqlite3 import Connection
 
 from dcnr.answers.search.keywords import Keywords
 from dcnr.answers.search.question import Question, read_question
-from dcnr.documents.language.terms import fold
+from dcnr.documents.language.folding import fold_for_search
 
 _TURNS = 4
 """Number of earlier questions that are searched for the conversation's topic."""
@@ -26,7 +26,7 @@ class Part:
     def texts(self) -> list[str]:
         """The texts to encode: as typed, and with corrected spelling. A word that the documents lack need not be misspelled."""
         typed = " ".join(_as_question(one.text) for one in self.questions)
-        corrected = re.sub(r"\w+", lambda word: self.keywords.corrections.get(fold(word[0]), word[0]), typed)
+        corrected = re.sub(r"\w+", lambda word: self.keywords.corrections.get(fold_for_search(word[0]), word[0]), typed)
         return list(dict.fromkeys((typed, corrected)))
 
 

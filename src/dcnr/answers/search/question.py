@@ -7,8 +7,9 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from dcnr.documents.language.dates import find_dates
+from dcnr.documents.language.folding import fold_for_search
 from dcnr.documents.language.sentences import ITEM
-from dcnr.documents.language.terms import UNSPACED, date_terms, fold, word_terms, words
+from dcnr.documents.language.terms import UNSPACED, date_terms, word_terms, words
 from dcnr.documents.language.words import load
 
 _CHARACTERS = 300
@@ -27,7 +28,7 @@ _DUMMY_PRONOUN = re.compile(r"\b(?:is it \w+ (?:to|if)|gibt es|il y a|y a-t-il)\
 """Phrases whose pronoun refers to nothing, as in "is it possible to park?"."""
 _ACRONYM = re.compile(r"(?<![A-Z] )\b(?!OR)[A-Z]{2}\b(?! [A-Z]{2})")
 """Matches "IT" and "CA", which are no stop words although they are spelled like some."""
-_LISTS = {name: listed.split() for name, listed in load("function_words", fold).items()}
+_LISTS = {name: listed.split() for name, listed in load("function_words", fold_for_search).items()}
 _COURTESY, _PRONOUNS, _CONTINUATIONS = (_LISTS.pop(name) for name in ("courtesy", "pronouns", "continuations"))
 _SECOND_PERSON = _LISTS.pop("second_person")
 _ALWAYS = frozenset((*_COURTESY, *_PRONOUNS, *_CONTINUATIONS, *_LISTS.pop("unspaced")))
@@ -50,7 +51,7 @@ class Question(NamedTuple):
     def new_words(self, text: str) -> float:
         """Counts the different words of a text that the question lacks, without an item's number. A text with few only mentions the matter."""
         marker, count = ITEM.match(text), 0.0
-        for word in set(words(fold(text[marker.end() :] if marker else text))):
+        for word in set(words(fold_for_search(text[marker.end() :] if marker else text))):
             if UNSPACED.match(word):
                 count += sum(character not in self.terms for character in word) / _UNSPACED_WORD_CHARACTERS
             elif self.terms.keys().isdisjoint(word_terms(word)):
@@ -60,12 +61,12 @@ class Question(NamedTuple):
 
 def read_question(text: str) -> Question:
     text = text if len(text) <= 2 * _CHARACTERS else f"{text[:_CHARACTERS]} {text[-_CHARACTERS:]}"
-    spaced = _ATTACHED.sub(r" \1 ", fold(text))
+    spaced = _ATTACHED.sub(r" \1 ", fold_for_search(text))
     given = dict.fromkeys(words(spaced))
     stop_words = {name: given.keys() & listed for name, listed in _LISTS.items()}
     language = max(stop_words.values(), key=len)
     has_compounds = any(len(stop_words[name]) == len(language) for name in _COMPOUNDING)
-    acronyms = set() if text.isupper() else set(map(fold, _ACRONYM.findall(text)))
+    acronyms = set() if text.isupper() else set(map(fold_for_search, _ACRONYM.findall(text)))
     content = tuple(word for word in given if word in acronyms or (word not in _ALWAYS and word not in language))
     weights: dict[str, float] = defaultdict(float)
     for word in content:

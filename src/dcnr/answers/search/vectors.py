@@ -33,11 +33,10 @@ Quantized = NDArray[np.int8]
 
 def texts_of(passage: Passage) -> list[str]:
     """Returns the texts that are encoded for a passage: all of it under its title, then each sentence or table row under its heading."""
-    label = ", ".join(dict.fromkeys(filter(None, (passage.title, passage.heading))))
     heading = passage.heading.rpartition(HEADING_SEPARATOR)[2]
     spans = sentences(passage.text)[:_SENTENCES] or [(0, len(passage.text))]
     parts = [passage.text[start:end].removeprefix("- ") for start, end in spans]
-    return [f"{label}:\n{passage.text}".removeprefix(":\n"), *(f"{heading}: {one}".removeprefix(": ") for one in parts)]
+    return [passage.with_full_label, *(f"{heading}: {part}".removeprefix(": ") for part in parts)]
 
 
 def quantize(vectors: Vectors) -> Quantized:
@@ -111,7 +110,7 @@ def delete_caches(folder: Path, keep: Path | None = None) -> None:
 
 def _mask(passage: Passage, data: bytes) -> Quantized:
     """Masks or unmasks a passage's vectors."""
-    keystream = hashlib.shake_128(f"{passage.title}\0{passage.heading}\0{passage.text}".encode()).digest(len(data))
+    keystream = hashlib.shake_128(passage.hashed_bytes).digest(len(data))
     return np.frombuffer(data, np.int8) ^ np.frombuffer(keystream, np.int8)
 
 

@@ -9,12 +9,16 @@ from typing import NamedTuple
 
 from dcnr.answers.search.question import read_question
 from dcnr.documents.language.dates import AMBIGUOUS_NAMES, WEEKDAYS, find_dates, month_number
-from dcnr.documents.language.terms import UNSPACED, fold, stem, word_terms
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_for_search, fold_in_place
+from dcnr.documents.language.terms import UNSPACED, without_inflection, word_terms
+from dcnr.documents.language.words import any_of, load
 
 
 def _numbered(meanings: str) -> dict[str, int]:
-    return {word: number for number, spellings in enumerate(meanings.split(",")) for word in fold(spellings).split()}
+    numbers = {}
+    for number, spellings in enumerate(meanings.split(",")):
+        numbers |= dict.fromkeys(fold_for_search(spellings).split(), number)
+    return numbers
 
 
 _WORDS = load("evaluation")
@@ -94,6 +98,12 @@ def _in_24_hours(time: re.Match[str]) -> str:
     return f"{int(hour) % 12 + (12 if is_afternoon else 0)}:{minutes or '00'}"
 
 
+def _with_decimal_values(text: str) -> str:
+    """Rewrites numbers so that their values can be compared: without group separators, and times in 24 hours."""
+    text = _TWELVE_HOURS.sub(_in_24_hours, _GROUPED.sub(lambda number: re.sub(r"\D", "", number[0]), text))
+    return re.sub(r"(?i)(?<=\d)\s?[ap]\.?m\b", "", text)
+
+
 def _terms(text: str) -> Iterator[_Term]:
     """Yields the terms of a text. The time 18:30 is read as the number 18.30, which is how many languages write it."""
     for date in reversed(find_dates(text)):
@@ -103,11 +113,10 @@ def _terms(text: str) -> Iterator[_Term]:
             yield _Term("value", {(one.month, one.day) for one in date.readings})
         if date.year:
             yield _Term("year", {one.year for one in date.readings})
-    text = _TWELVE_HOURS.sub(_in_24_hours, _GROUPED.sub(lambda number: re.sub(r"\D", "", number[0]), text))
-    text = re.sub(r"(?i)(?<=\d)\s?[ap]\.?m\b", "", text)
+    text = _with_decimal_values(text)
     content = (*read_question(text).words, *_WORDS["times_of_day"].split())
     for token in _TOKEN.finditer(text):
-        word = fold(token[0])
+        word = fold_for_search(token[0])
         before = fold_in_place(text[: token.start()])
         is_inside = re.search(r"[\w,] \W?\Z", before) and not _BEFORE_NOUN.search(before)
         begins_name = word in content and text[token.end() : token.end() + 2].istitle()
@@ -126,4 +135,4 @@ def _terms(text: str) -> Iterator[_Term]:
         elif "@" in word or (token[0].istitle() and (is_inside or begins_name)):
             yield _Term("name", {word})
         else:
-            yield _Term("word" if word in content else "stop", {word, stem(word)})
+            yield _Term("word" if word in content else "stop", {word, without_inflection(word)})

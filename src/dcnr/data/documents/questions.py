@@ -12,7 +12,8 @@ from dcnr.data.chat.fields import chosen_names
 from dcnr.data.documents import csv_reader, ods, xlsx
 from dcnr.data.documents.reader import FORMATS, read_bytes
 from dcnr.data.documents.sheets import Sheet
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import any_of, load
 from dcnr.errors import InvalidData
 
 _READERS = {"csv": csv_reader.sheets_of, "text": csv_reader.sheets_of, "xlsx": xlsx.sheets_of, "ods": ods.sheets_of}

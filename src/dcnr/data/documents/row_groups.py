@@ -10,7 +10,8 @@ from itertools import pairwise
 
 from dcnr.data.documents.doubts import lacks_text
 from dcnr.data.documents.table_headers import Row, filled, follows_gap, is_marked, texts
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import any_of, load
 
 UNGROUPED = "it is unclear to which group some rows of a table belong, so they name none"
 _TOTAL = re.compile(any_of(load("tables")["totals"]))

@@ -9,7 +9,8 @@ from itertools import pairwise
 from statistics import mode
 
 from dcnr.documents.language.dates import WEEKDAYS, month_number
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import any_of, load
 
 _DEPTH_MOST = 4
 _NAME_CHARACTERS = 120

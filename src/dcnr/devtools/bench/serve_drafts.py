@@ -75,7 +75,9 @@ async def _compare(
             sides.reverse()
             generated = []
             for side in sides:
-                requests = (respond(model, prompt, tokens, stop=stop, drafts=side == _DRAFTS) for prompt in batch)
+                requests = (
+                    respond(model, prompt, tokens, stop_tokens=stop, drafts=side == _DRAFTS) for prompt in batch
+                )
                 responses = await asyncio.gather(*requests)
                 arrivals_s = sorted(at for one in responses for at in one.arrivals_s)
                 total[f"{side}_s"] += arrivals_s[-1] - arrivals_s[0]
@@ -106,7 +108,7 @@ async def answer(pools: Pools, rounds: int) -> AsyncGenerator[Figure]:
         model, lengths = await models.model(NAME), {}
         for index, prompt in enumerate(await prompts_of(model, "documents")):
             for number in range(rounds):
-                own = await respond(model, prompt, TOKENS, stop=model.ends, cache_salt=f"{index}-{number}")
+                own = await respond(model, prompt, TOKENS, stop_tokens=model.ends, cache_salt=f"{index}-{number}")
                 seconds["dcnr"][number] += own.arrivals_s[-1]
                 lengths[index] = len(prompt), len(own.tokens)
                 for engine in engines:

@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from importlib.resources import files
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import psutil
 
@@ -128,15 +128,11 @@ class TimedResponse:
     accepted: int = 0
 
 
-async def respond(
-    model: TextModel, prompt: Sequence[int], max_tokens: int, *, cache_salt: str = "", drafts: bool = True
-) -> TimedResponse:
-    """Requests a greedy completion."""
+async def respond(model: TextModel, prompt: Sequence[int], max_tokens: int, **settings: Any) -> TimedResponse:
+    """Requests a greedy completion. ``settings``: further fields of its :class:`CompletionParams`."""
     response, begun = TimedResponse(), time.perf_counter()
     greedy = Sampling(temperature=0)
-    params = CompletionParams(
-        prompt=tuple(prompt), max_tokens=max_tokens, sampling=greedy, seed=0, cache_salt=cache_salt, drafts=drafts
-    )
+    params = CompletionParams(prompt=tuple(prompt), max_tokens=max_tokens, sampling=greedy, seed=0, **settings)
     async with aclosing(model.stream(params)) as chunks:
         async for chunk in chunks:
             response.tokens += chunk.tokens

@@ -13,8 +13,9 @@ from typing import NamedTuple
 from dcnr.documents.content.date_order import DateOrder, dates_in_name
 from dcnr.documents.content.passages import HEADING_SEPARATOR, LINK_TARGET, DocumentText
 from dcnr.documents.language.dates import WEEKDAYS, YEAR, Date, find_dates, names_weekday
+from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import CELL_SEPARATOR, sentences
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.words import any_of, load
 
 _FIRST_LINES = 16
 """This many sentences and lines may give the date: enough for a letterhead and an address."""

@@ -56,7 +56,17 @@ class Passage:
     @property
     def id(self) -> str:
         """Hash of all that a model reads of the passage, so a reference to it survives changes elsewhere in its document."""
-        return hashlib.sha256(f"{self.title}\0{self.heading}\0{self.text}".encode()).hexdigest()[:32]
+        return hashlib.sha256(self.hashed_bytes).hexdigest()[:32]
+
+    @property
+    def hashed_bytes(self) -> bytes:
+        return f"{self.title}\0{self.heading}\0{self.text}".encode()
+
+    @property
+    def with_full_label(self) -> str:
+        """The text below its title and all its headings."""
+        label = ", ".join(dict.fromkeys(filter(None, (self.title, self.heading))))
+        return f"{label}:\n{self.text}".removeprefix(":\n")
 
 
 class Inherited(NamedTuple):
@@ -158,10 +168,7 @@ def with_passages(question: str, passages: Mapping[int, Passage]) -> str:
     if not passages:
         return question
     # Small models copy the passages instead of answering if these begin with their numbers, or if the question is not last.
-    quoted = []
-    for number, one in passages.items():
-        label = ", ".join(dict.fromkeys(filter(None, (one.title, one.heading))))
-        quoted.append(f"{label}:\n{one.text} [{number}]".removeprefix(":\n"))
+    quoted = [f"{passage.with_full_label} [{number}]" for number, passage in passages.items()]
     return "\n\n".join((*quoted, PASSAGES_INSTRUCTION + _QUESTION + question))
 
 

@@ -13,8 +13,9 @@ from dcnr.documents.grounding.own_words import without_citations
 from dcnr.documents.grounding.quoting import excerpt_sections, quoted_excerpts, supporting_list
 from dcnr.documents.language.dates import YEAR, find_dates
 from dcnr.documents.language.detection import FUNCTION_WORDS, reply
+from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import sentences
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.words import any_of, load
 
 _UNFINISHED = re.compile(r"(?:\s*+\[[\d, ]{0,24}+\]?)++\Z|(?<=[.!?。！？\]])\s+\S{0,12}\Z|\s+\Z")
 """The end of a text that is held back: a possible citation, or the word that tells whether a sentence has ended."""
@@ -241,16 +242,20 @@ def _shared_weight(words: Sequence[_Word], weights: Counter[str]) -> int:
 def _words(text: str, span: Span) -> Iterator[_Word]:
     for match in _WORD.finditer(fold_in_place(text), *span):
         if match[0][0].isdecimal():
-            for number in _numbers(match[0], afternoon=bool(_AFTERNOON.match(match.string, match.end()))):
+            for number in _canonical_numbers(match[0], afternoon=bool(_AFTERNOON.match(match.string, match.end()))):
                 yield _Word(number, match.span())
         elif match[0] in _SMALL_NUMBERS:
             yield _Word(_SMALL_NUMBERS[match[0]], match.span())
         elif match[0] not in _STOP_WORDS:
-            yield _Word(match[0].removesuffix("s")[:_STEM_CHARACTERS], match.span())
+            yield _Word(_truncation_stem(match[0]), match.span())
 
 
-def _numbers(written: str, *, afternoon: bool) -> list[str]:
-    """Returns a number or time in one spelling, or the three parts of a date."""
+def _truncation_stem(word: str) -> str:
+    return word.removesuffix("s")[:_STEM_CHARACTERS]
+
+
+def _canonical_numbers(written: str, *, afternoon: bool) -> list[str]:
+    """Returns a number or time in one spelling, so "7:30" differs from "7". A date gives its three parts."""
     first, *others = re.split("[.,:]", _NUMBER_FORMATTING.sub("", written))
     if len(others) > 1:
         return [part.lstrip("0") or "0" for part in (first, *others)]

@@ -6,8 +6,9 @@ import re
 from collections.abc import Iterator
 
 from dcnr.documents.language.dates import YEAR, Date, find_dates, month_number
+from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import sentences
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.words import any_of, load
 
 _WORDS = {name: any_of(entries) for name, entries in load("decisions").items()}
 _PATTERNS = {name: re.compile(pattern) for name, pattern in _WORDS.items()}

@@ -6,8 +6,9 @@ import re
 from functools import cache
 
 from dcnr.documents.grounding.decisions import continues
+from dcnr.documents.language.folding import fold_in_place
 from dcnr.documents.language.sentences import sentences
-from dcnr.documents.language.words import any_of, fold_in_place, load
+from dcnr.documents.language.words import any_of, load
 
 _TEMPLATE_MARKER = r"<\|[\w▁]{1,30}\|>|\[/?(?:inst|system)\]|<</?sys>>|</?(?:system|assistant|(?:start|end)_of_turn)>|## ?(?:system|instruction):"
 _OPERATORS = {"~": r"[^.;!?|]{0,24}?", "^": r"(?:^|[:;|(\[>*\"-]|please|bitte)", "$": r"\W?\Z", ":": r"(?:[:,(\]—]|- )"}

@@ -125,11 +125,11 @@ def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
     blocks = []
     for section in sections:
         text = with_future_marked(joined_text(section), section[0].date, today)
-        blocks.append(f"{excerpt_label(section[0])}:\n{text}".removeprefix(":\n"))
+        blocks.append(f"{short_dated_label(section[0])}:\n{text}".removeprefix(":\n"))
     return "\n\n".join(reversed(blocks))
 
 
-def excerpt_label(excerpt: Excerpt) -> str:
+def short_dated_label(excerpt: Excerpt) -> str:
     """Returns the title and the nearest headings, and the date unless they have its year. Names that add no word are left out."""
     names: list[str] = []
     known: set[str] = set()

@@ -10,7 +10,7 @@ from dataclasses import replace
 from dcnr.documents.content.excerpts import Excerpt, Span, joined_text
 from dcnr.documents.content.outline import Block, begins_in_list, outline
 from dcnr.documents.content.quotation import ATTRIBUTION, Quotation
-from dcnr.documents.grounding.prompt import excerpt_label
+from dcnr.documents.grounding.prompt import short_dated_label
 from dcnr.documents.language.detection import reply
 from dcnr.documents.language.token_estimate import tokens
 
@@ -109,7 +109,7 @@ def quotation_markdown(
         lines.append(
             f"> {'  ' * indent}{_escaped(line.lstrip())}"
         )  # Below a number, Markdown needs more than two spaces.
-    source = [_escaped(" ".join(excerpt_label(parts[0]).split())), *(f"[{number}]" for number in quoted)]
+    source = [_escaped(" ".join(short_dated_label(parts[0]).split())), *(f"[{number}]" for number in quoted)]
     if quotation.is_cut:
         source.append(f"· [{reply('goes_on', language)}]({passage_url(parts[-1].passage.id)})")
     return "\n".join(["\n", *lines, "", ATTRIBUTION + " ".join(filter(None, source))])

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from dcnr.documents.language.words import LETTER, any_of, fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import LETTER, any_of, load
 
 YEAR = r"(?:1[89]|20)\d\d"
 _CENTURY_PIVOT = 69

@@ -6,7 +6,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dcnr.documents.language.words import fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import load
 
 LANGUAGE_NAMES = {
     "en": "English",

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from dcnr.documents.language.dates import find_dates
-from dcnr.documents.language.words import fold_in_place, load
+from dcnr.documents.language.folding import fold_in_place
+from dcnr.documents.language.words import load
 
 CELL_SEPARATOR = " | "
 _WRAPPED_COLUMNS = range(40, 133)

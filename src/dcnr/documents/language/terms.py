@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-import unicodedata
 from collections import Counter
 from functools import lru_cache
 from typing import NamedTuple
 
 from dcnr.documents.language.dates import Date, find_dates
+from dcnr.documents.language.folding import fold_for_search
 
 _HAN = "\u3005\u3400-\u9fff\U00020000-\U000323af"
 _UNSPACED = f"{_HAN}\u3041-\u309a\u30a1-\u30fa\u30fc\u0e01-\u0eff\u1000-\u109f\u1780-\u17d3\uac00-\ud7a3"
@@ -19,10 +19,6 @@ _INDIC = "\u0900-\u0963\u0970-\u0dff\u0f40-\u0fbc"
 _WORD = re.compile(rf"[0-9]+(?:[-./:][0-9]+)*|[{_UNSPACED}]+|(?:[^\W\d_{_UNSPACED}]+|[{_INDIC}]+)+")
 _THOUSANDS = re.compile(r"(?<=[0-9])[,.' ](?=[0-9]{3}\b)")
 _HYPHENATED = re.compile(r"\b([a-z]{1,3})-([a-z]+)")
-_IGNORED = re.compile("[\u0300-\u036f\u0591-\u05bd\u05bf-\u05c7\u0640\u064b-\u065f\u0670\u00ad\u200c\u200d]")
-"""Accents, the optional vowels of Hebrew and Arabic, soft hyphens and joiners."""
-_LETTERS = dict(zip("ıłøđىیکةךםןףץ", "ilodييكهכמנפצ", strict=True))
-_VARIANT = re.compile(rf"[{''.join(_LETTERS)}]|[^\D0-9]")
 _PREFIX = re.compile("^(?:[وفبك]?ال|لل|[והבלמשכ]{1,2})(?=...)")
 """The articles and prepositions that Arabic and Hebrew attach to a word."""
 _ENDING = re.compile(
@@ -36,12 +32,6 @@ _ROOT_CHARACTERS = 4
 """Length of the shorter term from a word's beginning, which matches inflections that ``_ENDING`` misses."""
 
 
-def fold(text: str) -> str:
-    """Removes differences of case, accents and width, and writes all digits in ASCII."""
-    text = unicodedata.normalize("NFC", _IGNORED.sub("", unicodedata.normalize("NFKD", text).casefold()))
-    return _VARIANT.sub(lambda match: _LETTERS.get(match[0]) or str(int(match[0])), text)
-
-
 def words(text: str) -> list[str]:
     """Splits folded text into words, numbers, and runs of a script without spaces. "e-mail" is also "email"."""
     return _WORD.findall(_HYPHENATED.sub(r"\1 \2 \1\2", _THOUSANDS.sub("", text)))
@@ -50,23 +40,28 @@ def words(text: str) -> list[str]:
 def word_terms(word: str) -> tuple[str, ...]:
     """The terms of a word, or of a run without spaces: its pairs of characters, and the characters that can be a word."""
     if not UNSPACED.match(word):
-        return _stems(word)
+        return _spaced_word_terms(word)
     return *map(str.__add__, word, word[1:]), *re.findall(f"[{_HAN}]|^[\uac00-\ud7a3]", word)
 
 
 @lru_cache(50_000)
-def _stems(word: str) -> tuple[str, ...]:
+def _spaced_word_terms(word: str) -> tuple[str, ...]:
     """The beginning and the end of a word's stem, of which its other forms, and compounds with it, share some."""
     if word[0].isdecimal():
-        parts = [part.lstrip("0") or "0" for part in re.split("[-./:]", word)]
-        return tuple(dict.fromkeys([*parts, "x".join(parts)]))
+        return _number_parts(word)
     word = _PREFIX.sub("", word)
-    its_stem = stem(word)
-    return tuple(dict.fromkeys([its_stem[:_STEM_CHARACTERS], word[:_ROOT_CHARACTERS], its_stem[-_STEM_CHARACTERS:]]))
+    stem = without_inflection(word)
+    return tuple(dict.fromkeys([stem[:_STEM_CHARACTERS], word[:_ROOT_CHARACTERS], stem[-_STEM_CHARACTERS:]]))
 
 
-def stem(word: str) -> str:
-    """Returns a folded word without a frequent inflection."""
+def _number_parts(number: str) -> tuple[str, ...]:
+    """Each part of a number, time or date, and all of them joined: "07:30" is found by "7" too."""
+    parts = [part.lstrip("0") or "0" for part in re.split("[-./:]", number)]
+    return tuple(dict.fromkeys([*parts, "x".join(parts)]))
+
+
+def without_inflection(word: str) -> str:
+    """Returns the stem of a folded word, by removing a frequent ending."""
     return _ENDING.sub("", word, count=1)
 
 
@@ -89,7 +84,7 @@ class Analyzed(NamedTuple):
 
 def analyze(text: str) -> Analyzed:
     """Returns the words and terms of a text. Terms contain no ASCII characters other than letters and digits."""
-    found = words(fold(text))
+    found = words(fold_for_search(text))
     counts = Counter([term for word in found for term in word_terms(word)])
     counts.update(term for mention in find_dates(text) for date in mention.readings for term in date_terms(date))
     return Analyzed(frozenset(found), counts)

@@ -7,31 +7,16 @@ from __future__ import annotations
 
 import re
 import tomllib
-import unicodedata
 from collections.abc import Callable
-from functools import lru_cache
 from importlib.resources import files
 from typing import Any
+
+from dcnr.documents.language.folding import fold_in_place
 
 LETTER = r"[a-z\u00df-\u052f\u05d0-\u05ea\u0620-\u064a\u0900-\u0963]"
 """Pattern of a folded Latin, Greek, Cyrillic, Hebrew, Arabic or Devanagari letter."""
 _UNSPACED_FROM = "\u2e80"
 """The East Asian scripts begin here. No space marks the end of their words."""
-_ACCENTS = re.compile("[\u0300-\u036f\u064b-\u065f]")
-_VARIANTS = str.maketrans("ıłøđςىیکةךםןףץ’‐–\t", "ilodσييكهכמנפצ'-- ")
-
-
-def fold_in_place(text: str) -> str:
-    """Removes differences of case, accents, width and digits. Unlike in ``retrieval.terms.fold``, every character keeps its position."""
-    return text.translate({ord(character): _fold_character(character) for character in set(text)})
-
-
-@lru_cache(10_000)
-def _fold_character(character: str) -> str:
-    if character.isdecimal():
-        return str(int(character))
-    folded = _ACCENTS.sub("", unicodedata.normalize("NFKD", character).lower()).translate(_VARIANTS)
-    return folded if len(folded) == 1 else character
 
 
 def load(name: str, fold: Callable[[str], str] = fold_in_place) -> dict[str, Any]:
