@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from sqlite3 import Connection
 from typing import Any, TypeVar
@@ -132,7 +133,8 @@ class Library:
         return await self._embeddings.encode(texts) if self._embeddings else None
 
     async def _search(self, asked: str | Sequence[Mapping[str, Any]], run: Callable[[Search], Result]) -> Result | None:
-        questions = [asked] if isinstance(asked, str) else [one["content"] for one in asked if one["role"] == "user"]
+        messages = [{"role": "user", "content": asked}] if isinstance(asked, str) else asked
+        questions = [message["content"] for message in messages if message["role"] == "user"]
         await self.refresh()
         query = await self._read(lambda db, _: read_query(db, questions))
         if query is None:
@@ -149,12 +151,12 @@ class Library:
         wanted = list(ids)
 
         def look_up(db: Connection, approved: Mapping[str, str]) -> dict[str, Source]:
-            found = (one for table in ("former", "passages") for id in wanted for _, one in select(db, "id", id, table))
-            return {
-                one.passage.id: with_omissions(replace(one, date=approved[one.document]), self.kept)
-                for one in found
-                if one.document in approved
-            }
+            found = {}
+            for table, id in product(("former", "passages"), wanted):
+                for _, source in select(db, "id", id, table):
+                    if source.document in approved:
+                        found[id] = with_omissions(replace(source, date=approved[source.document]), self.kept)
+            return found
 
         await self.refresh()
         return await self._read(look_up) or {}
@@ -209,8 +211,8 @@ class Library:
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
         self.community, self.instructions = listed.community, listed.instructions
         if changed:
-            self.kept = frozenset(one.id for one in listed.documents if one.keeps_addressing)
-        if changed and (approved := {one.id: one.date for one in listed.documents}) != self._approved:
+            self.kept = frozenset(document.id for document in listed.documents if document.keeps_addressing)
+        if changed and (approved := {document.id: document.date for document in listed.documents}) != self._approved:
             self._approved, self._complete = approved, False
         if listed.encoder != self._encoder:
             self._encoder, self._complete = listed.encoder, False

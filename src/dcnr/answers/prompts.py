@@ -120,7 +120,7 @@ async def with_community_setting(conversations: Sequence[Conversation], library:
 async def _reserved_tokens(conversation: Conversation, sources: Sequence[Source]) -> int:
     """The room that a truncated conversation leaves for passages. Unless the best one is unusually long, it does not depend on them, so the
     conversation's beginning stays the same."""
-    model, best = conversation.model, [source.excerpt for source in sources[:1]]
+    model, best = conversation.model, [sources[0].excerpt] if sources else []
     [message] = with_excerpts([{"role": "user", "content": ""}], best, conversation.today)
     best_tokens = await model.tokenizer.tokenize(message["content"], begins=False)
     return max(min(model.context // _RESERVED_DIVISOR, _RESERVED_TOKENS), len(best_tokens))

@@ -56,8 +56,10 @@ async def truncated(
 
 def _text(messages: Sequence[Mapping[str, Any]]) -> str:
     """Approximates the text that a chat template writes for messages. It lacks their reasoning, which most templates drop."""
-    calls = (str(call["function"]) for one in messages for call in one.get("tool_calls", ()))
-    return "".join([*(f"{one['role']}\n{one['content']}\n" for one in messages), *calls])
+    parts = [f"{message['role']}\n{message['content']}\n" for message in messages]
+    for message in messages:
+        parts += [str(call["function"]) for call in message.get("tool_calls", ())]
+    return "".join(parts)
 
 
 def _beginnings(model: TextModel, fixed: str, turns: Sequence[str], room: int) -> list[int]:

@@ -170,7 +170,8 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                     break
             if chunk.finish or text.stopped:
                 parts.append(text.finish())
-            scored = tuple(each for each in held if each.start < text.sent or (chunk.finish and not text.stopped))
+            is_last = chunk.finish and not text.stopped
+            scored = tuple(token for token in held if is_last or token.start < text.sent)
             del held[: len(scored)]
             yield TextChunk(
                 text="".join(part.content for part in parts),
@@ -222,5 +223,5 @@ async def interleave(
         for future in pending:
             future.cancel()
         await asyncio.gather(*pending, return_exceptions=True)
-        for each in streams:
-            await each.aclose()
+        for stream in streams:
+            await stream.aclose()

@@ -153,12 +153,13 @@ async def answer_pair(
             decoded[number] += chunk.tokens
             if not answers[number].finish:
                 answers[number] = answers[number].merged(chunk)
-            if all(one.finish for one in answers) and min(decoded) >= max(one.tokens for one in answers):
+            if all(answer.finish for answer in answers) and min(decoded) >= max(answer.tokens for answer in answers):
                 break
     one_tokenizer = all(model.tokenizer is models[0].tokenizer for model in models)
-    if not one_tokenizer and all(one.finish == "length" and one.text for one in answers):
+    if not one_tokenizer and all(answer.finish == "length" and answer.text for answer in answers):
         # The lengths would tell the tokenizers apart.
-        return [replace(one, text=one.text[: min(len(each.text) for each in answers)]) for one in answers]
+        shortest = min(len(answer.text) for answer in answers)
+        return [replace(answer, text=answer.text[:shortest]) for answer in answers]
     return answers
 
 

@@ -151,7 +151,7 @@ class TextModel(ChatModel):
                 "the charter keeps documents on trusted PNodes, which a model without a KV cache cannot ensure"
             )
         replicas = self.generator.answers.replicas
-        contexts = (one.context for one in (*replicas.ready, *replicas.loading) if not one.audited)
+        contexts = (replica.context for replica in (*replicas.ready, *replicas.loading) if not replica.audited)
         return replace(
             self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
         )

@@ -64,7 +64,7 @@ class Corrections:
     async def find(self, messages: Sequence[Mapping[str, Any]], sources: Sequence[Source]) -> Correction | None:
         """Returns the newest correction for the last message, whose content is a text. ``sources``: what search has found for it."""
         *earlier, last = messages
-        is_later_turn = any(one["role"] == "user" for one in earlier)
+        is_later_turn = any(message["role"] == "user" for message in earlier)
         if last["role"] != "user" or (is_later_turn and _refers_back(last["content"])):
             return None
         with suppress(DCNRError, TimeoutError):
@@ -89,8 +89,8 @@ class Corrections:
     async def without_ratings(self, examples: Sequence[RatedExample]) -> list[RatedExample]:
         """Leaves out the examples that only rate a correction as good or bad. Such a copy would outlast its withdrawal."""
         by_answer = defaultdict(list)
-        for one in await self._in_force():
-            by_answer[without_citations(one.answer)].append(one)
+        for info in await self._in_force():
+            by_answer[without_citations(info.answer)].append(info)
         kept = []
         for example in examples:
             rated = by_answer.get(without_citations(example.chosen or example.rejected), [])
@@ -102,44 +102,44 @@ class Corrections:
     async def _matching(self, question: str, corrections: Sequence[m.CorrectionInfo]) -> list[m.CorrectionInfo]:
         if not corrections or len(question) > QUESTION_CHARACTERS:
             return []
-        same = await Matcher(self._library.encode).same(question, [one.question for one in corrections])
-        return [one for one in corrections if one.question in same]
+        same = await Matcher(self._library.encode).same(question, [info.question for info in corrections])
+        return [info for info in corrections if info.question in same]
 
-    async def _with_sources(self, one: m.CorrectionInfo) -> Correction | None:
+    async def _with_sources(self, info: m.CorrectionInfo) -> Correction | None:
         """Looks up the cited passages, and numbers them from 1. ``None`` = one of them is gone, or all that the author had."""
-        found = await self._library.passages(one.passages)
-        ids = {str(number): id for number, id in enumerate(one.passages, 1)}
-        spans = dict(zip(one.passages, json.loads(one.spans), strict=False))
+        found = await self._library.passages(info.passages)
+        ids = {str(number): id for number, id in enumerate(info.passages, 1)}
+        spans = dict(zip(info.passages, json.loads(info.spans), strict=False))
         cited: dict[str, int] = {}
 
         def renumber(number: re.Match[str]) -> str:
             return str(cited.setdefault(ids[number[0]], len(cited) + 1)) if number[0] in ids else number[0]
 
-        answer = CITATION.sub(lambda citation: re.sub(r"\d+", renumber, citation[0]), one.answer)
-        quotation = read_quotation(json.loads(one.quotation or b"null"), one.passages)
+        answer = CITATION.sub(lambda citation: re.sub(r"\d+", renumber, citation[0]), info.answer)
+        quotation = read_quotation(json.loads(info.quotation or b"null"), info.passages)
         for id in quotation.spans if quotation else ():
             cited.setdefault(id, len(cited) + 1)
         if cited.keys() - found.keys() or (ids and not found):
             return None
         sources = tuple(found[id].quoting(spans.get(id, ())) for id in cited)
-        date = datetime.date.fromtimestamp(one.unix_s).isoformat()
-        return Correction(one.id, one.question, answer, date, sources, quotation)
+        date = datetime.date.fromtimestamp(info.unix_s).isoformat()
+        return Correction(info.id, info.question, answer, date, sources, quotation)
 
-    async def _gives_way(self, one: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:
+    async def _gives_way(self, info: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:
         """Whether text about the matter first appeared after the correction, and is not dated before what that rests on."""
         async with asyncio.timeout(_PATIENCE_S):
-            added_unix_s = {it.id: it.unix_s for it in (await list_documents(self._calls)).documents}
-        if any(it.document not in added_unix_s for it in correction.sources):  # The library may have missed a removal.
-            return True
-        basis = min(max((it.date for it in correction.sources), default="") or correction.date, correction.date)
+            added_unix_s = {document.id: document.unix_s for document in (await list_documents(self._calls)).documents}
+        if any(cited.document not in added_unix_s for cited in correction.sources):
+            return True  # The library may have missed a removal.
+        basis = min(max((cited.date for cited in correction.sources), default="") or correction.date, correction.date)
         self._ages = {id: ages for id, ages in self._ages.items() if id in added_unix_s}
         for source in sources:
             stored_unix_s = added_unix_s.get(source.document, 0)
-            is_later = stored_unix_s > one.unix_s and source.passage.id not in one.passages
+            is_later = stored_unix_s > info.unix_s and source.passage.id not in info.passages
             # A date without day or month, and a missing one, compare as equal to the days that they may mean.
             is_recent = source.date >= basis[: len(source.date)]
             if is_later and is_recent:
-                news = _written_after(one.unix_s, source, await self._ages_of(source.document, stored_unix_s))
+                news = _written_after(info.unix_s, source, await self._ages_of(source.document, stored_unix_s))
                 if news.spans and await self._is_about(correction, news, is_best=source is sources[0]):
                     return True
         return False
@@ -172,11 +172,11 @@ class Corrections:
                     reply = await self._calls.expect(m.ListCorrections(known=tuple(known)), m.CorrectionList)
                     # A new dictionary, because concurrent requests apply their replies to the one whose ids they have sent.
                     kept = {id: known[id] for id in known.keys() - reply.ended}
-                    self._known = known = kept | {one.id: one for one in reply.new}
+                    self._known = known = kept | {info.id: info for info in reply.new}
                     more = reply.more
         except (DCNRError, TimeoutError):
             return []
-        return sorted(known.values(), key=lambda one: -one.number)
+        return sorted(known.values(), key=lambda info: -info.number)
 
 
 def _written_after(unix_s: float, source: Source, ages: Ages) -> Source:

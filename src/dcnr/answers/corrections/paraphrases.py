@@ -138,23 +138,28 @@ def _is_reversed(question: str, other: str) -> bool:
     return any(first > second > third for first, second, third in combinations(positions, 3))
 
 
+def _conflict(first: frozenset[str], second: frozenset[str]) -> bool:
+    """Whether each set has a word that the other lacks."""
+    return bool(first - second and second - first)
+
+
 def _stem_endings(topics: set[str]) -> set[str]:
     return {without_inflection(word)[-_ENDING_LETTERS:] for word in topics}
 
 
 def _allowed_distance(question: str, other: str) -> float:
     """Returns the cosine distance up to which two questions are the same: infinite or 0 if the words decide."""
-    own, its = wording(question), wording(other)
-    if own.asks != its.asks or own.decisive != its.decisive or len(own.topics ^ its.topics) > _FORMS_MOST:
+    asked, known = wording(question), wording(other)
+    if asked.asks != known.asks or asked.decisive != known.decisive or len(asked.topics ^ known.topics) > _FORMS_MOST:
         return 0
-    if (own.modals - its.modals and its.modals - own.modals) or (own.verbs - its.verbs and its.verbs - own.verbs):
+    if _conflict(asked.modals, known.modals) or _conflict(asked.verbs, known.verbs):
         return 0
-    fewer, more = sorted((_lacking(own.topics, its.topics), _lacking(its.topics, own.topics)), key=len)
+    fewer, more = sorted((_lacking(asked.topics, known.topics), _lacking(known.topics, asked.topics)), key=len)
     if len(more) > 2 or _is_reversed(question, other):
         return 0
     if len(fewer) == 1 and any(_is_same_word(min(fewer), first + second) for first, second in permutations(more, 2)):
         return math.inf  # A compound and its parts.
-    shared = len(own.topics - fewer - more) + len(own.decisive) + len(own.optional & its.optional)
+    shared = len(asked.topics - fewer - more) + len(asked.decisive) + len(asked.optional & known.optional)
     if not more:
         return math.inf if shared or words(fold_for_search(question)) == words(fold_for_search(other)) else 0
     is_contrast = _stem_endings(fewer) & _stem_endings(more)

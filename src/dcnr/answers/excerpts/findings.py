@@ -81,7 +81,7 @@ class Search:
         ranked, general = self._in_scope(intent, named=bool(named))
         extended = [_section_with_omissions(section, self.kept) for section in sections(self.db, ranked)]
         found = score_sentences(query, extended, self.meaning)
-        if intent is Intent.WRITING and not any(one.coverage >= 1 for one in found):
+        if intent is Intent.WRITING and not any(sentence.coverage >= 1 for sentence in found):
             return Findings()
         if named:
             found = _favoring(found, named, intent)
@@ -112,7 +112,7 @@ class Search:
         if named or any(map(names_community, texts)):
             return self._ranked(_RANKED_PASSAGES, nearest=True), False
         ranked = self._ranked(_RANKED_PASSAGES, nearest=intent is Intent.FACT and meaning is not None)
-        scope = meaning.about_community(texts, (one.passage for one in ranked)) if meaning else None
+        scope = meaning.about_community(texts, (source.passage for source in ranked)) if meaning else None
         if scope is None:
             return ranked, not ranked
         if scope < _SURELY_GENERAL and not query.question.keywords.all_known:
@@ -125,12 +125,16 @@ class Search:
 
 def _favoring(found: Sequence[Sentence], named: Container[str], intent: Intent) -> list[Sentence]:
     """Favors the documents that a question names by their date. An overview has only these, and their decisions first."""
-    own = [one for one in found if one.source.document in named]
-    if intent is Intent.OVERVIEW and own:
-        return [
-            replace(one, score=_DECISION_SCORE if is_change(one.text) else one.score * _OVERVIEW_SCALE) for one in own
-        ]
-    return [replace(one, score=one.score + _NAMED_BONUS) if one in own else one for one in found]
+    is_overview = intent is Intent.OVERVIEW and any(sentence.source.document in named for sentence in found)
+    favored = []
+    for sentence in found:
+        is_named = sentence.source.document in named
+        if not is_overview:
+            favored.append(replace(sentence, score=sentence.score + _NAMED_BONUS) if is_named else sentence)
+        elif is_named:
+            score = _DECISION_SCORE if is_change(sentence.text) else sentence.score * _OVERVIEW_SCALE
+            favored.append(replace(sentence, score=score))
+    return favored
 
 
 def with_omissions(source: Source, kept: Container[str]) -> Source:

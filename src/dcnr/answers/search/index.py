@@ -62,7 +62,7 @@ class Source:
         """Returns the source with the excerpt that an example names, or else with all sentences, but never with an omitted one."""
         text = self.passage.text
         chosen = [(start, end) for start, end in spans if start < end <= len(text)] or sentences(text)
-        allowed = (one for one in chosen if not any(start < one[1] and one[0] < end for start, end in self.omitted))
+        allowed = (span for span in chosen if not any(start < span[1] and span[0] < end for start, end in self.omitted))
         return replace(self, spans=tuple(allowed))
 
     def to_json(self) -> dict[str, Any]:
@@ -104,8 +104,8 @@ def opening(db: sqlite3.Connection, document: str) -> Source | None:
 
 
 def _insert(db: sqlite3.Connection, table: str, source: Source) -> int | None:
-    one = source.passage
-    values = one.id, source.document, source.name, one.title, one.heading, one.page, one.text
+    passage = source.passage
+    values = passage.id, source.document, source.name, passage.title, passage.heading, passage.page, passage.text
     return db.execute(f"INSERT INTO {table} VALUES (NULL, ?, ?, ?, ?, ?, ?, ?)", values).lastrowid
 
 
@@ -151,10 +151,10 @@ class Index:
                 with suppress(InvalidData, sqlite3.IntegrityError):  # Another process may have added it.
                     document = DocumentText.from_bytes(text)
                     db.execute("INSERT INTO documents VALUES (?)", (id,))
-                    for one in document.former:
-                        _insert(db, "former", Source(id, document.name, one))
-                    for one in document.passages:
-                        source = Source(id, document.name, one)
+                    for passage in document.former:
+                        _insert(db, "former", Source(id, document.name, passage))
+                    for passage in document.passages:
+                        source = Source(id, document.name, passage)
                         analyzed = analyze_source(source)
                         values = _insert(db, "passages", source), " ".join(analyzed.terms.elements())
                         db.execute("INSERT INTO postings (rowid, terms) VALUES (?, ?)", values)

@@ -87,7 +87,9 @@ class VectorCache:
         return found
 
     def put(self, vectors: Mapping[Passage, Quantized]) -> None:
-        rows = [(one.id, its.shape[1], _mask(one, its.tobytes()).tobytes()) for one, its in vectors.items()]
+        rows = []
+        for passage, encoded in vectors.items():
+            rows.append((passage.id, encoded.shape[1], _mask(passage, encoded.tobytes()).tobytes()))
         with self._connect() as db:
             db.executemany("INSERT OR IGNORE INTO vectors VALUES (?, ?, ?)", rows)
 
@@ -125,7 +127,7 @@ class Matrix:
     def extended(self, vectors: Mapping[Passage, Quantized]) -> Matrix:
         if not vectors:
             return self
-        rows = np.array([its[0] for its in vectors.values()])
+        rows = np.array([encoded[0] for encoded in vectors.values()])
         norms = np.concatenate([self.norms, np.linalg.norm(rows.astype(np.float32), axis=1)])
         ids = self.ids + tuple(passage.id for passage in vectors)
         return Matrix(ids, np.concatenate([self.rows, rows]) if self.ids else rows, norms)

@@ -98,14 +98,16 @@ class DocumentText:
         return self.passages + self.former
 
     def to_json(self) -> dict[str, Any]:
-        passages = [{"heading": one.heading, "page": one.page, "text": one.text} for one in self.passages]
+        passages = [
+            {"heading": passage.heading, "page": passage.page, "text": passage.text} for passage in self.passages
+        ]
         return {"name": self.name, "title": self.title, "source_sha256": self.source_sha256, "passages": passages}
 
     def to_bytes(self, **more: str | int) -> bytes:
         """Returns the canonical JSON, with further fields."""
         value = self.to_json() | more
         if self.former:  # Otherwise the field is left out, because a document's id is the hash of this JSON.
-            value["former"] = [asdict(one) for one in self.former]
+            value["former"] = [asdict(passage) for passage in self.former]
         if self.inherited:
             value["inherited"] = self.inherited
         return json.dumps(value, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
@@ -116,8 +118,8 @@ class DocumentText:
         try:
             value = json.loads(data)
             name, title, source = (_text(value, key, LABEL_CHARACTERS) for key in ("name", "title", "source_sha256"))
-            passages = tuple(_passage(title, one) for one in value["passages"])
-            former = tuple(_passage(_text(one, "title", LABEL_CHARACTERS), one) for one in value.get("former", ()))
+            passages = tuple(_passage(title, row) for row in value["passages"])
+            former = tuple(_passage(_text(row, "title", LABEL_CHARACTERS), row) for row in value.get("former", ()))
             spans = value.get("inherited", ())
             inherited = tuple(Inherited(str(id), int(start), int(end), float(time)) for id, start, end, time in spans)
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:

@@ -59,7 +59,7 @@ def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str
         f"You are the assistant of {setting.community or 'a community'} and answer its members in the language of their question. "
         f"Today is {day.day} {_MONTHS.split()[day.month - 1]} {day.year}."
     )
-    turns = [dict(one) for one in messages]
+    turns = [dict(message) for message in messages]
     own = turns.pop(0) if turns and turns[0]["role"] == "system" else {"role": "system", "content": ""}
     own[SETTING_DATE] = setting.today
     for turn in turns[:-1]:
@@ -72,8 +72,8 @@ def with_excerpts(
     messages: Sequence[Message], excerpts: Sequence[Excerpt], today: str, ending: str | None = None
 ) -> list[dict[str, Any]]:
     """Puts excerpts, given with the best first, before the last question, and ``ending`` after it; by default the instruction to answer."""
-    turns = [dict(one) for one in messages]
-    questions = [one for one in turns if one["role"] == "user"]
+    turns = [dict(message) for message in messages]
+    questions = [turn for turn in turns if turn["role"] == "user"]
     if excerpts and questions:
         question, quoted = questions[-1]["content"], _quoted(excerpts, today)
         if ending is None:
@@ -111,7 +111,7 @@ def _shares_words(question: str, quoted: str) -> bool:
     """Whether most words of a question without function words, such as "guest fee?", begin as some in the excerpts do."""
     beginnings = re.findall(r"\b\w{3}", question.casefold())
     known = set(re.findall(r"\b\w{3}", quoted.casefold()))
-    return 2 * sum(one in known for one in beginnings) > len(beginnings)
+    return 2 * sum(beginning in known for beginning in beginnings) > len(beginnings)
 
 
 def _quoted(excerpts: Sequence[Excerpt], today: str) -> str:
