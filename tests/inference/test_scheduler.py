@@ -58,12 +58,13 @@ class Model:
             return None
         for slot in step.frees:
             self.caches[slot] = []
-        for source, target, length, *state in step.copies:
+        copies = [copy.encode() for copy in step.copies]
+        for source, target, length, *state in copies:
             assert length <= len(self.caches[source])
             self.caches[target] = self.caches[source][:length]
             if self.states:
                 self.states[target] = self.states[state[0] if state else source]
-        assert self.states or all(len(copy) == 3 for copy in step.copies), "older stages know no fourth entry"
+        assert self.states or all(len(copy) == 3 for copy in copies), "older stages know no fourth entry"
         for slot, position, token in step.rows:
             assert position <= len(self.caches[slot]), "a position was left out"
             self.caches[slot] = [*self.caches[slot][:position], token]

@@ -229,7 +229,7 @@ class Engine:
         running = ((slot.number, self.requests[seq].replica) for seq, slot in self.scheduler.running.items())
         return Batch(
             frees=scheduled.frees,
-            copies=scheduled.copies,
+            copies=[copy.encode() for copy in scheduled.copies],
             rows=scheduled.rows,
             wanted=[row.row for row in scheduled.logits],
             queries=[self._query(row) for row in scheduled.logits],

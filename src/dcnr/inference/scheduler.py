@@ -23,7 +23,7 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dcnr.inference.sequences import LogitsRow, SchedulerOutput, Sequence
+from dcnr.inference.sequences import LogitsRow, SchedulerOutput, Sequence, SlotCopy
 from dcnr.inference.snapshots import Snapshot, Snapshots
 from dcnr.inference_types import LENGTH, STOP
 
@@ -197,7 +197,7 @@ class Scheduler:
             if self._stateful and not seq.draft:
                 assert self._rollback_slot is not None
                 self._rollback_length = slot.num_computed_tokens
-                output.copies.append((slot.number, self._rollback_slot, 0, slot.number))
+                output.copies.append(SlotCopy(slot.number, self._rollback_slot, 0, state=slot.number))
             seq.draft.append(token)
             seq.num_drafted_tokens += 1
             output.draft_tokens += 1
@@ -256,7 +256,9 @@ class Scheduler:
         """Drops a sequence's draft, and the tokens that are being sampled for it. The next write truncates the KV cache in all stages."""
         if seq.draft and self._rollback_slot is not None:
             slot.num_computed_tokens = self._rollback_length
-            self._next.copies.append((slot.number, slot.number, self._rollback_length, self._rollback_slot))
+            self._next.copies.append(
+                SlotCopy(slot.number, slot.number, self._rollback_length, state=self._rollback_slot)
+            )
         seq.draft.clear()
         seq.rollbacks += 1
         slot.num_computed_tokens = min(slot.num_computed_tokens, len(seq.token_ids))
@@ -393,7 +395,8 @@ class Scheduler:
     def _evict(output: SchedulerOutput, slot: _Slot) -> None:
         if slot.num_cache_tokens:
             output.frees.append(slot.number)
-            output.copies = [copy for copy in output.copies if copy[:2] != (slot.number, slot.number)]  # A rollback.
+            # A copy of the slot to itself is a rollback, which has nothing left to restore.
+            output.copies = [copy for copy in output.copies if not copy.source == copy.target == slot.number]
         slot.token_ids = []
         slot.num_computed_tokens = slot.num_cache_tokens = slot.num_blocks = slot.released_step = 0
 
@@ -417,12 +420,12 @@ class Scheduler:
             return source, prefix
         return slot, slot.num_computed_tokens
 
-    def _copy(self, source: _Slot, target: _Slot, length: int) -> tuple[int, ...]:
+    def _copy(self, source: _Slot, target: _Slot, length: int) -> SlotCopy:
         """The entry of :attr:`SchedulerOutput.copies` that gives ``target`` a prefix that :meth:`_cached_prefix` has found."""
         if not self._stateful or length == source.num_computed_tokens:
-            return source.number, target.number, length
+            return SlotCopy(source.number, target.number, length)
         snapshot = self.snapshots.along(source.cache_salt, source.token_ids[:length])[-1]
-        return source.number, target.number, length, self.snapshots.slots[snapshot]
+        return SlotCopy(source.number, target.number, length, state=self.snapshots.slots[snapshot])
 
     def _cached_prefix(self, slot: _Slot, seq: Sequence) -> int:
         """Length of the sequence's prefix from which it can continue with what the slot has cached."""
@@ -458,7 +461,7 @@ class Scheduler:
                 return position
             recent = sorted(self._slots.values(), key=lambda each: (each.seq is None, -each.released_step))
             cached = ((each.cache_salt, each.token_ids[: each.num_computed_tokens]) for each in recent)
-            output.copies.append((slot.number, self.snapshots.add(snapshot, cached), 0, slot.number))
+            output.copies.append(SlotCopy(slot.number, self.snapshots.add(snapshot, cached), 0, state=slot.number))
         return end
 
 

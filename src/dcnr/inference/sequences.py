@@ -55,14 +55,30 @@ class LogitsRow(NamedTuple):
         return not self.seq.ended and (not self.extends or self.rollbacks == self.seq.rollbacks)
 
 
+class SlotCopy(NamedTuple):
+    """An order to the KV cache: slot ``target`` gets the first ``length`` positions of slot ``source``."""
+
+    source: int
+    target: int
+    length: int
+    state: int | None = None
+    """The slot whose state per sequence is copied instead of the source's, if a snapshot is taken or used."""
+
+    def encode(self) -> tuple[int, ...]:
+        """The form in a batch. It has no fourth entry without ``state``, because older pipeline stages know none."""
+        if self.state is None:
+            return self.source, self.target, self.length
+        return self.source, self.target, self.length, self.state
+
+
 @dataclass(slots=True)
 class SchedulerOutput:
     """The work of one step, in the order in which it is done."""
 
     frees: list[int] = field(default_factory=list)
     """Slots whose KV caches are evicted."""
-    copies: list[tuple[int, ...]] = field(default_factory=list)
-    """Cached prefixes to copy: source slot, target slot, number of tokens, and the slot with the state if a snapshot is taken or used."""
+    copies: list[SlotCopy] = field(default_factory=list)
+    """Cached prefixes and states to copy."""
     rows: list[tuple[int, int, int]] = field(default_factory=list)
     """Tokens to compute: slot, position, token id."""
     logits: list[LogitsRow] = field(default_factory=list)
