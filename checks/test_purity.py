@@ -35,6 +35,7 @@ PURE = (
     "people",
     "orchestrator",
     "pnode",
+    "inference.block_manager",
     "inference.drafts",
     "inference.prompt_lookup",
     "inference.scheduler",

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dcnr.inference.block_manager import BlockManager
 from dcnr.inference.scheduler import Scheduler
 
 BLOCK = 8
@@ -31,15 +32,18 @@ class Model:
     ):
         """With ``snapshots``, the model has state per sequence: the tokens that a slot has seen."""
         self.blocks = blocks
-        self.scheduler = Scheduler(
+        self.block_manager = BlockManager(
             slots=range(slots),
             num_blocks=blocks,
             block_size=BLOCK,
+            snapshot_slots=range(slots, slots + snapshots),
+            rollback_slot=slots + snapshots if snapshots else None,
+        )
+        self.scheduler = Scheduler(
+            self.block_manager,
             max_num_seqs=max_num_seqs,
             token_budget=token_budget,
             mixed_token_budget=mixed_token_budget,
-            snapshot_slots=range(slots, slots + snapshots),
-            rollback_slot=slots + snapshots if snapshots else None,
             stages=stages,
         )
         self.caches = [[] for _ in range(slots + snapshots + 1)]

@@ -138,10 +138,10 @@ def test_a_response_that_has_failed_over_leaves_the_snapshot_for_the_next_turn()
 def test_prompt_logprobs_neither_use_nor_displace_snapshots():
     chat = Chat(stateful(**LEAST))
     chat.turn(question=300)
-    model, before = chat.model, (dict(chat.model.scheduler.snapshots.slots), chat.model.computed)
+    model, before = chat.model, (dict(chat.model.block_manager.snapshots.slots), chat.model.computed)
     model.scheduler.add([*chat.prompt(), *[7] * 90], 400, logits_from=0)
     model.finish()
-    assert (model.scheduler.snapshots.slots, model.computed - 399) == before
+    assert (model.block_manager.snapshots.slots, model.computed - 399) == before
 
 
 @pytest.mark.trial

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from dcnr.config import Limits
 from dcnr.errors import UsageError
+from dcnr.inference.block_manager import BlockManager
 from dcnr.inference.constraints.matcher import GrammarMatcher
 from dcnr.inference.drafts import choose_drafts, extend_draft, with_recomputation
 from dcnr.inference.model_runner import Batch, ModelRunner
@@ -82,18 +83,21 @@ class Engine:
         if stateful and len(slots) >= _LEAST_SLOTS_FOR_ROLLBACK:
             slots, rollback_slot = slots[:-1], slots[-1]
         self._can_draft = not stateful or rollback_slot is not None
-        self.scheduler = Scheduler(
+        block_manager = BlockManager(
             slots=slots[:count],
             num_blocks=kv_tokens // PAGE,
             block_size=PAGE,
+            snapshot_slots=slots[count:],
+            rollback_slot=rollback_slot,
+        )
+        self.scheduler = Scheduler(
+            block_manager,
             max_num_seqs=self.max_num_seqs,
             token_budget=limits.prefill_token_budget,
             mixed_token_budget=limits.mixed_prefill_token_budget,
-            snapshot_slots=slots[count:],
-            rollback_slot=rollback_slot,
             stages=stages,
         )
-        self.max_model_len = min(context, self.scheduler.max_model_len)
+        self.max_model_len = min(context, block_manager.max_model_len)
         self.requests: dict[Sequence, _Request] = {}
         """The running and waiting requests."""
         self.recent: deque[tuple[int, int]] = deque(maxlen=_RECENT_REQUESTS)
