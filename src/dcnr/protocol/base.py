@@ -1,11 +1,21 @@
-"""The error response to any request, with the classes of :mod:`dcnr.message` on which all messages build."""
+"""What all messages build on: the classes of :mod:`dcnr.message`, the types of fields with the caller's identity, and the error response."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Annotated
 
+from dcnr.ids import PeerId
 from dcnr.message import Message as Message
 from dcnr.message import Signed as Signed
+
+# The server overwrites a request's fields of these types with what the caller has proven (transport/grpc/stamping.py).
+CallerKey = Annotated[str, "caller's key"]
+"""The caller's public key; '' = the call is local, or there is no community."""
+CallerPeer = Annotated[PeerId, "caller's peer"]
+"""The caller's peer id. Without a community, it stays what the caller claims."""
+ForwardedPeer = Annotated[str, "caller's or forwarded peer"]
+"""Like :data:`CallerPeer`, but a standby may name the peer whose request it forwards."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

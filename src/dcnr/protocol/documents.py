@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.protocol.base import Message
+from dcnr.protocol.base import CallerKey, Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -13,8 +13,7 @@ class AddDocument(Message):
 
     text: bytes
     """A serialized :class:`~dcnr.documents.content.passages.DocumentText`."""
-    by: str = ""
-    """The caller's public key, which the server fills in; '' = the call is local, or there is no community."""
+    by: CallerKey = ""
     reader: int = 0
     """Version of the readers that have made the text; 0 = the first."""
     date: str = ""
@@ -101,8 +100,7 @@ class SetDocumentDate(Message):
     """Id or number of the document."""
     date: str
     """As in :class:`DocumentInfo`."""
-    by: str = ""
-    """The caller's public key, as in :class:`AddDocument`."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,7 +109,7 @@ class KeepAddressing(Message):
 
     document: str
     keep: bool
-    by: str = ""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,8 +127,7 @@ class SetEncoder(Message):
 
     encoder: str
     """Id of the encoder; '' turns search by meaning off."""
-    by: str = ""
-    """The caller's public key, as in :class:`AddDocument`."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -187,8 +184,7 @@ class ModerateSubmission(Message):
     reason: str = ""
     via: str = ""
     """``page`` if a gateway acts for the holder of its API key."""
-    by: str = ""
-    """The caller's public key, as in :class:`AddDocument`."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

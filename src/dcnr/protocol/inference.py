@@ -17,7 +17,7 @@ from dcnr.inference_types import Range as Range
 from dcnr.inference_types import Sampling as Sampling
 from dcnr.inference_types import TokenLogprobs as TokenLogprobs
 from dcnr.inference_types import TokenSignature as TokenSignature
-from dcnr.protocol.base import Message, Signed
+from dcnr.protocol.base import ForwardedPeer, Message, Signed
 from dcnr.protocol.references import Neighbour, StateRef
 
 FINGERPRINT_DIGITS = 12
@@ -55,8 +55,8 @@ class ReportAnswer(Message):
     """Whether the completion is always audited, and before others, because a person waits for that."""
     ballot: str = ""
     """Number of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
-    reporter: str = ""
-    """The calling member, which the server fills in unless a standby forwards the report. Each member's reports are audited separately."""
+    reporter: ForwardedPeer = ""
+    """The member that reports. Each member's reports are audited separately."""
     interim: bool = False
     """Whether the completion is still running, and will be reported again. This report does not count as a response."""
 

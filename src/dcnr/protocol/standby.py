@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId, SessionId
-from dcnr.protocol.base import Message
+from dcnr.protocol.base import CallerKey, CallerPeer, Message
 from dcnr.protocol.domains import DomainState
 
 
@@ -16,7 +16,8 @@ from dcnr.protocol.domains import DomainState
 class StandbyState(Message):
     """The newest known state of a standby that the charter names."""
 
-    peer: PeerId
+    peer: CallerPeer
+    """In a :class:`ReportStandby` it is the caller, so that no standby confirms a removal for another."""
     addresses: tuple[str, ...] = ()
     """Addresses at which PNodes reach the standby, also through relays; empty = not known yet."""
     url: str = ""
@@ -87,7 +88,7 @@ class StandbyReported(Message):
 class FollowChanges(Message):
     """Confirms that a standby has a feed (:mod:`dcnr.store.standby.changes`) up to ``position``, and long-polls for the next keys."""
 
-    peer: PeerId
+    peer: CallerPeer
     feed: str
     epoch: str = ""
     """The epoch of ``position``; '' = the standby confirms nothing yet."""
@@ -209,8 +210,7 @@ class CompareStore(Message):
     keys: tuple[str, ...]
     sha256s: tuple[str, ...]
     """The hash of the object of each key."""
-    by: str = ""
-    """The caller's public key, which the server fills in."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -224,8 +224,7 @@ class DeliverSetAside(Message):
     """Like :class:`DeliverQueue`, for what was set aside (:mod:`dcnr.store.standby.set_aside`), which older orchestrators would drop."""
 
     entries: tuple[bytes, ...]
-    by: str = ""
-    """The caller's public key, which the server fills in."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

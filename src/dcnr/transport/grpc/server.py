@@ -23,24 +23,11 @@ from grpc_reflection.v1alpha import reflection
 from dcnr.config import Limits
 from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
 from dcnr.machine import Instant
-from dcnr.membership.community import NO_COMMUNITY, STANDBY
+from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
-from dcnr.protocol.messages import (
-    AddDocument,
-    CompareStore,
-    DeliverSetAside,
-    FollowChanges,
-    KeepAddressing,
-    ModerateSubmission,
-    Refusal,
-    Register,
-    ReportAnswer,
-    ReportStandby,
-    SetDocumentDate,
-    SetEncoder,
-)
+from dcnr.protocol.messages import Refusal, Register
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
@@ -49,6 +36,7 @@ from dcnr.transport.grpc.downloads import open_object, serve_read
 from dcnr.transport.grpc.generated import link_pb2, messages_pb2, services_pb2
 from dcnr.transport.grpc.links import LinkHub, check_versions
 from dcnr.transport.grpc.relay import Relay
+from dcnr.transport.grpc.stamping import identity_fields, stamped
 from dcnr.transport.grpc.uplink import Uplink
 from dcnr.transport.grpc.uploads import UploadReceiver
 
@@ -60,10 +48,6 @@ _MEMBERSHIP = services_pb2.DESCRIPTOR.services_by_name["Membership"]
 _ORCHESTRATOR = services_pb2.DESCRIPTOR.services_by_name["Orchestrator"]
 _DATA = services_pb2.DESCRIPTOR.services_by_name["Data"]
 _SERVING = services_pb2.DESCRIPTOR.services_by_name["Serving"]
-_WITH_CALLERS_KEY = (
-    AddDocument | KeepAddressing | ModerateSubmission | SetDocumentDate | SetEncoder | CompareStore | DeliverSetAside
-)
-"""The requests whose field ``by`` is set to the key that the caller has proven."""
 _CONNECTIONS_MOST = 1 << 30
 """Bound on incoming connections where descriptors have no limit. gRPC takes a 32-bit integer."""
 
@@ -376,16 +360,8 @@ def _join(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitable[An
 def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callable[..., Any]:
     async def unary(request: Any, context: Any) -> Any:
         message = from_proto(request)
-        if isinstance(message, ReportStandby) and security is not None:  # No standby confirms a removal for another.
-            message = replace(message, state=replace(message.state, peer=security.caller(context).peer))
-        if isinstance(message, FollowChanges) and security is not None:
-            message = replace(message, peer=security.caller(context).peer)
-        if isinstance(message, ReportAnswer) and security is not None:
-            caller = security.caller(context)
-            if not (message.reporter and STANDBY in caller.roles):
-                message = replace(message, reporter=caller.peer)
-        if isinstance(message, _WITH_CALLERS_KEY):
-            message = replace(message, by="" if security is None else security.caller(context).key.hex())
+        if identity_fields(message.__class__):  # Authenticating again counts against the caller's rate limit.
+            message = stamped(message, None if security is None else security.caller(context))
         return _reply(await calls.call(message))
 
     async def stream(request: Any) -> AsyncIterator[Any]:

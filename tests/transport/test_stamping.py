@@ -1,0 +1,64 @@
+"""A request's fields with the caller's identity hold what the caller has proven, whatever it claims."""
+
+from dataclasses import dataclass, fields
+
+import pytest
+
+from dcnr.membership.community import STANDBY, Caller
+from dcnr.protocol import messages as m
+from dcnr.protocol.base import CallerKey, CallerPeer
+from dcnr.transport.grpc.codec import MESSAGE_CLASSES
+from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.stamping import identity_fields, stamped
+
+MEMBER = Caller(peer="member", key=b"\xab", roles=frozenset())
+FORWARDER = Caller(peer="standby", key=b"\xcd", roles=frozenset({STANDBY}))
+CALLS = services_pb2.DESCRIPTOR.services_by_name["Orchestrator"].methods
+UNARY = {getattr(m, call.input_type.name) for call in CALLS if not call.server_streaming}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LaterRequest(m.Message):
+    text: str
+    author: CallerKey
+    machine: CallerPeer
+
+
+def test_a_new_message_is_stamped_because_of_the_types_of_its_fields():
+    claimed = LaterRequest(text="text", author="another", machine="another")
+    assert stamped(claimed, MEMBER) == LaterRequest(text="text", author="ab", machine="member")
+    assert stamped(claimed, FORWARDER) == LaterRequest(text="text", author="cd", machine="standby")
+    assert stamped(claimed, None) == LaterRequest(text="text", author="", machine="another")
+
+
+def test_a_standby_cannot_report_for_another():
+    report = m.ReportStandby(state=m.StandbyState(peer="another", url="url"))
+    assert stamped(report, FORWARDER).state == m.StandbyState(peer="standby", url="url")
+
+
+@pytest.mark.parametrize(
+    ("caller", "claimed", "expected"),
+    [(MEMBER, "another", "member"), (FORWARDER, "another", "another"), (FORWARDER, "", "standby"), (None, "it", "it")],
+)
+def test_only_a_standby_names_another_reporter(caller, claimed, expected):
+    report = m.ReportAnswer(receipt=m.Signed(body=b"", key=b"", signature=b""), reporter=claimed)
+    assert stamped(report, caller).reporter == expected
+
+
+def test_these_requests_are_stamped():
+    with_key = (m.AddDocument, m.KeepAddressing, m.ModerateSubmission, m.SetDocumentDate, m.SetEncoder)
+    expected = {request: ["by"] for request in (*with_key, m.CompareStore, m.DeliverSetAside)}
+    expected |= {m.FollowChanges: ["peer"], m.ReportStandby: ["state"], m.ReportAnswer: ["reporter"]}
+    assert {request: list(identity_fields(request)) for request in UNARY if identity_fields(request)} == expected
+
+
+def test_no_message_declares_an_identity_that_the_server_would_not_stamp():
+    """Streaming calls, other services and links do not stamp. The two exceptions are parts of replies."""
+    declaring = {message for message in MESSAGE_CLASSES if identity_fields(message)}
+    assert declaring - UNARY == {m.StandbyState, m.StandbyCopy}
+
+
+def test_no_request_has_an_undeclared_field_with_the_name_of_an_identity():
+    for request in UNARY:
+        names = {field.name for field in fields(request)} & {"by", "reporter", "caller"}
+        assert names <= identity_fields(request).keys(), request
