@@ -18,6 +18,7 @@ from tests.sources import ROOT
 PURE = (
     "ids",
     "errors",
+    "reason_codes",
     "config",
     "limit_aliases",
     "machine",
@@ -75,6 +76,8 @@ EXTRA = {
     "dcnr.orchestrator.pnodes": {"ipaddress"},
     # The date in the command that renews a charter.
     "dcnr.trust.expiry": {"datetime"},
+    # A substring test as a function.
+    "dcnr.reason_codes": {"operator"},
     # The caller's line for its errors.
     "dcnr.model.builder": {"sys"},
     # The same letters of a name can be spelled in two ways. Messages name options as a shell needs them.

@@ -40,8 +40,6 @@ LOCAL_NETWORK_PRIVACY = (
     "Settings > Privacy & Security > Local Network"
 )
 """Advice for a Mac that cannot reach its LAN. The system only reports "No route to host"."""
-OTHER_VERSION = "is not an orchestrator of this version"
-"""Part of the refusal of a call that the server does not know."""
 DISK_LIMIT = "its disk limit"
 """Words in every reason with which a PNode refuses work for lack of room in its home. No memory is missing then, and it is not at fault."""
 
@@ -50,7 +48,8 @@ class DCNRError(Exception):
     """Base of every error that this package raises on purpose.
 
     ``reason_code`` is a stable name of the cause, such as ``vote_closed``; '' = the class says enough. The gateway sends it as ``reason``,
-    and its pages show the text ``failure.vote_closed`` of their catalog in place of the message.
+    and its pages show the text ``failure.vote_closed`` of their catalog in place of the message. Code branches on it, never on the text;
+    :mod:`dcnr.reason_codes` has the codes that serve only for that, and that the gateway does not send.
     """
 
     def __init__(self, *args: object, reason_code: str = "") -> None:

@@ -5,6 +5,7 @@ import re
 from functools import cache
 
 from dcnr.gateway.static_files import STATIC
+from dcnr.reason_codes import INTERNAL_CODES
 
 LANGUAGES = "en", "de"
 JARGON = re.compile(
@@ -36,7 +37,7 @@ CATALOG = _catalog()
 
 @cache
 def server_reasons():
-    """Every text that the package assigns to a ``reason_code``, as a keyword or as a variable."""
+    """Every text that the package assigns to a ``reason_code``, as a keyword or as a variable, and that the gateway sends."""
     reasons = set()
     for path in STATIC.parents[1].rglob("*.py"):
         if "reason_code" not in (source := path.read_text("utf-8")):
@@ -45,4 +46,4 @@ def server_reasons():
             match node:
                 case ast.keyword(arg="reason_code") | ast.Assign(targets=[ast.Name(id="reason_code")]):
                     reasons |= {part.value for part in ast.walk(node.value) if isinstance(part, ast.Constant)}
-    return sorted(filter(None, reasons))
+    return sorted(filter(None, reasons - INTERNAL_CODES))

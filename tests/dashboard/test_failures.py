@@ -7,7 +7,7 @@ import pytest
 
 from dcnr import errors
 from dcnr.gateway.static_files import STATIC
-from dcnr.transport.grpc.status import make_error
+from dcnr.reason_codes import make_error
 from tests.dashboard.browser import browser, shows
 from tests.dashboard.catalog import CATALOG, JARGON, LANGUAGES, server_reasons
 from tests.gateway.serving import Model, served

@@ -423,10 +423,10 @@ def test_an_upload_whose_token_has_expired_is_repeated_if_there_is_a_newer_one()
     first, _ = bench.write()
     assert bench.plan(2, guard=False, token="new") == ""
     assert bench.take(Upload) == []
-    bench.snapshots.transfer_failed(first.id, EXPIRED)
+    bench.snapshots.transfer_failed(first.id, EXPIRED, expired=True)
     (again,) = bench.take(Upload)
     assert (again.sha256, again.token, bench.reports) == (first.sha256, "new", [])
-    bench.snapshots.transfer_failed(again.id, EXPIRED)
+    bench.snapshots.transfer_failed(again.id, EXPIRED, expired=True)
     assert [type(report) for report in bench.reports] == [m.SnapshotFailed]
 
 

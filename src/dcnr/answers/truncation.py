@@ -17,8 +17,6 @@ from dcnr.answers.ports import TextModel
 from dcnr.completions.prompts import fewest_tokens
 from dcnr.errors import UsageError
 
-MESSAGE_TOO_LONG = "the message is too long"
-"""Start of the error for a message that exceeds the context even without the conversation before it."""
 _BLOCK_CHARACTERS = 16
 """A conversation's text is divided into blocks of this many characters per token of the context. Each block begins a new step of turns,
 so only the last two blocks need to be tokenized."""
@@ -49,8 +47,9 @@ async def truncated(
             if len(prompt.tokens) <= (room if first < len(turns) - 1 else model.context - 1):
                 return kept
     raise UsageError(
-        f"{MESSAGE_TOO_LONG} for this model, which reads at most {model.context:,} tokens (words or parts of words) at once, with "
-        "its instructions. Shorten the message, or send it in parts"
+        f"the message is too long for this model, which reads at most {model.context:,} tokens (words or parts of words) at once, with "
+        "its instructions. Shorten the message, or send it in parts",
+        reason_code="message_too_long",
     )
 
 

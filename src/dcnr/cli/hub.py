@@ -179,11 +179,16 @@ def _imported(
     if known is None:
         net.check_release(name)
     elif any(known.release.origin.get(key) != value for key, value in origin.items()):
-        raise UsageError(f"name: {name!r} is the name of another release, choose another one", argument="name")
+        raise UsageError(
+            f"name: {name!r} is the name of another release, choose another one",
+            argument="name",
+            reason_code="name_refused",
+        )
     elif context is not None:
         raise UsageError(
             f"name: there is a release {name!r} already: choose another name for one with --context {context}",
             argument="name",
+            reason_code="name_refused",
         )
     return known
 
@@ -261,6 +266,7 @@ def _from_gguf(
         raise UsageError(
             f"name: the release {name!r} has another tokenizer or chat template, and never changes: choose another name",
             argument="name",
+            reason_code="name_refused",
         )
     if source.on_hub is not None:
         left = hub.left_bytes(source.on_hub)

@@ -12,7 +12,7 @@ from dcnr.cli.charter import write_new
 from dcnr.cli.identity import open_identity
 from dcnr.cli.show.charter import print_changes, say_next
 from dcnr.cli.show.output import warn
-from dcnr.errors import OTHER_VERSION, Refused
+from dcnr.errors import Refused
 from dcnr.membership.invite import SECRET_CHARACTERS, copy_seed
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class CopyGrant:
         try:
             return self._net.invite_copy(valid_s, self._join_key, self._secret, self.standby)
         except Refused as error:
-            if OTHER_VERSION not in str(error):
+            if error.reason_code != "other_version":
                 raise
             raise Refused(
                 "the orchestrator is too old for --copy, so nothing was changed: upgrade it, or run `dcnr standby INVITE` on the "

@@ -120,7 +120,7 @@ def _imported(net: Client, folder: Path, yes: bool) -> str:
     try:
         return from_source(net, folder, yes=yes).release.name
     except UsageError as error:
-        if not str(error).startswith("name: "):
+        if error.reason_code != "name_refused":
             raise
         raise UsageError(
             f"{folder} cannot be imported under the folder's name ({error}). A release never changes: after an edit, rename the folder"

@@ -28,6 +28,7 @@ from dcnr.model.lora import check_base, check_continued, implied_lora
 from dcnr.model.rewrite import rewritten
 from dcnr.model.tensor_types import check_frozen
 from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
+from dcnr.reason_codes import code_of
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.record import check_name
 from dcnr.training.chat import Example
@@ -85,7 +86,7 @@ class AsyncClient(PeopleRequests):
             raise InvalidNetwork(
                 [
                     f"{problem}. If it was installed while the network was running, restart the network"
-                    if "unknown type" in problem
+                    if code_of(problem) == "unknown_type"
                     else problem
                     for problem in error.problems
                 ]

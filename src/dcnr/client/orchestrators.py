@@ -9,11 +9,11 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, nullcontext
 from typing import TypeVar
 
-import dcnr.errors
 from dcnr.client.ports import Calls, DataCalls, Toolkit
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, NotOwner, ProtocolError, Refused, Unreachable
+from dcnr.errors import DCNRError, NotOwner, ProtocolError, Unreachable
 from dcnr.protocol.messages import GetStatus, Message, Refusal, SessionInfo, SessionList, SessionQuery, Status
+from dcnr.reason_codes import make_error
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +64,7 @@ class OrchestratorPool:
             try:
                 reply = await self._connection(address)[0].call(message)
                 if isinstance(reply, Refusal):
-                    raise _error_of(reply)
+                    raise make_error(reply.kind, reply.reason, reply.reason_code)
             except (Unreachable, NotOwner) as error:
                 if not await self._fail_over(message, error, address, tried):
                     raise
@@ -123,7 +123,7 @@ class OrchestratorPool:
                 ):
                     async for reply in replies:
                         if isinstance(reply, Refusal):
-                            raise _error_of(reply)
+                            raise make_error(reply.kind, reply.reason, reply.reason_code)
                         if on_begin and not begun:
                             on_begin(address)
                         begun = True
@@ -189,13 +189,3 @@ class OrchestratorPool:
                 if isinstance(reply, SessionList):
                     from_owners |= {i.session: i for i in reply.sessions if address in i.owner_addresses}
         return tuple(from_owners.get(i.session, i) for i in infos)
-
-
-def _error_of(refusal: Refusal) -> DCNRError:
-    """The error that a refusal names; :class:`Refused` if this version does not have its class."""
-    kind = getattr(dcnr.errors, refusal.kind, None)
-    if isinstance(kind, type) and issubclass(kind, dcnr.errors.InvalidNetwork):
-        return kind(refusal.reason.split("\n"))
-    error = kind(refusal.reason) if isinstance(kind, type) and issubclass(kind, DCNRError) else Refused(refusal.reason)
-    error.reason_code = refusal.reason_code
-    return error

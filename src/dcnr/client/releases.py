@@ -137,7 +137,11 @@ class ReleaseRequests(Requests):
             sha256 = await asyncio.to_thread(_sha256, data, self.limits.object_chunk_bytes)
             weights[vnode] = WeightsObject(sha256=sha256, size_bytes=len(data))
             if there is not None and there.weights.get(vnode) != weights[vnode]:
-                raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
+                raise UsageError(
+                    f"name: {name!r} is the name of a release, choose another one",
+                    argument="name",
+                    reason_code="name_refused",
+                )
             # A new token for each, because one is only valid for some minutes, and only at one orchestrator.
             token = (await self.expect(prepare, m.ReleasePrepared)).token
             await self.data.put_dataset_object(weights_key(sha256), data, token)

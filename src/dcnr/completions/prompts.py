@@ -27,6 +27,7 @@ def check_length(field: str, fewest: int, context: int) -> None:
         raise UsageError(
             f"{TOO_LONG} {context} tokens. However, you requested at least {fewest} tokens in the prompt. Shorten it",
             argument=field,
+            reason_code="message_too_long",
         )
 
 

@@ -8,7 +8,6 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
-from dcnr.answers.truncation import MESSAGE_TOO_LONG
 from dcnr.errors import (
     DCNRError,
     InvalidData,
@@ -21,7 +20,7 @@ from dcnr.errors import (
     UnknownName,
     UsageError,
 )
-from dcnr.inference.validation import TOO_LONG
+from dcnr.reason_codes import INTERNAL_CODES
 
 _STATUS: tuple[tuple[type[DCNRError], int, str, str | None], ...] = (
     (UnknownName, 404, "invalid_request_error", "model_not_found"),
@@ -61,10 +60,9 @@ def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     """Returns the HTTP status and JSON body for an error."""
     _, status, kind, code = next(row for row in _STATUS if isinstance(error, row[0]))
     argument = error.argument if isinstance(error, UsageError) else ""
-    reason_code = error.reason_code
-    if str(error).startswith((TOO_LONG, MESSAGE_TOO_LONG)):
+    reason_code = "" if error.reason_code in INTERNAL_CODES else error.reason_code
+    if reason_code == "message_too_long":
         code = "context_length_exceeded"
-        reason_code = "message_too_long"
     elif reason_code == "check_not_found":
         code = reason_code
     return status, body(str(error), kind, argument or None, code, reason_code)

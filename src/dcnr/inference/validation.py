@@ -33,6 +33,7 @@ def too_long(prompt_tokens: int, context: int, argument: str = "prompt") -> Usag
         f"{TOO_LONG} {context} tokens. However, you requested {prompt_tokens} tokens in the prompt, which leaves none for the "
         "completion. Shorten the prompt",
         argument=argument,
+        reason_code="message_too_long",
     )
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NewType, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, VNodeId
+from dcnr.reason_codes import WithReasonCode
 
 Instant = NewType("Instant", float)
 """Monotonic seconds of the local process; never compared between processes."""
@@ -73,7 +74,7 @@ class LinkUp(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LinkDown(Event):
+class LinkDown(Event, WithReasonCode):
     """A connection was closed, or could not be opened. The last frames that were sent on it may be lost.
 
     ``address`` is the address that did not answer, if its peer is unknown.
@@ -131,7 +132,7 @@ HUNG = "the worker process hung"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ComputeFailed(Event):
+class ComputeFailed(Event, WithReasonCode):
     """A compute task has failed or was canceled. ``vnode`` is the VNode that failed, if it is known."""
 
     task: int

@@ -7,6 +7,7 @@ from typing import Any
 
 from dcnr.ids import PeerId
 from dcnr.machine.core import Effect, Event
+from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +77,7 @@ FETCHED = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Served(Event):
+class Served(Event, WithReasonCode):
     """Status report of a replica, with the fields of the ``ServingState`` message.
 
     ``state`` is ``loading``, ``ready``, ``ended`` (after :class:`StopServing`) or ``failed``. The last two come once, at the end.

@@ -8,6 +8,7 @@ from typing import Any
 
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.machine.core import Effect, Event, Handle, TensorRef
+from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,7 +214,7 @@ class Fetched(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TransferFailed(Event):
+class TransferFailed(Event, WithReasonCode):
     """A Download, Keep, Upload or Fetch failed after the I/O code's own retries."""
 
     id: int

@@ -235,7 +235,7 @@ class Gossip:
         contact, known = self._contacts.lose(event.peer), self.view.get(event.peer)
         if contact is not None:
             known = known or contact.known
-            if known is not None and not event.reason.endswith(SURPLUS):
+            if known is not None and event.reason_code != "surplus_link":
                 self._probing.suspect(now, known)
         elif known is not None and not self.orchestrates and self._contacts.attempts(event.peer) > 1:
             self.view.mark_dead(now, known)

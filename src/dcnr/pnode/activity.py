@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from dcnr.errors import DISK_LIMIT
 from dcnr.ids import AUDIT, SERVING, SessionId, is_temporary
 from dcnr.model.memory import mb
 from dcnr.protocol.messages import Quarantined, ServingState, Status, WorkerRestart
+from dcnr.reason_codes import code_of
 
 ADVICE = (
     "Faulty memory and overclocking are the usual causes: `dcnr doctor --compute` tests the machine. If it has a GPU, `dcnr doctor "
@@ -195,7 +195,7 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
 
 
 def _home(activity: Activity) -> str:
-    if DISK_LIMIT in activity.home_problem:
+    if code_of(activity.home_problem) == "disk_limit":
         return f"{activity.home_problem}. `dcnr limits --disk` raises it"
     return f"{activity.home_problem}. Free some space there, or start it with --home on another disk"
 

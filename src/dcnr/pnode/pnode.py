@@ -49,7 +49,6 @@ from dcnr.machine import (
 from dcnr.membership.community import COMMUNITY, Community, remembered
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import sign
-from dcnr.model.int8_base import NO_KERNELS
 from dcnr.model.memory_budget import Priority
 from dcnr.pnode.activity import ADVICE, Activity
 from dcnr.pnode.authority import Authority
@@ -445,11 +444,7 @@ class PNodeMachine:
                 host.link_up(event.peer)
 
     def _returned(self, event: Computed | ComputeFailed) -> None:
-        if (
-            isinstance(event, ComputeFailed)
-            and event.reason.startswith(NO_KERNELS)
-            and not self._processes.int8_failure
-        ):
+        if isinstance(event, ComputeFailed) and event.reason_code == "no_kernels" and not self._processes.int8_failure:
             self._processes.int8_failure = event.reason
             self._out.append(Emit(kind=INT8_WITHDRAWN, data={"reason": event.reason}))
         if self._processes.owns(event.task):

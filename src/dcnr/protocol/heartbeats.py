@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from dcnr.ids import AUDIT, Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha256
 from dcnr.protocol.base import Message, Signed
+from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +28,7 @@ class Progress(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServingState(Message):
+class ServingState(Message, WithReasonCode):
     """Status and load of one inference replica on a PNode."""
 
     serving: str

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from dcnr.ids import Epoch, Instance, NetworkId, PeerId, SessionId, VNodeId
 from dcnr.protocol.base import Message, Signed
 from dcnr.protocol.references import Location, Neighbour, OutputRef, StateRef
+from dcnr.reason_codes import WithReasonCode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +77,7 @@ class Tickets(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TicketAnswer(Message):
+class TicketAnswer(Message, WithReasonCode):
     session: SessionId
     epoch: Epoch
     instance: Instance

@@ -21,6 +21,7 @@ from dcnr.errors import ComputeError, UsageError
 from dcnr.machine import Computed
 from dcnr.platform import children
 from dcnr.platform.durable import read_file, replacing
+from dcnr.reason_codes import code_of
 from dcnr.roles.child import open_pipes
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Parcel
@@ -30,8 +31,6 @@ logger = logging.getLogger("dcnr.roles.pnode")
 
 STATUS = "gpu.json"
 """File in a PNode's home with the newest :class:`GpuReport`, for ``dcnr doctor``."""
-NO_DEVICE = "finds no such device"
-"""End of the failure text if torch has no GPU."""
 _DEVICE = re.compile(r"auto|cpu|mps|cuda(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?")
 _REASON_CHARACTERS = 200
 
@@ -69,6 +68,10 @@ class GpuReport:
     errors: dict[str, float] = field(default_factory=dict)
     """The largest difference from the CPU in each test, as a share of the tolerance."""
     failure: str = ""
+
+    @property
+    def reason_code(self) -> str:
+        return code_of(self.failure)
 
     def save(self, home: Path) -> None:
         with contextlib.suppress(OSError), replacing(home / STATUS, durable=False) as file:

@@ -20,7 +20,7 @@ from dcnr.membership.names import invented
 from dcnr.platform.durable import remove
 from dcnr.pnode.activity import Activity, member_sentence, sentence, trust
 from dcnr.protocol import messages as m
-from dcnr.protocol.registration import NO_TORCH
+from dcnr.reason_codes import code_of
 from dcnr.system import settings
 from dcnr.system.totals import Totals
 from dcnr.trust.expiry import trust_warning
@@ -97,7 +97,9 @@ class Narrator:
     def _sentence(self, activity: Activity) -> str:
         text = sentence(activity, self._status, self._reason, local_time)
         text = text.replace("`pip install ", f"`{pip_command()} ")  # The orchestrator does not know this installation.
-        return f"{text}. Add it, and start the PNode again: {torch_command()}" if NO_TORCH in text else text
+        if code_of(text) == "no_torch":
+            return f"{text}. Add it, and start the PNode again: {torch_command()}"
+        return text
 
     async def run(self) -> None:
         while True:

@@ -141,6 +141,7 @@ def check_name(name: str) -> None:
             f"name: found {name[:NAME_CHARACTERS]!r}, expected at most {NAME_CHARACTERS} printable characters without '@', "
             "not beginning with '-'",
             argument="name",
+            reason_code="name_refused",
         )
 
 

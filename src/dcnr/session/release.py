@@ -280,7 +280,11 @@ def check_release_name(name: str) -> None:
     if not name:
         raise UsageError("name: a release needs one", argument="name")
     if name == CURRENT:
-        raise UsageError(f"name: {CURRENT!r} always means the release that was promoted last", argument="name")
+        raise UsageError(
+            f"name: {CURRENT!r} always means the release that was promoted last",
+            argument="name",
+            reason_code="name_refused",
+        )
     check_name(name)
 
 

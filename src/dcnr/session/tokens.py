@@ -52,4 +52,4 @@ def check(secret: bytes, token: str, scope: str, now_s: float) -> None:
     if not f"{parts[0]}/".startswith(f"{scope}/"):
         raise Refused(f"data token is for {parts[0]}, not for {scope}")
     if now_s * 1000 > int(parts[1]):
-        raise Refused(EXPIRED)
+        raise Refused(EXPIRED, reason_code="token_expired")

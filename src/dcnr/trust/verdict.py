@@ -11,6 +11,7 @@ from typing import TypeVar
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.protocol.auditing import Deviation
 from dcnr.protocol.base import Signed
+from dcnr.reason_codes import WithReasonCode
 from dcnr.trust.intervals import first_difference
 from dcnr.trust.receipts import StepReceipt
 
@@ -38,7 +39,7 @@ OBSTACLES: Mapping[str, str] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AuditorOutcome:
+class AuditorOutcome(WithReasonCode):
     """One auditor's result: its parsed receipts, up to the first step that differs, or the ``reason`` why it could not compute them."""
 
     auditor: PeerId

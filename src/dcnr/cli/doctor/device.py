@@ -35,7 +35,8 @@ def device_report(device: str) -> dict[str, Any]:
 
 def advice(report: gpu.GpuReport) -> str:
     """Returns what a volunteer can do about a GPU's failure; '' = there is none."""
-    if (failure := report.failure).endswith(gpu.NO_DEVICE):
+    failure = report.failure
+    if report.reason_code == "no_gpu":
         check = "" if report.device == "auto" else "check --device; "
         return check + build_advice(find_card())
     if (
@@ -44,7 +45,7 @@ def advice(report: gpu.GpuReport) -> str:
         return build_advice(find_card(report.name))
     if "out of memory" in failure:
         return "raise --gpu-memory, or end other programs that use the GPU. It is tried again in the next session"
-    if "per microbatch" in failure or "only in float32" in failure:
+    if report.reason_code == "gpu_unsuited":
         return "nothing: the GPU is tried again in the next session"
     return (
         failure

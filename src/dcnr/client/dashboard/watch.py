@@ -104,7 +104,7 @@ class DashboardFeed:
                     self._publish(await self._poll_without_deadline(everything=rounds % SLOW_POLL_ROUNDS == 0))
                     rounds, pause_s = rounds + 1, 10 * (loop.time() - begun)
                 except DCNRError as error:
-                    self._publish_outage(str(error))
+                    self._publish_outage(str(error), error.reason_code)
                     pause_s = 0.0
                 await asyncio.sleep(min(max(pause_s, self._limits.dashboard_interval_s), self._limits.http_silence_s))
                 unseen = 0 if self._viewers else unseen + 1
@@ -134,8 +134,8 @@ class DashboardFeed:
         finally:
             asking.cancel()
 
-    def _publish_outage(self, reason: str) -> None:
-        message = reason if reason.startswith("no orchestrator answers") else f"No orchestrator answers: {reason}"
+    def _publish_outage(self, reason: str, reason_code: str = "") -> None:
+        message = reason if reason_code == "no_orchestrator" else f"No orchestrator answers: {reason}"
         self._publish({**self._state, "away": message})
 
     async def _poll(self, *, everything: bool) -> dict[str, Any]:

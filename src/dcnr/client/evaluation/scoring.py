@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from dcnr.client.inference import Answers
 from dcnr.config import Limits
 from dcnr.errors import ComputeError, NoCapacity, ProtocolError, Unavailable, UsageError
-from dcnr.inference.validation import TOO_LONG
 from dcnr.training.chat import Example
 
 _OPEN_PER_REPLICA = 4
@@ -85,7 +84,7 @@ async def _score_example(answers: Answers, example: Example, scores: Scores) -> 
         stream = answers.stream(example.tokens, max_tokens=0, logprobs=1, prompt_logprobs=True)
         chunks = [chunk async for chunk in stream]
     except UsageError as error:
-        if not str(error).startswith(TOO_LONG):
+        if error.reason_code != "message_too_long":
             raise
         # Leaving the example out would make the result depend on a failure.
         raise Unavailable(

@@ -139,7 +139,7 @@ class ServingProcesses:
         if process.machine is None:
             raise Unreachable("its port refuses connections")
         if replica is None or not replica.ready or replica.stopping or not replica.tokens:
-            raise Unavailable(NOT_SERVING)
+            raise Unavailable(NOT_SERVING, reason_code="not_serving")
         if request.token not in replica.tokens:
             raise Refused("the permission to ask this PNode is wrong or too old")
         text, runs, nonce = list(request.prompt), False, b""

@@ -24,7 +24,6 @@ from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, 
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
-from dcnr.trust.stages import REFUSED, UNUSABLE
 
 _YIELDED = "training or another model needs the memory"
 _FIRST_WAVE = 4
@@ -317,8 +316,8 @@ class ReplicaSet:
                 self._dismiss(peer, state.reason or "it has ended by itself")
                 return
             if state is not None and state.state == "failed":
-                has_run = host in replica.were_ready or state.reason.startswith((REFUSED, UNUSABLE))
-                self.untrusted.failed(replica, host, state.reason if has_run else "")
+                has_run = host in replica.were_ready or state.reason_code in ("stage_refused", "stage_unusable")
+                self.untrusted.failed(replica, host, state.reason if has_run else "", state.reason_code)
                 # Two orders may have counted on the same memory. The model then waits for its turn, and not for a backoff.
                 crowded = not has_run and not replica.parts and self.weights.need.missing_on(node, effects) > 0
                 if not (replica.pipeline and has_run) and not crowded:

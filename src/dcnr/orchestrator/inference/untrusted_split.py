@@ -21,7 +21,6 @@ from dcnr.orchestrator.inference.splitting import Split, divide, same_stages, sp
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import UNTRUSTED_SPLIT_GAIN, auditor_id
 from dcnr.training.recipe import SIGNED_TOKENS, STREAMED_AUDITS
-from dcnr.trust.stages import REFUSED
 
 _FAILURES_MOST: Final = 32
 _SEARCHED_SUSPECTS: Final = 8
@@ -42,12 +41,12 @@ class UntrustedSplits:
         """The time and the suspects of each failed pipeline."""
         self._boasted_until = 0.0
 
-    def failed(self, replica: Replica, host: PeerId, reason: str = "") -> None:
+    def failed(self, replica: Replica, host: PeerId, reason: str = "", reason_code: str = "") -> None:
         """Records that a pipeline has ended at ``host``. ``reason``: the failure of its stage, which others may have provoked."""
         if not replica.pipeline:
             return
         hosts, suspects = [part.host.peer for part in replica.parts], [host]
-        if reason.startswith(REFUSED):
+        if reason_code == "stage_refused":
             suspects.append(hosts[hosts.index(host) - 1])
         elif reason:
             suspects += (other for other in hosts if other != host)

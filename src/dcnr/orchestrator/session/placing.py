@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
-from dcnr.errors import DISK_LIMIT
 from dcnr.ids import Instance, LogIndex, PeerId, VNodeId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
@@ -395,7 +394,7 @@ class Placing:
         # After another refusal, nothing may be reserved there any more.
         needed = self.needs().get(peer, 0)
         room = max(0, needed - answer.missing_bytes)
-        exclusive = session.strategy.exclusive and DISK_LIMIT not in answer.reason
+        exclusive = session.strategy.exclusive and answer.reason_code != "disk_limit"
         if exclusive and not answer.missing_bytes:
             self._updating.add(peer)
         else:

@@ -156,7 +156,7 @@ class ContributorSessions(dict[SessionId, ContributorSession]):
         if (contributor := self.get(process.session)) is not None:
             contributor.advance()
 
-    def process_lost(self, process: ModelProcess, reason: str) -> None:
+    def process_lost(self, process: ModelProcess, reason: str, reason_code: str) -> None:
         if (contributor := self.get(process.session)) is not None:
             contributor.lost(reason)
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 
 from dcnr.errors import Refused
 from dcnr.ids import PeerId, Sha256, VNodeId
-from dcnr.machine import HUNG, Admit, Delete, Handle, Kept, Obtain
+from dcnr.machine import Admit, Delete, Handle, Kept, Obtain
 from dcnr.model.memory import contributor_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.data_parallel import tasks
@@ -139,10 +139,9 @@ class UpdaterHost(Host):
     def replaced_by(self, ticket: m.Contribute) -> bool:
         return not ticket.updates and self.epoch <= ticket.epoch and self.instance <= ticket.instance
 
-    def process_lost(self, process: object, reason: str) -> None:
+    def process_lost(self, process: object, reason: str, reason_code: str) -> None:
         if self._process is not None and process is self._process and not self.dropped:
-            member_lost = reason.startswith(tasks.MEMBER_LOST)
-            cause = "member" if member_lost else "hang" if reason.startswith(HUNG) else "compute"
+            cause = {"member_lost": "member", "worker_hung": "hang"}.get(reason_code, "compute")
             self.fail(next(iter(self.states)), self._process.step + 1, 0, cause, reason or "its process has ended")
 
     async def _open(self) -> None:

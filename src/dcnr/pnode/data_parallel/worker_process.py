@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from dcnr.flow import Asked
 from dcnr.ids import SessionId
-from dcnr.machine import HUNG, Compute, Computed, ComputeFailed, Effect, Member, Release
+from dcnr.machine import Compute, Computed, ComputeFailed, Effect, Member, Release
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.pnode.data_parallel import tasks
 from dcnr.pnode.data_parallel.group import GroupPartition, MachineGroup
@@ -31,7 +31,7 @@ class ProcessListener(Protocol):
         """Called when the worker process has new weights."""
         ...
 
-    def process_lost(self, process: ModelProcess, reason: str) -> None:
+    def process_lost(self, process: ModelProcess, reason: str, reason_code: str) -> None:
         """Called when the worker process has ended and lost its state. ``reason`` is the failure; '' = it was needed for other work."""
         ...
 
@@ -161,7 +161,7 @@ class ModelProcessManager:
         busy = any(each and each.computing and each.session != session for each, _, _ in self._tasks.values())
         if busy or worker != self._worker:
             self._close()
-        self._lose(before, "")
+        self._lose(before)
         return process
 
     def worker_of(self, numeric_class: str) -> int:
@@ -170,30 +170,30 @@ class ModelProcessManager:
             return INT8_WORKER
         return PORTABLE_WORKER if numeric_class and numeric_class == self._portable_class else WORKER
 
-    def end(self, reason: str = "") -> None:
+    def end(self, reason: str = "", reason_code: str = "") -> None:
         """Closes the worker process and notifies the listeners. ``reason`` is the failure; '' = there was none."""
         process, self.current = self.current, None
-        if process is not None and reason.startswith((HUNG, tasks.MEMBER_LOST)):
+        if process is not None and reason_code in ("worker_hung", "member_lost"):
             self._restarted(process.session, reason)
         self._close()
-        self._lose(process, reason)
+        self._lose(process, reason, reason_code)
 
     def regroup(self, members: tuple[Member, ...]) -> None:
         """Updates the group's machines, and ends the process if it used a lost one. A new machine is used from the next ``Open`` on."""
         self.group.members = members
         if self.current is not None and self.current.cut is not None and self.current.cut.needs_others_than(members):
-            self.end(tasks.MEMBER_LOST)
+            self.end(tasks.MEMBER_LOST, "member_lost")
 
     def _close(self) -> None:
         if self._tasks_sent and not self._closing:
             self._closing = True
             self._send(tasks.Close(), None, lambda closed: None)
 
-    def _lose(self, process: ModelProcess | None, reason: str) -> None:
+    def _lose(self, process: ModelProcess | None, reason: str = "", reason_code: str = "") -> None:
         if process is not None:
             process.ended = True
             for user in self.users:
-                user.process_lost(process, reason)
+                user.process_lost(process, reason, reason_code)
 
     def submit(self, process: ModelProcess, task: tasks.Task, then: Callable[[Any], None]) -> None:
         """Sends a task to the worker process, or holds it back during a close. Takes over the references to a microbatch's examples."""
@@ -224,7 +224,7 @@ class ModelProcessManager:
         process, task, then = self._tasks.pop(event.task)
         if isinstance(task, tasks.Microbatch):
             self._out.append(Release(handles=tuple(column.handle for column in task.columns)))
-        hung = event.reason if isinstance(event, ComputeFailed) and event.reason.startswith(HUNG) else ""
+        hung = event.reason if isinstance(event, ComputeFailed) and event.reason_code == "worker_hung" else ""
         if process is None:
             if hung:
                 self._restarted(SessionId(""), hung)
@@ -242,8 +242,8 @@ class ModelProcessManager:
                 self._gpu_failure = {process.session: done.gpu_failure} if done.gpu_failure else self._gpu_failure
             then(event.result)
         elif hung:
-            self.end(hung)
+            self.end(hung, "worker_hung")
         elif isinstance(task, tasks.AddSlices | tasks.CompareSums):
             then(event.reason or "it has failed")
         elif not over:
-            self.end(event.reason)
+            self.end(event.reason, event.reason_code)

@@ -185,6 +185,8 @@ class Host(Assignment):
                 part.uploaded(event.id)
             case TransferFailed() if isinstance(part, InputFetcher):
                 part.transfer_failed(event.id, event.reason, unreachable=event.unreachable)
+            case TransferFailed() if isinstance(part, SnapshotWriter):
+                part.transfer_failed(event.id, event.reason, expired=event.reason_code == "token_expired")
             case TransferFailed():
                 part.transfer_failed(event.id, event.reason)
             case _:
@@ -194,7 +196,7 @@ class Host(Assignment):
         """Whether a contributor's ticket shows that another PNode has taken this host's place."""
         return False
 
-    def process_lost(self, process: object, reason: str) -> None:
+    def process_lost(self, process: object, reason: str, reason_code: str) -> None:
         """Called when the data-parallel worker process of this session has ended."""
 
     def retire(self) -> None:

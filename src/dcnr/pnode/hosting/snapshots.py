@@ -14,7 +14,6 @@ from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.jobs import CONTROL
 from dcnr.protocol import messages as m
-from dcnr.session.tokens import EXPIRED
 
 
 @dataclass(slots=True, kw_only=True)
@@ -352,7 +351,8 @@ class SnapshotWriter:
         ahead = bool(self._plans[step].waiting) or step in self._deferred or step in self._copying
         return ahead or any(state_object.step == step for state_object in (*self._uploads.values(), *self._unsent))
 
-    def transfer_failed(self, id: int, reason: str) -> None:
+    def transfer_failed(self, id: int, reason: str, *, expired: bool = False) -> None:
+        """Handles a failed write or upload. ``expired``: the upload was refused because its data token had expired."""
         host = self._host
         written = id in self._keeps
         if written:
@@ -360,7 +360,7 @@ class SnapshotWriter:
         else:
             state_object = self._uploads.pop(id)
             vnode, step = state_object.vnode, state_object.step
-            if EXPIRED in reason and (plan := self._plans.get(step)) is not None and plan.token != state_object.token:
+            if expired and (plan := self._plans.get(step)) is not None and plan.token != state_object.token:
                 self._upload(state_object, plan)
                 return
         planned = step in self._plans

@@ -156,9 +156,9 @@ class Hosts(dict[SessionId, Host]):
     def process_changed(self, process: ModelProcess) -> None:
         """Ignores new weights in the worker process, because the updater has made them itself."""
 
-    def process_lost(self, process: ModelProcess, reason: str) -> None:
+    def process_lost(self, process: ModelProcess, reason: str, reason_code: str) -> None:
         if (host := self.get(process.session)) is not None:
-            host.process_lost(process, reason)
+            host.process_lost(process, reason, reason_code)
 
     # --- tickets --------------------------------------------------------------------------------------------
 

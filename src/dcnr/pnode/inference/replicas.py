@@ -8,7 +8,7 @@ from dataclasses import replace
 from dcnr.config import Limits
 from dcnr.errors import DCNRError
 from dcnr.ids import PeerId, SessionId, Sha256
-from dcnr.machine import FETCHED, HUNG, Effect, Emit, Instant, Permit, Serve, Served, StopServing
+from dcnr.machine import FETCHED, Effect, Emit, Instant, Permit, Serve, Served, StopServing
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import from_canonical_json
 from dcnr.model.kv_cache_support import why_no_kv_cache
@@ -231,7 +231,7 @@ class LocalReplicas:
             model.tokens_per_s = event.tokens_per_s
         elif event.state == "failed":
             self._out.append(Emit(kind="serving_failed", data={"serving": event.serving, "reason": event.reason}))
-            if event.reason.startswith(HUNG):
+            if event.reason_code == "worker_hung":
                 self._restarted(SessionId(""), f"{event.reason}, while serving {model.message.name!r}")
             if (
                 before.state == "ready"

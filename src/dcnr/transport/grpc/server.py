@@ -28,6 +28,7 @@ from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
 from dcnr.protocol.messages import Refusal, Register
+from dcnr.reason_codes import make_error
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, to_proto
@@ -379,7 +380,7 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
 
 def _reply(message: Any) -> Any:
     if isinstance(message, Refusal):
-        raise status.make_error(message.kind, message.reason, message.reason_code)
+        raise make_error(message.kind, message.reason, message.reason_code)
     return to_proto(message)
 
 

@@ -9,7 +9,8 @@ from typing import Any, NoReturn, cast
 import grpc
 
 from dcnr import errors
-from dcnr.errors import DCNRError, InvalidNetwork, Refused, Unreachable
+from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.reason_codes import make_error
 
 Admit = Callable[[Any, str], object]
 """Authorization check: raises :class:`~dcnr.errors.Refused` if the caller (a gRPC context) may not make the call of this name."""
@@ -43,22 +44,6 @@ _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
     (errors.DCNRError, grpc.StatusCode.ABORTED),
 )
 """The gRPC status code with which each DCNR error class ends a call. The first class that matches is used."""
-
-
-def error_class(kind: str) -> type[DCNRError]:
-    """The error class with this name; :class:`Refused` if this version does not have it."""
-    error_type = getattr(errors, kind, None)
-    return error_type if isinstance(error_type, type) and issubclass(error_type, DCNRError) else Refused
-
-
-def make_error(kind: str, reason: str, reason_code: str = "") -> DCNRError:
-    """Rebuild the exception that a peer has sent as class name, text and reason code."""
-    error_type = error_class(kind)
-    if issubclass(error_type, InvalidNetwork):
-        return error_type(reason.split("\n"))
-    error = error_type(reason)
-    error.reason_code = reason_code
-    return error
 
 
 async def abort(context: Any, error: DCNRError) -> NoReturn:
@@ -126,9 +111,13 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
             )
             return Unreachable(
                 f"no orchestrator answers at {address} ({reason}); check that it is running, that address and port "
-                f"are correct, and that no firewall blocks the connection{community}"
+                f"are correct, and that no firewall blocks the connection{community}",
+                reason_code="no_orchestrator",
             )
         case grpc.StatusCode.UNIMPLEMENTED:
-            return Refused(f"the program at {address} {errors.OTHER_VERSION}: {error.details()}")
+            return Refused(
+                f"the program at {address} is not an orchestrator of this version: {error.details()}",
+                reason_code="other_version",
+            )
         case _:
             return errors.ProtocolError(f"{address}: {error.code().name}: {error.details()}")

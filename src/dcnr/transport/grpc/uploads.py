@@ -20,8 +20,9 @@ from dcnr.errors import DCNRError, Refused, Unreachable, WireError
 from dcnr.machine import Instant
 from dcnr.membership.connection import ConnectionState
 from dcnr.platform.durable import Content
+from dcnr.reason_codes import make_error
 from dcnr.runtime.ports import ObjectService
-from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.call_monitor import CallMonitor
 from dcnr.transport.grpc.generated import services_pb2
 from dcnr.transport.grpc.progress import TransferProgress
@@ -100,7 +101,7 @@ async def send(
                 monitor.heard()
                 if answer.error:
                     upload.progress.lost()
-                    raise status.make_error(answer.error, answer.reason)
+                    raise make_error(answer.error, answer.reason)
                 if answer.stored:
                     window.arrived(sent - arrived)
                     arrived = sent

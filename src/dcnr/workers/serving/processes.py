@@ -32,6 +32,7 @@ from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
 from dcnr.platform import children
 from dcnr.protocol.inference import NOT_SERVING, auditor_id
 from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
+from dcnr.reason_codes import make_error
 from dcnr.runtime import frames
 from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog
@@ -106,7 +107,7 @@ class _Replica:
             message = PartData(serving=self.model.serving, part=number, data=data)
             self.links.send(self.model.parts[number].host.peer, message)
         elif (response := self.responses.get(number)) is not None:
-            end = UsageError(data.decode()) if kind == frames.END and data else None
+            end = make_error("UsageError", data.decode()) if kind == frames.END and data else None
             response.put_nowait(end if kind == frames.END else data)
 
 
@@ -304,7 +305,7 @@ class ServingProcesses:
     async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
         replica = self._ready(ask.serving)
         if replica.model.audits:
-            raise Unavailable(f"{NOT_SERVING}: it only audits")
+            raise Unavailable(f"{NOT_SERVING}: it only audits", reason_code="not_serving")
         if not any(hmac.compare_digest(ask.token.encode(), token.encode()) for token in replica.tokens):
             raise Refused("the permission to ask this PNode is wrong or too old: ask the orchestrator for another one")
         self._count_requests(ask, 1)
@@ -414,7 +415,7 @@ class ServingProcesses:
     def _ready(self, serving: str) -> _Replica:
         replica = self._running.get(serving)
         if replica is None or replica.stopping or replica.status.state != "ready" or not replica.tokens:
-            raise Unavailable(f"{NOT_SERVING}: ask another one")
+            raise Unavailable(f"{NOT_SERVING}: ask another one", reason_code="not_serving")
         return replica
 
     async def _prepare_grammar(self, replica: _Replica, constraint: Constraint, slots: asyncio.Semaphore) -> None:

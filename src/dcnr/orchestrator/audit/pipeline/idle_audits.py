@@ -84,7 +84,7 @@ class IdleAudits:
         self._effects.after(0.0, self._ended, self._context.id)
 
     def _recomputed(self, audit: Audit, outcome: AuditorOutcome) -> None:
-        if audit not in self._intervals.backlog or outcome.reason.endswith(PREEMPTED):
+        if audit not in self._intervals.backlog or outcome.reason_code == "audit_preempted":
             return
         audit.outcomes.append(outcome)
         if first_difference(audit.claims, outcome.claims):

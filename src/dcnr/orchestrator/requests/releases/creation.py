@@ -53,7 +53,9 @@ class ReleaseCreation:
         elif len(name) >= PREFIX_LEAST and any(id.startswith(name) for id in (*sessions.owners, *sessions.networks)):
             taken = "the beginning of an id"
         if taken:
-            raise UsageError(f"name: {name!r} is {taken}, choose another one", argument="name")
+            raise UsageError(
+                f"name: {name!r} is {taken}, choose another one", argument="name", reason_code="name_refused"
+            )
         if existing is None:
             check_limit(self._effects, "releases", 1 + len(self._state.known))
 
