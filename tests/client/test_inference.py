@@ -198,7 +198,7 @@ async def test_the_same_one_is_asked_again_if_there_is_no_other() -> None:
 async def test_refusals_of_a_reloading_replica_do_not_end_a_request() -> None:
     patient = replace(QUICK, redial_most_s=0.001, serving_retry_s=0.001, client_patience_s=60.0)
     network = Network(replica("a"))
-    network.breaks["a"] = [(0, Unavailable(f"{NOT_SERVING}: ask another one"))] * 20
+    network.breaks["a"] = [(0, Unavailable(f"{NOT_SERVING}: ask another one", reason_code="not_serving"))] * 20
     async with network.client(patient) as client, client.answers("it") as answers:
         assert len(tokens(await ask(answers))) == 8
         network.breaks["a"] = [(0, Unavailable("its process has ended"))] * 20
@@ -210,7 +210,7 @@ async def test_refusals_of_a_reloading_replica_do_not_end_a_request() -> None:
 @pytest.mark.trial
 async def test_a_replica_that_never_finishes_reloading_ends_a_request() -> None:
     network = Network(replica("a"))
-    network.breaks["a"] = [(0, Unavailable(NOT_SERVING))] * 1000
+    network.breaks["a"] = [(0, Unavailable(NOT_SERVING, reason_code="not_serving"))] * 1000
     async with network.client() as client, client.answers("it") as answers:
         with pytest.raises(Unavailable, match="does not serve this model"):
             await ask(answers)

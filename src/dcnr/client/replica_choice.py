@@ -15,7 +15,6 @@ from dcnr.ids import PeerId
 from dcnr.inference.validation import too_long
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import NOT_SERVING
 from dcnr.training.recipe import MIN_TOKENS
 
 _LONG_TOKENS = 512
@@ -87,7 +86,7 @@ class ReplicaChooser:
         limits, now = self._limits, asyncio.get_running_loop().time()
         completion.lost = error
         # A replica that reloads has not seen the request, so its refusals only count if they go on for too long.
-        if NOT_SERVING not in str(error) or now - completion.heard_at > limits.client_patience_s:
+        if error.reason_code != "not_serving" or now - completion.heard_at > limits.client_patience_s:
             completion.attempts += 1
         if completion.attempts >= _ATTEMPTS:
             raise error
