@@ -14,8 +14,10 @@ from dcnr.answers.gate.calibration import Calibrations, Threshold
 from dcnr.answers.gate.question import GateQuestion
 from dcnr.answers.library import Library
 from dcnr.answers.ports import ServingState
+from dcnr.completions.outputs import Check
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.errors import NotInThisVersion, Unavailable
+from dcnr.gateway.queue_places import PAGE_HEADER
 from dcnr.inference.sampler import TokenQuery, penalized
 from dcnr.inference_types import LENGTH, TokenLogprobs
 from tests.answers.store import CLUB, Store
@@ -51,6 +53,8 @@ class Reader(Model):
     def stream(self, params):
         if params.max_tokens > 1 or self.go_on:
             return super().stream(params)
+        if params.validate:
+            self.validations.append("gate")
         return self._decide(bytes(params.prompt).decode(), params.cache_salt, params.constraint)
 
     async def _decide(self, text, cache_salt, constraint):
@@ -59,7 +63,8 @@ class Reader(Model):
         if constraint:
             self.gates.append((text, cache_salt))
             bias = dict(constraint.logit_bias)
-            yield Piece(tokens=(YES if self.score + bias[YES] > bias[NO] else NO,), finish=LENGTH, untrusted_peer="p")
+            token = YES if self.score + bias[YES] > bias[NO] else NO
+            yield Piece(tokens=(token,), finish=LENGTH, untrusted_peer="p", check=self.check)
         else:
             self.cases += 1
             yes = self.no_logprob + THRESHOLD + (1 if "answerable" in text else -1)
@@ -151,6 +156,37 @@ async def test_the_gate_shares_the_persons_prefix_cache_also_during_a_vote():
     text, salt = model.gates[0]
     assert read(model)[0].startswith(text.partition(GATE_QUESTION)[0])
     assert salt == model.asked[0]["cache_salt"]
+
+
+async def test_the_no_of_an_untrusted_pnode_is_validated_on_request_and_its_audit_is_reported():
+    async with gated(model := Reader(check=Check("checked"))) as client:
+        replies = [await ask(client, user(QUESTION), validate=validate) for validate in (False, True)]
+    assert [(reply["answer_type"], reply["check"]["result"]) for reply in replies] == [("declined", "checked")] * 2
+    assert model.validations == ["gate"]
+
+
+async def test_a_request_has_a_place_in_the_queue_while_its_gate_waits_but_not_while_it_searches(monkeypatch):
+    searching, found, find = asyncio.Event(), asyncio.Event(), Library.find
+
+    async def slow_find(*arguments):
+        searching.set()
+        await found.wait()
+        return await find(*arguments)
+
+    async with gated(model := Reader()) as client:
+        monkeypatch.setattr(Library, "find", slow_find)
+        model.says, model.go_on = "", asyncio.Event()
+        client.session.headers[PAGE_HEADER] = "page"
+        asking = asyncio.create_task(ask(client, user(QUESTION)))
+        await searching.wait()
+        places = [(await client.call("/api/v1/serving"))["place"]]
+        found.set()
+        await model.computes(1)
+        places.append((await client.call("/api/v1/serving"))["place"])
+        model.go_on.set()
+        await asking
+        places.append((await client.call("/api/v1/serving"))["place"])
+    assert places == [0, 1, 0]
 
 
 async def test_a_waiting_gate_sends_keepalives_and_ends_with_its_client():

@@ -236,6 +236,20 @@ async def test_a_person_generates_one_pair_at_a_time():
     assert (asked, len(model.asked)) == (3, 7)
 
 
+async def test_generated_tokens_count_against_a_persons_share(monkeypatch):
+    costs, charge = [], FairQueue.charge
+
+    def record(queue, person, cost):
+        costs.append(cost)
+        return charge(queue, person, cost)
+
+    monkeypatch.setattr(FairQueue, "charge", record)
+    async with gateway(Model(says="x" * 200)) as call:
+        await call("/v1/completions", {"prompt": "a", "max_tokens": 128})
+    admission, *tokens = costs
+    assert sum(tokens) == pytest.approx(admission / 2)
+
+
 async def test_people_wait_in_the_queue_with_prefix_caches_of_their_own():
     model = Model(go_on=asyncio.Event())
     async with gateway(model, max_num_seqs=1) as call:

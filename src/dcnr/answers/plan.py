@@ -86,7 +86,7 @@ class Planner:
         # Gate. An answer passes if the model cannot be asked.
         if not (findings.gated and has_documents):
             return answer
-        if prompt.sources and await _gate_reply(asker, prompt, answer.citable, threshold) is not False:
+        if prompt.sources and await _passes_gate(asker, prompt, answer.citable, threshold, default=True):
             return answer
         if findings.general:
             return Outcome(AnswerType.GENERAL, await prompt.conversation.prompt())
@@ -102,19 +102,19 @@ class Planner:
         text = f"{correction.question}\n{without_citations(correction.answer)}"
         excerpt = Excerpt(Passage(title="", text=text), tuple(sentences(text)))
         stricter = replace(threshold, score=threshold.score + _CORRECTION_MARGIN)
-        return await _gate_reply(asker, prompt, [excerpt], stricter) is True
+        return await _passes_gate(asker, prompt, [excerpt], stricter, default=False)
 
 
-async def _gate_reply(
-    asker: Asker, prompt: ChatPrompt, excerpts: Sequence[Excerpt], threshold: Threshold | None
-) -> bool | None:
-    """Whether the model says that ``excerpts`` answer the prompt's question; ``None`` = it cannot be asked."""
+async def _passes_gate(
+    asker: Asker, prompt: ChatPrompt, excerpts: Sequence[Excerpt], threshold: Threshold | None, *, default: bool
+) -> bool:
+    """Whether the model says that ``excerpts`` answer the prompt's question; ``default`` if it cannot be asked."""
     if threshold is None:
-        return None
+        return default
     conversation = prompt.conversation
     messages = with_excerpts(conversation.chat.messages, excerpts, conversation.today, threshold.question)
     question = await gate_question(conversation.model, replace(conversation.chat, messages=messages))
     if question is None:
-        return None
+        return default
     token = await asker.ask_gate(conversation.model, question.completion(threshold.score))
-    return None if token is None else token != question.no
+    return default if token is None else token != question.no

@@ -270,9 +270,11 @@ def routes() -> list[Route]:
         # While a model loads, the pair takes no slot from those who chat. Models that take turns would be loaded twice for that.
         loading = [model for model in models if not model.serving.replicas]
         if loading and not any(model.serving.queued for model in loading):
-            with gateway.places.entered(waiter, loading[0].serving.name):
+            with gateway.places.leaving(waiter):
+                gateway.places.enter(waiter, loading[0].serving.name)
                 await answer_pair(models, prompts, 1, waiter=waiter, vote=vote)
-        with gateway.places.entered(waiter, models[1].serving.name):
+        with gateway.places.leaving(waiter):
+            gateway.places.enter(waiter, models[1].serving.name)
             async with drawing[caller.person], people_of(request).slot(caller, waiter, models[1], len(models)):
                 answers = await answer_pair(
                     models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter, vote

@@ -29,9 +29,14 @@ async def _chat(request: Request) -> Response:
     scored = fields.flag("logprobs")
     if top and not scored:
         raise fields.refused("top_logprobs", "it needs logprobs: true")
-    chat = await ChatFields(gateway, fields, "messages", fields.fields("response_format"), top if scored else -1).read(
-        model
+    chat = ChatFields(
+        gateway=gateway,
+        fields=fields,
+        name="messages",
+        response_format=fields.fields("response_format"),
+        logprobs=top if scored else -1,
     )
+    parsed = await chat.read(model)
     texts: dict[int, list[str]] = defaultdict(list)
 
     def choice(number: int, part: TextChunk, key: str, message: dict[str, Any]) -> dict[str, Any]:
@@ -62,7 +67,7 @@ async def _chat(request: Request) -> Response:
         prefix="chatcmpl", kind="chat.completion", chunk_kind="chat.completion.chunk", choice=whole, chunk=chunk
     )
     writer = ChoiceWriter(gateway, fields, choice_format)
-    return await respond(chat, writer)
+    return await respond(parsed, writer)
 
 
 def _call_entry(call: ToolCall, tool: Tool) -> dict[str, Any]:

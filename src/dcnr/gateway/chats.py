@@ -22,7 +22,7 @@ SOURCES_TEMPERATURE = 0.3
 """Highest default temperature of an answer with passages. At 1, which many models have, small ones stray from them."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ChatFields:
     """The fields of a chat request, with those that its endpoint names in its own way."""
 

@@ -23,7 +23,6 @@ class PendingAnswer:
 
     def __init__(self, gateway: Gateway, planner: Planner, request: AnswerRequest, read: ReadGeneration) -> None:
         self._gateway, self._planner, self._request, self._read = gateway, planner, request, read
-        self.model = request.conversation.model
         self._wakeup = asyncio.Event()
         """Set when a keepalive is due, and when the decision has ended."""
         self._checked_prompt: ChatPrompt
@@ -37,9 +36,11 @@ class PendingAnswer:
         deciding = asyncio.create_task(self._planner.decide(self._request, self))
         deciding.add_done_callback(lambda _: self._wakeup.set())
         try:
-            while await self._wakeup.wait() and not deciding.done():
+            await self._wakeup.wait()
+            while not deciding.done():
                 self._wakeup.clear()
                 yield TextChunk()
+                await self._wakeup.wait()
         finally:
             deciding.cancel()
             await asyncio.gather(deciding, return_exceptions=True)

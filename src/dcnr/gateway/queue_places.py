@@ -6,6 +6,7 @@ report its place there. Until one does, the order of arrival at the gateway stan
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ class Waiter:
     """Id of the page that has sent the request; '' = another program has."""
     reported: int = 0
     """The place that a replica has reported last, or ``DECODING``; 0 = none has."""
+    entered_at: float = 0.0
+    """Monotonic time at which the request began to wait for its model."""
 
     @property
     def is_patient(self) -> bool:
@@ -43,13 +46,18 @@ class QueuePlaces:
         self._models: dict[Waiter, str] = {}
         """The name of each request's model, in the order of arrival."""
 
+    def enter(self, waiter: Waiter, model: str) -> None:
+        """Gives a request the last place, unless it has one."""
+        if waiter not in self._models:
+            self._models[waiter], waiter.reported, waiter.entered_at = model, 0, time.monotonic()
+
     @contextmanager
-    def entered(self, waiter: Waiter, model: str) -> Iterator[None]:
-        self._models[waiter], waiter.reported = model, 0
+    def leaving(self, waiter: Waiter) -> Iterator[None]:
+        """Frees the place that a request takes during the block."""
         try:
             yield
         finally:
-            del self._models[waiter]
+            self._models.pop(waiter, None)
 
     def place(self, asker: Waiter, unadmitted: Sequence[Waiter | None]) -> int:
         """The place of the newest request of the asker's page, from 1; 0 = none waits. ``unadmitted``: the fair queue, in its order."""

@@ -51,9 +51,9 @@ async def _events(request: GenerationRequest | PendingAnswer, writer: ResponseWr
 async def _chunks(
     request: GenerationRequest | PendingAnswer, writer: ResponseWriter
 ) -> AsyncGenerator[tuple[int, TextChunk]]:
-    """Yields keepalives and the chunks of all completions with their indexes, while the request has a place in the queue."""
-    gateway, began = writer.gateway, time.monotonic()
-    with gateway.places.entered(gateway.waiter, request.model.serving.name):
+    """Yields keepalives and the chunks of all completions with their indexes. At the end, the request leaves the queue."""
+    gateway = writer.gateway
+    with gateway.places.leaving(gateway.waiter):
         if isinstance(request, PendingAnswer):
             async with aclosing(request.decide()) as keepalives:
                 async for keepalive in keepalives:
@@ -73,7 +73,7 @@ async def _chunks(
         async with aclosing(interleave(_streams(request, writer), gateway.limits.http_silence_s)) as chunks:
             async for number, chunk in chunks:
                 if chunk.tokens and not writer.total.tokens:
-                    metrics.first_token_s.observe(time.monotonic() - began)
+                    metrics.first_token_s.observe(time.monotonic() - gateway.waiter.entered_at)
                 gateway.waiter.note(chunk)
                 writer.count(chunk)
                 metrics.completion_tokens.inc(chunk.tokens)

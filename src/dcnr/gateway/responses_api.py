@@ -44,10 +44,11 @@ async def _create(request: Request) -> Response:
     top = fields.integer("top_logprobs", 0, 0, gateway.limits.http_logprobs)
     included = fields.get("include")
     scored = top or (isinstance(included, list) and "message.output_text.logprobs" in included)
-    chat = await ChatFields(
-        gateway, fields, "input", fields.fields("text").fields("format"), top if scored else -1
-    ).read(model)
-    return await respond(chat, _ItemWriter(gateway, fields, model))
+    response_format = fields.fields("text").fields("format")
+    chat = ChatFields(
+        gateway=gateway, fields=fields, name="input", response_format=response_format, logprobs=top if scored else -1
+    )
+    return await respond(await chat.read(model), _ItemWriter(gateway, fields, model))
 
 
 class _ItemWriter(ResponseWriter):

@@ -141,7 +141,11 @@ class StoredReleases:
     def check_name(self, name: str) -> None:
         """Raises :class:`UsageError` if a release has the name, so that a model or a session cannot have it."""
         if self.with_name(name):
-            raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
+            raise UsageError(
+                f"name: {name!r} is the name of a release, choose another one",
+                argument="name",
+                reason_code="name_refused",
+            )
 
     def users(self, id: str) -> tuple[str, ...]:
         """Ids of the sessions that were initialized from the release."""

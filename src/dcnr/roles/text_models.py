@@ -83,6 +83,7 @@ class UncachedGenerator:
             )
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
+        assert not params.trusted_only, "on_trusted_pnodes refuses a model without a KV cache"
         if params.validate:
             await self._check_trusted()
         sampling = params.sampling

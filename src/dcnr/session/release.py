@@ -278,7 +278,7 @@ def shown_source(source: InitialCheckpoint, release_name: str) -> str:
 def check_release_name(name: str) -> None:
     """Raises :class:`UsageError` if a release cannot have this name, which may have the form OWNER/NAME."""
     if not name:
-        raise UsageError("name: a release needs one", argument="name")
+        raise UsageError("name: a release needs one", argument="name", reason_code="name_refused")
     if name == CURRENT:
         raise UsageError(
             f"name: {CURRENT!r} always means the release that was promoted last",

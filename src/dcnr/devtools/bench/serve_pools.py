@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from importlib.resources import files
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import psutil
 
@@ -128,11 +128,27 @@ class TimedResponse:
     accepted: int = 0
 
 
-async def respond(model: TextModel, prompt: Sequence[int], max_tokens: int, **settings: Any) -> TimedResponse:
-    """Requests a greedy completion. ``settings``: further fields of its :class:`CompletionParams`."""
+async def respond(
+    model: TextModel,
+    prompt: Sequence[int],
+    max_tokens: int,
+    *,
+    stop_tokens: tuple[int, ...] = (),
+    cache_salt: str = "",
+    drafts: bool = True,
+) -> TimedResponse:
+    """Requests a greedy completion."""
     response, begun = TimedResponse(), time.perf_counter()
     greedy = Sampling(temperature=0)
-    params = CompletionParams(prompt=tuple(prompt), max_tokens=max_tokens, sampling=greedy, seed=0, **settings)
+    params = CompletionParams(
+        prompt=tuple(prompt),
+        max_tokens=max_tokens,
+        sampling=greedy,
+        seed=0,
+        stop_tokens=stop_tokens,
+        cache_salt=cache_salt,
+        drafts=drafts,
+    )
     async with aclosing(model.stream(params)) as chunks:
         async for chunk in chunks:
             response.tokens += chunk.tokens
