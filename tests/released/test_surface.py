@@ -128,7 +128,16 @@ def test_nothing_that_packages_with_node_types_import_is_gone() -> None:
 
 
 @pytest.mark.parametrize(
-    "module", ["adapters.torch.library", "network.node_type", "network.types", "people.documents", "wiring"]
+    "module",
+    [
+        "adapters.torch.library",
+        "network.node_type",
+        "network.types",
+        "people.documents",
+        "retrieval.index",
+        "retrieval.library",
+        "wiring",
+    ],
 )
 def test_a_former_module_name_gives_the_current_module(module) -> None:
     """A second copy would have a catalogue and classes of its own."""
