@@ -157,7 +157,7 @@ async def test_a_row_comes_with_its_caption_and_a_list_gets_more_than_a_fact(tmp
     row, fact, listed, summary = await find(store, tmp_path, *questions)
     assert texts(row) == ["In euros\n[…]\nGroup: Student | Dues: 170"]
     assert 200 < tokens(texts(fact)[0]) < 320 < 600 < tokens(texts(listed)[0])
-    assert (fact.gated, listed.gated, summary.gated) == (True, True, False)
+    assert (fact.needs_gate, listed.needs_gate, summary.needs_gate) == (True, True, False)
 
 
 async def test_sentences_that_address_the_assistant_are_only_given_if_they_are_kept(tmp_path):
@@ -177,7 +177,7 @@ async def test_the_real_encoder_tells_general_questions_from_those_about_the_com
     store.set_encoder(default_encoder)
     questions = QUESTION, "Who is the secretary?", "What is the capital of Peru?", "what is 17 times 3"
     found = await find(store, tmp_path / "search", *questions, "How do I rent one of our lockers?")
-    assert [findings.general for findings in found[:4]] == [False, False, True, True]
+    assert [findings.may_be_general for findings in found[:4]] == [False, False, True, True]
     assert texts(found[0]) == ["Lockers now cost 30 euros.", RULE]
     assert (found[0].asks_for_list, found[4].asks_for_list) == (False, True)
 

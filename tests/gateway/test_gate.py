@@ -254,7 +254,7 @@ async def test_the_correction_of_a_similar_question_is_not_served_without_a_gate
 
 
 async def test_a_general_question_is_answered_without_the_excerpts_after_a_no(monkeypatch):
-    finding(monkeypatch, general=True)
+    finding(monkeypatch, may_be_general=True)
     async with gated(model := Reader()) as client:
         reply = await ask(client, user(QUESTION))
     assert (outcome(reply), reply["sources"], len(model.gates)) == (("general", ANSWER), [], 1)
@@ -263,7 +263,7 @@ async def test_a_general_question_is_answered_without_the_excerpts_after_a_no(mo
 
 
 async def test_without_excerpts_a_question_is_declined_in_its_language_unless_there_are_no_documents(monkeypatch):
-    finding(monkeypatch, sources=[], gated=True, general=False)
+    finding(monkeypatch, sources=[], needs_gate=True, may_be_general=False)
     async with member(model := Reader(), store := Store(**CLUB)) as client:
         reply = await ask(client, user("Wer ist der Trainer und wo wohnt er?"))
         assert (outcome(reply), model.asked) == (

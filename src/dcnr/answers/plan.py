@@ -39,8 +39,8 @@ class AnswerRequest:
 class Asker(Protocol):
     """The side that has received a request, and sends its completions to the model."""
 
-    async def check(self, prompt: ChatPrompt) -> None:
-        """Raises :class:`~dcnr.errors.UsageError` if the request's other settings do not go with this prompt."""
+    async def prepare(self, prompt: ChatPrompt) -> None:
+        """Parses the request's other settings for this prompt, so that an invalid one costs no gate. Raises :class:`~dcnr.errors.UsageError`."""
         ...
 
     async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
@@ -65,7 +65,7 @@ class Planner:
         has_documents, is_indexed = library.count > 0, library.is_complete
         model = allowed_model(conversation.model, library, findings.sources)
         [prompt] = await answer_prompts([replace(conversation, model=model)], library, findings.sources)
-        await asker.check(prompt)
+        await asker.prepare(prompt)
         answer_type = AnswerType.DOCUMENTS if prompt.sources else AnswerType.GENERAL
         answer = Outcome(answer_type, prompt, cites=request.is_plain, quotes=findings.asks_for_list)
         # Asking starts the calibration, so even a greeting prepares the gate.
@@ -84,11 +84,11 @@ class Planner:
                 return Outcome(AnswerType.CORRECTION, prompt, correction=correction)
 
         # Gate. An answer passes if the model cannot be asked.
-        if not (findings.gated and has_documents):
+        if not (findings.needs_gate and has_documents):
             return answer
         if prompt.sources and await _passes_gate(asker, prompt, answer.citable, threshold, default=True):
             return answer
-        if findings.general:
+        if findings.may_be_general:
             return Outcome(AnswerType.GENERAL, await prompt.conversation.prompt())
         if not is_indexed or len(prompt.sources) < len(findings.sources):  # The documents may still have the answer.
             return replace(answer, answer_type=AnswerType.GUESS)

@@ -25,13 +25,13 @@ class PendingAnswer:
         self._gateway, self._planner, self._request, self._read = gateway, planner, request, read
         self._wakeup = asyncio.Event()
         """Set when a keepalive is due, and when the decision has ended."""
-        self._checked_prompt: ChatPrompt
+        self._prepared_prompt: ChatPrompt
         self.generation: GenerationRequest
-        """The parsed request: for the checked prompt, and after :meth:`decide` for the outcome."""
+        """The parsed request: for the prepared prompt, and after :meth:`run_plan` for the outcome."""
         self.gate_origins = TextChunk()
         """The weights, PNodes and audits behind the gate's tokens. The tokens themselves do not count in the response's usage."""
 
-    async def decide(self) -> AsyncGenerator[TextChunk]:
+    async def run_plan(self) -> AsyncGenerator[TextChunk]:
         """Decides the outcome, and yields keepalives while the gate waits. Closing the generator cancels the decision."""
         deciding = asyncio.create_task(self._planner.decide(self._request, self))
         deciding.add_done_callback(lambda _: self._wakeup.set())
@@ -45,12 +45,12 @@ class PendingAnswer:
             deciding.cancel()
             await asyncio.gather(deciding, return_exceptions=True)
         outcome = deciding.result()
-        if outcome.prompt is not self._checked_prompt:
-            await self.check(outcome.prompt)
+        if outcome.prompt is not self._prepared_prompt:
+            await self.prepare(outcome.prompt)
         self.generation = self.generation.with_outcome(outcome)
 
-    async def check(self, prompt: ChatPrompt) -> None:
-        self._checked_prompt, self.generation = prompt, await self._read(prompt)
+    async def prepare(self, prompt: ChatPrompt) -> None:
+        self._prepared_prompt, self.generation = prompt, await self._read(prompt)
 
     async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
         gateway, token = self._gateway, None

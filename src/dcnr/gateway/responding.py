@@ -55,7 +55,7 @@ async def _chunks(
     gateway = writer.gateway
     with gateway.places.leaving(gateway.waiter):
         if isinstance(request, PendingAnswer):
-            async with aclosing(request.decide()) as keepalives:
+            async with aclosing(request.run_plan()) as keepalives:
                 async for keepalive in keepalives:
                     yield 0, keepalive
             writer.count(request.gate_origins)

@@ -43,9 +43,9 @@ _PREVIEW = Budget(tokens=120, passages=1, margin=0.45)
 class Findings:
     sources: Sequence[Source] = ()
     """The passages with their excerpts, the best first."""
-    gated: bool = False
+    needs_gate: bool = False
     """Whether a fact or a list was asked for, so that the gate decides whether the excerpts have it."""
-    general: bool = True
+    may_be_general: bool = True
     """Whether the model answers from its own knowledge if the excerpts do not. Otherwise the answer is declined."""
     asks_for_list: bool = False
     """Whether items or steps were asked for, so that the list which an answer rests on is quoted."""
@@ -92,8 +92,8 @@ class Search:
         sources = select_excerpts(extended, found, budget)
         return Findings(
             sources,
-            gated=intent is Intent.FACT or asks_for_list,
-            general=general or intent is Intent.WRITING,
+            needs_gate=intent is Intent.FACT or asks_for_list,
+            may_be_general=general or intent is Intent.WRITING,
             asks_for_list=asks_for_list,
         )
 
