@@ -15,7 +15,7 @@ from dcnr.documents.language.words import any_of, load
 
 
 def _numbered(meanings: str) -> dict[str, int]:
-    numbers = {}
+    numbers: dict[str, int] = {}
     for number, spellings in enumerate(meanings.split(",")):
         numbers |= dict.fromkeys(fold_for_search(spellings).split(), number)
     return numbers

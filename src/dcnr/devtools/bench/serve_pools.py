@@ -133,7 +133,7 @@ async def respond(
     prompt: Sequence[int],
     max_tokens: int,
     *,
-    stop_tokens: tuple[int, ...] = (),
+    stop_tokens: Sequence[int] = (),
     cache_salt: str = "",
     drafts: bool = True,
 ) -> TimedResponse:
@@ -145,7 +145,7 @@ async def respond(
         max_tokens=max_tokens,
         sampling=greedy,
         seed=0,
-        stop_tokens=stop_tokens,
+        stop_tokens=tuple(stop_tokens),
         cache_salt=cache_salt,
         drafts=drafts,
     )
