@@ -165,6 +165,15 @@ async def test_the_no_of_an_untrusted_pnode_is_validated_on_request_and_its_audi
     assert model.validations == ["gate"]
 
 
+async def test_the_charter_keeps_the_gates_excerpts_on_trusted_pnodes():
+    anywhere, trusted, store = Reader(), Reader(score=0), Store(**CLUB)
+    anywhere.on_trusted_pnodes = lambda: trusted
+    store.trusted_only = True
+    async with gated(anywhere, store) as client:
+        assert (await ask(client, user(QUESTION)))["answer_type"] == "documents"
+    assert (anywhere.gates, anywhere.asked, len(trusted.gates), len(trusted.asked)) == ([], [], 1, 1)
+
+
 async def test_a_request_has_a_place_in_the_queue_while_its_gate_waits_but_not_while_it_searches(monkeypatch):
     searching, found, find = asyncio.Event(), asyncio.Event(), Library.find
 

@@ -1,1 +1,1 @@
-"""Answers questions from a community's documents and corrections. Start reading at ``plan``."""
+"""Retrieval-augmented generation from a community's documents and reviewed corrections. Start reading at ``plan``."""

@@ -19,7 +19,7 @@ class AnswerType(StrEnum):
     GENERAL = "general"
     """The model answers without excerpts."""
     GUESS = "guess"
-    """The model answers although the gate was not asked, or has said No."""
+    """The model answers although the excerpts may lack the answer: on request, or if the index or the prompt was incomplete."""
     CORRECTION = "correction"
     DECLINED = "declined"
 

@@ -53,7 +53,7 @@ class Completion:
     def room(self, replica: m.Replica) -> int:
         """The most tokens that this request's prompt and completion may have on a replica."""
         scores = only_scores(self.request.max_tokens, self.request.prompt_logprobs)
-        return replica.context + (scores and LONG_CONTEXT in replica.features)
+        return replica.context + 1 if scores and LONG_CONTEXT in replica.features else replica.context
 
     def remaining(self) -> m.Ask:
         """The request whose prompt includes the tokens so far."""

@@ -63,15 +63,20 @@ class CompletionParams:
         """Whether there is nothing to compute."""
         return self.max_tokens == 0 and not self.prompt_logprobs
 
+    def draw_seed(self) -> int:
+        """Returns the request's seed, or a new random one if it has none."""
+        return secrets.randbelow(_SEEDS) if self.seed is None else self.seed
+
     def to_ask(self, context: int) -> Ask:
         """Returns the engine's request, shortened to fit into ``context`` tokens. It names no replica. Raises
         :class:`~dcnr.errors.UsageError` if the prompt does not fit."""
-        context += only_scores(self.max_tokens, self.prompt_logprobs)
+        if only_scores(self.max_tokens, self.prompt_logprobs):
+            context += 1
         max_tokens = fitting_tokens(self.prompt, self.max_tokens, context)
         min_tokens = self.min_tokens if self.stop_tokens else 0
         if min_tokens <= self.max_tokens:  # Otherwise the engine refuses it.
             min_tokens = min(min_tokens, max_tokens)
-        sampling = replace(self.sampling, seed=secrets.randbelow(_SEEDS) if self.seed is None else self.seed)
+        sampling = replace(self.sampling, seed=self.draw_seed())
         if not sampling.top_p:  # A top_p of 0 keeps one token. Older PNodes refuse 0.
             sampling = replace(sampling, temperature=0.0, top_p=1.0)
         return Ask(

@@ -55,7 +55,8 @@ class ChatFields:
         if people and fields.flag("community_prompt"):
             await people.library.refresh()
             [conversation] = await with_community_setting([conversation], people.library)
-        prompt = await (await conversation.truncated()).prompt()
+        conversation = await conversation.truncated()
+        prompt = await conversation.prompt()
         generation = await self._generation(prompt)
         if fields.flag("search_documents"):  # There is nothing to search.
             return generation.with_outcome(Outcome(AnswerType.GENERAL, prompt))

@@ -58,7 +58,7 @@ class Gateway:
         return self.caller.person if self.caller else ""
 
     def complete(self, model: TextModel, params: CompletionParams) -> AsyncGenerator[TextChunk]:
-        """Streams a completion. With its first one, the request takes a place in ``places``. A person's also waits in the fair queue."""
+        """Streams a completion, and enters the request in ``places``. A person's completion first waits in the fair queue."""
         self.places.enter(self.waiter, model.serving.name)
         params = replace(params, patient=self.waiter.is_patient)
         if self.people and self.caller and not params.is_empty:

@@ -49,7 +49,8 @@ class QueuePlaces:
     def enter(self, waiter: Waiter, model: str) -> None:
         """Gives a request the last place, unless it has one."""
         if waiter not in self._models:
-            self._models[waiter], waiter.reported, waiter.entered_at = model, 0, time.monotonic()
+            self._models[waiter] = model
+            waiter.reported, waiter.entered_at = 0, time.monotonic()
 
     @contextmanager
     def leaving(self, waiter: Waiter) -> Iterator[None]:

@@ -14,7 +14,7 @@ from dcnr.completions.text_stream import TextChunk, interleave
 from dcnr.errors import DCNRError
 from dcnr.gateway.generation import GenerationRequest
 from dcnr.gateway.pending_answer import PendingAnswer
-from dcnr.gateway.writing import EventStream, ResponseWriter, json_bytes
+from dcnr.gateway.writing import EventStream, ResponseWriter, ascii_json
 from dcnr.inference_types import STOP
 
 
@@ -27,7 +27,7 @@ async def respond(request: GenerationRequest | PendingAnswer, writer: ResponseWr
         async for number, chunk in chunks:
             merged[number] = merged[number].merged(chunk)
     completions = [merged[number] for number in range(len(writer.generation.completions))]
-    return Response(json_bytes(writer.whole(completions)), media_type="application/json")
+    return Response(ascii_json(writer.whole(completions)), media_type="application/json")
 
 
 async def _events(request: GenerationRequest | PendingAnswer, writer: ResponseWriter) -> AsyncGenerator[bytes]:

@@ -148,14 +148,14 @@ class ChoiceWriter(ResponseWriter):
         return event(self._object(self._format.chunk_kind, choices) | asked | members)
 
 
-def json_bytes(value: Mapping[str, Any]) -> bytes:
+def ascii_json(value: Mapping[str, Any]) -> bytes:
     """Encodes JSON in ASCII, which also holds the lone surrogates that a response may echo from its request."""
     return json.dumps(value, separators=(",", ":")).encode()
 
 
 def event(value: Mapping[str, Any]) -> bytes:
     """Encodes a server-sent event in ASCII: clients split lines at U+2028 and other characters that JSON allows in strings."""
-    return b"data: " + json_bytes(value) + b"\n\n"
+    return b"data: " + ascii_json(value) + b"\n\n"
 
 
 class EventStream(Response):

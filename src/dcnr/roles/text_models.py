@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, replace
@@ -100,7 +99,7 @@ class UncachedGenerator:
             max_tokens=params.max_tokens,
             temperature=sampling.temperature,
             top_p=sampling.top_p,
-            seed=secrets.randbelow(2**31) if params.seed is None else params.seed,
+            seed=params.draw_seed(),
         )
         count = 0
         async with aclosing(uncached_tokens(self.client, request)) as tokens:
