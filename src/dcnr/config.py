@@ -72,6 +72,14 @@ class Limits:
     """Least timeout for a worker's first task of a kind. A microbatch of 2,048 tokens of a 1B model takes 20 minutes on a slow core."""
     gpu_start_s: float = 100.0
     """Deadline for a GPU's process to load torch and pass its self-test, and for each piece of weights that it gets."""
+    gpu_load_s: float = 600.0
+    """Deadline for llama.cpp to load a model from a slow disk, and for each of its first steps, which compile shaders."""
+    gpu_return_s: float = 60.0
+    """Time after training, a vote or an exact request for which the CPU goes on serving, if the memory holds only one copy of the weights."""
+    gpu_retry_s: float = 300.0
+    """Time after which a GPU that has crashed, hung, or was needed by another program, is tried again for serving. It doubles each time."""
+    gpu_comparison_s: float = 1800.0
+    """Least interval at which a response of a GPU is compared with the CPU's logits. That takes one core up to two minutes."""
     gpu_patience_s: float = 20.0
     """Time that a GPU may take for a batch, in addition to 30 times its usual time, or ten times the CPU's. After that it counts as hanging."""
     worker_proven_s: float = 3600.0

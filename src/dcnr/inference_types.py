@@ -96,6 +96,8 @@ class Ask(Message):
     """Turns speculative decoding off, so that the timing does not depend on the text. It changes no token, so receipts omit it."""
     signed: bool = False
     """Asks a replica with the feature ``signed-tokens`` for a :class:`TokenSignature` with all tokens, in place of a receipt at the end."""
+    gpu: bool = False
+    """Whether a GPU may compute the completion, whose tokens nobody can then reproduce. Such a request gets no receipt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,3 +150,30 @@ class Answered(Message):
     newly_drafted: int = 0
     newly_accepted: int = 0
     """The growth of ``drafted`` and ``accepted`` since the previous message, for a response that ends before its last one."""
+    gpu_class: str = ""
+    """The :attr:`GpuState.serving_class` if a GPU has computed ``tokens``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GpuState(Message):
+    """Whether a PNode's GPU serves a replica's requests that need not be exact."""
+
+    status: str = ""
+    """How the GPU was found, or why the CPU serves, for people."""
+    serving_class: str = ""
+    """Names the GPU in fingerprints; '' = it does not serve now. Equal classes do not promise equal tokens."""
+    preparing: bool = False
+    """Whether the model is on its way to the GPU."""
+    tokens_per_s: float = 0.0
+    prefill_per_s: float = 0.0
+    speedup: float = 0.0
+    """How many times as fast as the PNode's CPU the GPU has answered a typical question: 1 if it has failed, and 0 if it is untried."""
+    exclusive: bool = False
+    """Whether the CPU's weights have left the memory, so that an exact request waits for them, and stops the GPU for a while."""
+    faulty: bool = False
+    """Whether the logits of a response were wrong, so that the PNode uses its GPU for no model until it is restarted."""
+
+    @property
+    def sentence(self) -> str:
+        """Says on which device the model is served, and why."""
+        return f"on the GPU: {self.status}" if self.serving_class else f"on the CPU, not the GPU: {self.status}"

@@ -14,9 +14,10 @@ from dcnr.cli.connection import find_network, up_note
 from dcnr.cli.default_model import CONTEXT, default_model
 from dcnr.cli.flags import adding, headings, parameter
 from dcnr.cli.generate import SAMPLING, sampling_option
+from dcnr.cli.gpu import GpuOption, await_gpu, restart_advice
 from dcnr.cli.hub import with_hub
 from dcnr.cli.options import NetworkOption, YesOption
-from dcnr.cli.show.output import warn
+from dcnr.cli.show.output import printable, warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
 from dcnr.roles.state import state_folder
@@ -53,6 +54,7 @@ def chat(
     think: Annotated[
         bool, typer.Option("--think", help="Turn on thinking mode, if the model has one, and show its reasoning.")
     ] = False,
+    gpu: GpuOption = False,
     yes: YesOption = False,
     network: NetworkOption = None,
     **sampling: Any,
@@ -64,7 +66,7 @@ def chat(
     # No tokenizer reads half a character. This cannot be set after a read, such as the answer to "Download?".
     if isinstance(sys.stdin, io.TextIOWrapper):
         sys.stdin.reconfigure(errors="replace")
-    with running_network(network, "this conversation") as address:
+    with running_network(network, "this conversation", gpu=gpu) as (address, has_own_gpu):
         from dcnr.cli.conversation import ChatSettings
         from dcnr.cli.show.conversing import Terminal
         from dcnr.inference.chat.output import has_thinking_switch, reasoning_markers
@@ -88,6 +90,8 @@ def chat(
                 warn(no_template_warning(target, model.origin))
             elif think and not (has_thinking_switch(template) or reasoning_markers(template, "")):
                 warn(f"--think has no effect, because the chat template of {target} has no thinking mode")
+            if has_own_gpu and seed is None:
+                await_gpu(address, lambda: loop.run(conversation.model()))
             if sys.stdin.isatty():
                 switch = ". Thinking is off: --think turns it on" if has_thinking_switch(template) and not think else ""
                 warn(f"talking to {target}: Ctrl-C stops a response, Ctrl-D ends{switch}")
@@ -95,14 +99,21 @@ def chat(
 
 
 @contextmanager
-def running_network(given: str | None, purpose: str) -> Iterator[str]:
-    """Yields the address of a network. If none runs, starts one for the duration of the block, in the home folder of `dcnr up`."""
+def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[tuple[str, bool]]:
+    """Yields the address of a network, and whether it was started with ``gpu``. If none runs, starts one for the duration of the block, in
+    the home folder of `dcnr up`."""
     try:
         address = find_network(given)
     except Unreachable:
         address = ""
     if address:
-        yield address
+        if gpu:
+            from dcnr.roles.client import connect
+
+            with connect(address) as net:
+                if advice := restart_advice(net.nodes()):
+                    warn(printable(f"warning: {advice}"))
+        yield address, False
         return
     from dcnr.platform.available_memory import available_bytes
     from dcnr.runtime.supervisor import LocalNetwork
@@ -110,9 +121,9 @@ def running_network(given: str | None, purpose: str) -> Iterator[str]:
     warn(f"no network is running on this machine: starting one for {purpose}")
     home = state_folder() / "up"
     # Not at a low priority, because a person waits for it. Sessions that resume meanwhile yield the processor to inference.
-    local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()))
+    local = LocalNetwork(home, 1, memory_bytes=int(MEMORY_SHARE * available_bytes()), gpu=gpu)
     with up_note("", home), local, up_note(local.address, home):
-        yield local.address
+        yield local.address, gpu
 
 
 @contextmanager

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.nodes import gpu_of, group_of, node_state, upload_speed
+from dcnr.cli.nodes import gpu_of, group_of, node_state, serving_gpu_of, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import Verbose, moment, print_fields, print_json, size
+from dcnr.cli.show.output import Verbose, moment, print_fields, print_json, printable, size
 from dcnr.errors import UnknownName
 
 if TYPE_CHECKING:
@@ -94,6 +94,7 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "offers": f"{info.capabilities.gflops:.0f} GFLOP/s, {threads} thread{'s' if threads != 1 else ''}, "
         f"{size(info.capabilities.memory_bytes)}, class {info.capabilities.numeric_class[:8]}",
         "gpu": gpu_of(info),
+        "gpu_for_serving": serving_gpu_of(info),
         "group": group_of(info),
         "free": size(info.memory_free_bytes),
         "budget": [asdict(grant) for grant in info.budget],
@@ -103,6 +104,11 @@ def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "serves": ", ".join(
             dict.fromkeys(state.name for state in info.servings if state.state == "ready" and not state.is_auditor)
         ),
+        "devices": [
+            {"model": state.name, **asdict(state.gpu), "sentence": state.gpu.sentence}
+            for state in info.servings
+            if state.gpu
+        ],
         **explain_pnode(net, info),
     }
 
@@ -112,6 +118,10 @@ def _text(name: str, value: Any) -> str:
     match name:
         case "stages":
             return "; ".join(map(_stage_text, value))
+        case "devices":
+            return printable(
+                "; ".join(f"{device.get('model') or device['pnode'][:12]} {device['sentence']}" for device in value)
+            )
         case "links":
             return "; ".join(
                 f"{size(link['bytes_per_step'])} a step from {link['from'][:12]} to {link['to'][:12]}" for link in value

@@ -41,7 +41,7 @@ _END_S = 30.0
 
 @headings(
     {
-        "Resources": "memory threads device gpu_memory cache_limit up down portable low_priority",
+        "Resources": "memory threads gpu device gpu_memory cache_limit up down portable low_priority",
         "This machine": "name http metrics keep_awake keep_serving misbehave defaults home",
         "Connections": "lan listen relay http_proxy",
         "Group of machines": "lead group",

@@ -33,9 +33,12 @@ OTHERS = (
     "DCNR_KERNELS",
     "DCNR_KERNEL_CACHE",
     "DCNR_OFFER_PORTABLE",
+    "DCNR_LLAMA_CPP",
+    "DCNR_GPU_RACE",
+    "DCNR_GPU_DECODER",
     "DCNR_TORCH",
 )
-"""``DCNR_`` variables that are not options: processes pass the first six to their children, and ``make`` reads the last."""
+"""``DCNR_`` variables that are not options: processes pass most of them to their children, and ``make`` reads the last."""
 FIRST_NAMES = {"model": "network"}
 """Original names of renamed command groups, which still work as commands, in config files and in variables."""
 ANYWHERE = ("--config", "--debug", "--verbose")

@@ -169,6 +169,8 @@ def nodes(
     for info in present:
         if gpu := gpu_of(info):
             remark(f"PNode {info.descriptor.peer} has a GPU for sessions with --exact mixed: {gpu}")
+        if gpu := serving_gpu_of(info):
+            remark(f"PNode {info.descriptor.peer} has a GPU for serving: {gpu}")
         if info.upload_source and Verbose.on:
             remark(f"PNode {info.descriptor.peer} sends {upload_speed(info)}")
     for info in infos:
@@ -215,6 +217,16 @@ def gpu_of(info: NodeInfo) -> str:
         offered.accelerator
         and f"{offered.accelerator[:80]}, {offered.accelerator_gflops:,.0f} GFLOP/s, {size(offered.accelerator_bytes)}"
     )
+
+
+def serving_gpu_of(info: NodeInfo) -> str:
+    """Describes the GPU of a PNode with ``--gpu``; '' without that flag."""
+    if (gpu := info.capabilities.serving_gpu) is None:
+        return ""
+    if gpu.failure:
+        return printable(f"none, because {gpu.failure[:300]}")
+    memory = f"{size(gpu.memory_bytes)} of unified memory" if gpu.unified else size(gpu.memory_bytes)
+    return printable(f"{gpu.name[:80]}, {gpu.gflops:,.0f} GFLOP/s, {memory}")
 
 
 def group_of(info: NodeInfo) -> str:

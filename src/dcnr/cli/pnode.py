@@ -23,7 +23,7 @@ from dcnr.system.addresses import parse_listen, parse_names, parse_ports
 @headings(
     {
         "Connections": "bootstrap listen insecure relay http_proxy",
-        "Resources": "memory threads serving_threads device gpu_memory cache_limit upload_limit low_priority portable",
+        "Resources": "memory threads serving_threads gpu device gpu_memory cache_limit upload_limit low_priority portable",
         "This machine": "name home store data_from",
         "Group of machines": "lead group",
         "Monitoring": "metrics metrics_key_file",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -19,6 +20,7 @@ from dcnr.cli.gateway import (
     check_precision,
     open_keys,
 )
+from dcnr.cli.gpu import GpuOption, await_gpu
 from dcnr.cli.hub import from_source, with_hub
 from dcnr.cli.layers import precedence
 from dcnr.cli.options import NetworkOption, YesOption
@@ -54,6 +56,7 @@ def serve(
     port: Annotated[int, typer.Option(min=0, max=65535, help="Port to listen on; 0 = any free one.")] = 8000,
     api_key_file: ApiKeyFileOption = None,
     serve_precision: ServePrecisionOption = "",
+    gpu: GpuOption = False,
     yes: YesOption = False,
     network: NetworkOption = None,
 ) -> None:
@@ -84,7 +87,7 @@ def serve(
             pass
     except AddressInUse as error:
         raise AddressInUse(f"{error}. Choose another {port_option}") from error
-    with running_network(network, "this model") as address:
+    with running_network(network, "this model", gpu=gpu) as (address, has_own_gpu):
         with connect(address) as net:
             target = (
                 _imported(net, Path(name), yes)
@@ -92,6 +95,12 @@ def serve(
                 else with_hub(net, name or default_model(net, yes), yes, CONTEXT)
             )
         warn(f"loading {target} on the network at {address}")
+
+        def ready(at: str) -> None:
+            say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)")
+            if has_own_gpu:
+                threading.Thread(target=await_gpu, args=(address,), name="gpu status", daemon=True).start()
+
         run_gateway(
             network=address,
             listen=listen,
@@ -103,7 +112,7 @@ def serve(
             # Clients ask for the name that was typed, such as one in Ollama, whose release may have another.
             model_aliases=(name, f"{name}:latest") if name not in ("", target) else (),
             warn=warn,
-            ready=lambda at: say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)"),
+            ready=ready,
         )
 
 

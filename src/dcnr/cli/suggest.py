@@ -80,4 +80,5 @@ def _cells(forecast: Mapping[str, Any], figure: str) -> tuple[str, str, str]:
     memory, count = size(forecast["memory_bytes"]), len(forecast["pnodes"])
     if forecast["placement"] is None:
         return memory, "-", "no"
-    return memory, f"{forecast[figure]:.1f}", _PLACEMENTS[forecast["placement"]].format(count, "s" if count > 1 else "")
+    placement = _PLACEMENTS[forecast["placement"]].format(count, "s" if count > 1 else "")
+    return memory, f"{forecast[figure]:.1f}", placement + (", with its GPU" if forecast.get("gpu") else "")

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 WATCH_S = 0.2
 """How often `dcnr up` checks whether a process has ended. A check takes microseconds, and a restart waits for it."""
-_OF_NETWORK = ("memory", "threads", "device", "gpu_memory", "portable", "name")
+_OF_NETWORK = ("memory", "threads", "gpu", "device", "gpu_memory", "portable", "name")
 """The PNode options that :class:`LocalNetwork` takes itself. Each PNode gets all others as they were typed."""
 
 
@@ -82,7 +82,7 @@ def parse_pnode_ports(text: str, pnodes: int, listen: str) -> range:
 
 @headings(
     {
-        "PNodes": "pnodes threads memory device gpu_memory cache_limit name portable",
+        "PNodes": "pnodes threads memory gpu device gpu_memory cache_limit name portable",
         "OpenAI-compatible API and dashboard": "http domain accept_terms acme_directory public_url tls_cert tls_key api_key_file allow_origin",
         "Connections and community": "listen pnode_ports upnp charter orchestrators",
         "Storage and data": "home store mirror data_from",
@@ -165,6 +165,7 @@ def up(
 ) -> None:
     """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
+    from dcnr.roles.gpu import check_serving_device
     from dcnr.runtime.restarting import Restarter
     from dcnr.runtime.supervisor import LOOPBACK, LocalNetwork
 
@@ -179,6 +180,7 @@ def up(
         )
     flags["serving_threads"] = flags["threads"]
     options = pnode_keywords({name: flags.pop(name) for name in _OF_NETWORK})
+    check_serving_device(options["device"], gpu=options["gpu"])
     pnode_keywords(flags)  # Reports mistakes before a process starts.
     typed = [
         spelled(name) if value is True else f"{spelled(name)}={value}"

@@ -51,11 +51,11 @@ class Answers:
     def __init__(self, client: InferenceRequests, target: str, precision: str = "", replicas: int = 0) -> None:
         """``target``: a release, ``current``, a session, ``SESSION@STEP`` or a model. ``precision``: of the weights, ``int8``,
         ``fp16`` or ``float32``; '' = the network's default. ``replicas``: for a batch job, the number of PNodes to spread the requests over;
-        they unload the model afterwards."""
+        they unload the model afterwards, and no GPU computes its completions."""
         self._replicas = ReplicaTracker(client, target, precision, replicas)
         self._chooser = ReplicaChooser(self._replicas, client.limits, target, batch_job=replicas > 0)
         self._streams = ReplicaStreams(client, self._replicas, self._chooser)
-        self._failover = FailoverQueue()
+        self._failover, self._is_batch_job = FailoverQueue(), replicas > 0
 
     async def __aenter__(self) -> Self:
         return self
@@ -150,6 +150,7 @@ class Answers:
                 params,
                 constraint=params.constraint and replace(params.constraint, tokenizer=model.tokenizer),
                 validate=params.max_tokens > 0 and (params.validate or self._replicas.validate),
+                exact=params.exact or self._is_batch_job,
             )
             completion = Completion(params=params, request=params.to_ask(model.context), tokenizer=model.tokenizer)
             while not completion.finish:

@@ -138,6 +138,7 @@ class ReplicaChooser:
         wanted_room = len(completion.request.prompt) + min(request.max_tokens, request.given + _LONG_TOKENS)
         alike = [replica for replica in available if replica.serving_class == completion.serving_class] or available
         fitting = [replica for replica in alike if completion.room(replica) >= wanted_room] or alike
+        fitting = [replica for replica in fitting if replica.peer == completion.params.follows] or fitting
         if self._batch_job:  # All replicas stay equally busy, so that the faster ones get more requests.
             return min(fitting, key=self.router.open_requests)
         return self.router.choose(fitting, request, now, self._replicas.updated_at)

@@ -21,6 +21,8 @@ _MUCH_BUSIER = 2.0
 """Factor by which another replica must be sooner to get a conversation. Speeds are noisy, and a repeated prefill delays others too."""
 _REPORT_LAG_S = 1.5
 """Usual age of a replica's load when it has reached a client, through a heartbeat and an orchestrator."""
+_SWITCH_S = 60.0
+"""Cost of an exact request on a replica that has memory for only one device: it loads the CPU's weights, and others lose the GPU."""
 _ENDED_MOST = 64
 """Number of ended requests that are remembered for their prefixes. A replica's prefix cache has fewer sequences."""
 
@@ -34,10 +36,12 @@ def _hosts(replica: m.Replica) -> tuple[PeerId, ...]:
     return replica.peer, *replica.later_stages
 
 
-def _speeds(replica: m.Replica) -> tuple[float, float]:
-    """A replica's prefill and decode speeds in tokens/s. Both are positive, whatever its PNode has reported."""
-    decode_per_s = max(1e-9, replica.tokens_per_s)
-    return replica.prefill_per_s if replica.prefill_per_s > 0 else _PREFILL_SPEEDUP * decode_per_s, decode_per_s
+def _speeds(replica: m.Replica, *, gpu: bool = True) -> tuple[float, float]:
+    """A replica's prefill and decode speeds in tokens/s, by default on its GPU if it has one. Both are positive, whatever its PNode has
+    reported."""
+    device = replica.gpu if gpu and replica.gpu and replica.gpu.serving_class else replica
+    decode_per_s = max(1e-9, device.tokens_per_s)
+    return device.prefill_per_s if device.prefill_per_s > 0 else _PREFILL_SPEEDUP * decode_per_s, decode_per_s
 
 
 @dataclass(slots=True)
@@ -49,9 +53,12 @@ class _Load:
 
     def finish_s(self, replica: m.Replica, ask: m.Ask, cached: int) -> float:
         """The time that a further request takes on a replica of this PNode."""
-        prefill_per_s, decode_per_s = _speeds(replica)
+        prefill_per_s, decode_per_s = _speeds(replica, gpu=ask.gpu)
+        waiting_s = replica.latency_s + self.backlog_s
+        if replica.gpu and replica.gpu.exclusive and not ask.gpu:
+            waiting_s += _SWITCH_S
         steps = min(ask.max_tokens - ask.given, _TYPICAL_TOKENS) * (1 + _BATCH_SLOWDOWN * self.sequences)
-        return replica.latency_s + self.backlog_s + (len(ask.prompt) - cached) / prefill_per_s + steps / decode_per_s
+        return waiting_s + (len(ask.prompt) - cached) / prefill_per_s + steps / decode_per_s
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -132,7 +139,8 @@ class Router:
 
     def _prefix(self, replica: m.Replica, ask: m.Ask) -> tuple[int, bool]:
         """The number of a prompt's tokens that a replica has cached, and whether they are most of an earlier prompt, as in a conversation."""
-        shared = ((one.shared_tokens(ask), len(one.ask.prompt)) for one in self._to(replica))
+        on_gpu = ask.gpu and replica.gpu is not None  # Each device has its own KV cache.
+        shared = ((one.shared_tokens(ask), len(one.ask.prompt)) for one in self._to(replica) if one.ask.gpu == on_gpu)
         return max(((tokens, 2 * tokens > length) for tokens, length in shared), default=(0, False))
 
     def _loads(self, replicas: list[m.Replica], now: float, reported_at: float) -> dict[PeerId, _Load]:

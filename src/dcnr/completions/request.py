@@ -22,7 +22,7 @@ class CompletionParams:
     max_tokens: int
     sampling: Sampling
     seed: int | None
-    """Replaces the seed of ``sampling``; ``None`` = a random one."""
+    """Replaces the seed of ``sampling``; ``None`` = a random one. Only a user's seed belongs here, because it rules out GPUs."""
     stop_tokens: tuple[int, ...] = ()
     """Tokens that end the completion. :func:`~dcnr.completions.text_stream.complete` adds the model's own, unless ``ignore_eos``."""
     ignore_eos: bool = False
@@ -55,6 +55,10 @@ class CompletionParams:
     """Whether an untrusted replica's tokens are held back until they have passed an audit. Wrong ones are generated again."""
     end_detector: EndDetector | None = None
     """Ends a completion whose tokens are held back, because its caller then cannot stop in time."""
+    exact: bool = False
+    """Whether no GPU may compute the completion, even if nothing else in :attr:`is_exact` says so."""
+    follows: str = ""
+    """The PNode that has computed an earlier step of the same request. It gets this one too, if it can."""
     ballot: str = ""
     """The vote until whose end evidence about this completion stays unpublished."""
 
@@ -62,6 +66,11 @@ class CompletionParams:
     def is_empty(self) -> bool:
         """Whether there is nothing to compute."""
         return self.max_tokens == 0 and not self.prompt_logprobs
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the tokens must be those that every CPU computes, so that somebody can reproduce or compare them."""
+        return self.exact or self.seed is not None or self.validate or bool(self.ballot) or self.prompt_logprobs
 
     def draw_seed(self) -> int:
         """Returns the request's seed, or a new random one if it has none."""
@@ -92,4 +101,5 @@ class CompletionParams:
             cache_salt=self.cache_salt,
             constraint=self.constraint and replace(self.constraint, feature=CONSTRAINTS),
             no_drafts=not self.drafts,
+            gpu=not self.is_exact,
         )

@@ -47,6 +47,8 @@ class TextChunk:
     accepted: int = 0
     """Number of the ``drafted`` tokens of speculative decoding that were kept."""
     fingerprint: str = ""
+    peer: str = ""
+    """The PNode that has generated the newest tokens."""
     untrusted: frozenset[str] = frozenset()
     """The untrusted PNodes that generated the chunk."""
     checks: frozenset[Check] = frozenset()
@@ -77,6 +79,7 @@ class TextChunk:
             reasoning_tokens=self.reasoning_tokens + other.reasoning_tokens,
             cached=self.cached + other.cached,
             fingerprint=other.fingerprint or self.fingerprint,
+            peer=other.peer or self.peer,
             untrusted=self.untrusted | other.untrusted,
             checks=self.checks | other.checks,
         )
@@ -187,6 +190,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 drafted=chunk.newly_drafted if has_increments else chunk.drafted,
                 accepted=chunk.newly_accepted if has_increments else chunk.accepted,
                 fingerprint=chunk.fingerprint,
+                peer=chunk.peer,
                 untrusted=frozenset((chunk.untrusted_peer, *chunk.later_stages) if chunk.untrusted_peer else ()),
                 checks=frozenset([chunk.check] if chunk.check else ()),
                 queue_place=chunk.queue_place,

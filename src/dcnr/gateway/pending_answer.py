@@ -47,14 +47,17 @@ class PendingAnswer:
         outcome = deciding.result()
         if outcome.prompt is not self._prepared_prompt:
             await self.prepare(outcome.prompt)
-        self.generation = self.generation.with_outcome(outcome)
+        completions = [replace(params, follows=self.gate_origins.peer) for params in self.generation.completions]
+        self.generation = replace(self.generation, completions=completions).with_outcome(outcome)
 
     async def prepare(self, prompt: ChatPrompt) -> None:
         self._prepared_prompt, self.generation = prompt, await self._read(prompt)
 
     async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
-        gateway, token = self._gateway, None
-        stream = gateway.complete(model, replace(params, validate=self.generation.completions[0].validate))
+        gateway, answer, token = self._gateway, self.generation.completions[0], None
+        # The answer continues from the gate's prefix, so both run on one replica and device.
+        params = replace(params, validate=answer.validate, exact=answer.is_exact, follows=self.gate_origins.peer)
+        stream = gateway.complete(model, params)
         with suppress(NotInThisVersion):  # Only replicas without constraints are left.
             async with aclosing(interleave([stream], gateway.limits.http_silence_s)) as chunks:
                 async for _, chunk in chunks:

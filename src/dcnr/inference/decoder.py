@@ -6,7 +6,7 @@ import itertools
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 
@@ -44,6 +44,39 @@ class _Programs(NamedTuple):
     """The operations up to the last VNode with state of its own, which every token needs."""
     head: list[Callable[[int], None]]
     """The operations after the last VNode with state, which only a token's logits need."""
+
+
+class SlotOperations(Protocol):
+    """The operations of :class:`~dcnr.inference.kv_cache.KVCache` that a scheduler orders."""
+
+    def free(self, slot: int) -> None: ...
+
+    def copy(self, source: int, target: int, length: int, state: int | None = None) -> None: ...
+
+
+class StepDecoder(Protocol):
+    """What the engine needs of a decoder. :class:`Decoder` describes the members. Each implementation has its own form of adapters."""
+
+    backend: Backend
+    context: int
+    max_tokens: int
+    entering: tuple[Value, ...]
+    leaving: tuple[Value, ...]
+
+    @property
+    def kv_cache(self) -> SlotOperations: ...
+
+    def add_adapter(self, number: int, adapter: Any) -> None: ...
+
+    def remove_adapter(self, number: int) -> None: ...
+
+    def step(
+        self,
+        rows: Sequence[Row],
+        logits_rows: Sequence[int] | None = None,
+        entering: Sequence[NDArray] = (),
+        adapters: Mapping[int, int] | None = None,
+    ) -> tuple[NDArray, ...]: ...
 
 
 def served_vnodes(network: Network, vnodes: Collection[VNodeId] | None) -> list[VNodeInfo]:

@@ -77,27 +77,13 @@ class Engine:
         """``stateful``: the model has state per sequence. Three of five slots then hold snapshots: one for each sequence, and earlier ones.
         ``stages``: the number of pipeline stages. ``clock`` times the steps, which influences their sizes, but no output."""
         self._limits, self._stateful, self._stages, self._clock = limits, stateful, stages, clock
-        count = round(2 * len(slots) / 5) if stateful else len(slots)
-        self.max_num_seqs = min(stages * limits.max_num_seqs, count)
-        rollback_slot = None
-        if stateful and len(slots) >= _LEAST_SLOTS_FOR_ROLLBACK:
-            slots, rollback_slot = slots[:-1], slots[-1]
-        self._can_draft = not stateful or rollback_slot is not None
-        block_manager = BlockManager(
-            slots=slots[:count],
-            num_blocks=kv_tokens // PAGE,
-            block_size=PAGE,
-            snapshot_slots=slots[count:],
-            rollback_slot=rollback_slot,
-        )
-        self.scheduler = Scheduler(
-            block_manager,
-            max_num_seqs=self.max_num_seqs,
-            token_budget=limits.prefill_token_budget,
-            mixed_token_budget=limits.mixed_prefill_token_budget,
-            stages=stages,
-        )
-        self.max_model_len = min(context, block_manager.max_model_len)
+        self._slots, self._kv_tokens = slots, kv_tokens
+        self._num_slots = round(2 * len(slots) / 5) if stateful else len(slots)
+        """The slots for sequences. The others hold state."""
+        self.max_num_seqs = min(stages * limits.max_num_seqs, self._num_slots)
+        self._can_draft = not stateful or len(slots) >= _LEAST_SLOTS_FOR_ROLLBACK
+        self.scheduler = self._empty_scheduler()
+        self.max_model_len = min(context, self.scheduler.block_manager.max_model_len)
         self.requests: dict[Sequence, _Request] = {}
         """The running and waiting requests."""
         self.recent: deque[tuple[int, int]] = deque(maxlen=_RECENT_REQUESTS)
@@ -109,6 +95,30 @@ class Engine:
         """Whether all running sequences wait for results."""
         self.failures: dict[int, str] = {}
         """The reasons for which requests were dropped, by their ids. The caller removes the entries that it has reported."""
+
+    def _empty_scheduler(self) -> Scheduler:
+        slots, rollback_slot = self._slots, None
+        if self._stateful and self._can_draft:
+            slots, rollback_slot = slots[:-1], slots[-1]
+        block_manager = BlockManager(
+            slots=slots[: self._num_slots],
+            num_blocks=self._kv_tokens // PAGE,
+            block_size=PAGE,
+            snapshot_slots=slots[self._num_slots :],
+            rollback_slot=rollback_slot,
+        )
+        return Scheduler(
+            block_manager,
+            max_num_seqs=self.max_num_seqs,
+            token_budget=self._limits.prefill_token_budget,
+            mixed_token_budget=self._limits.mixed_prefill_token_budget,
+            stages=self._stages,
+        )
+
+    def reset_prefix_cache(self) -> None:
+        """Forgets what the KV cache holds, because the decoder has lost it. There must be no requests."""
+        assert not self.requests
+        self.scheduler = self._empty_scheduler()
 
     @property
     def ready(self) -> bool:

@@ -7,7 +7,7 @@ import logging
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
@@ -17,16 +17,18 @@ from dcnr.errors import ComputeError
 from dcnr.ids import VNodeId
 from dcnr.inference.adapters import ServedAdapter, read_adapter
 from dcnr.inference.compiler import Backend
-from dcnr.inference.decoder import Decoder, Value, served_vnodes
+from dcnr.inference.decoder import Decoder, StepDecoder, Value, served_vnodes
 from dcnr.inference.kv_cache import Row
 from dcnr.inference.layers import runs_in_torch
 from dcnr.inference.sampler import Sampled, TokenQuery, process_logits
 from dcnr.inference.serving_class import backend_for, serving_class
 from dcnr.inference.stored_weights import StoredWeights, packed_file, packed_rewrites
+from dcnr.inference.unloadable_decoder import UnloadableDecoder
 from dcnr.installation import require_torch
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.packing import CacheFile
 from dcnr.model.inference_memory import KV_SLOTS, cache_cost, state_slots
+from dcnr.model.lora import lora_in
 from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.node_type import integer
 from dcnr.model.rewrite import SERVING, rewritten
@@ -54,7 +56,7 @@ class Batch:
 class ModelRunner:
     """A loaded model, or pipeline stage number ``stage`` of it."""
 
-    decoder: Decoder
+    decoder: StepDecoder
     serving_class: str = ""
     kv_tokens: int
     """Number of tokens for which the KV cache has memory."""
@@ -121,6 +123,8 @@ class StoredModel:
         self._merged = trained if trained.merges_adapters else None
         self.weights = StoredWeights(self._merged or replace(trained, adapters={}), settings["files"])
         """The weights to pack, which include the adapter if it is merged."""
+        self.unmerged = None if self._merged else lora_in(settings["rewrites"])
+        """The settings of the adapter that is served beside :attr:`weights`, if there is one."""
 
     def adapter(self, skipped: Collection[VNodeId] = ()) -> ServedAdapter:
         """Reads the unmerged adapter, which is empty if there is none. ``skipped``: the VNodes of other stages."""
@@ -157,7 +161,8 @@ def load(
     stateful = cache_cost(network, precision).sequence > 0
     slots = state_slots(kv_tokens) if stateful else KV_SLOTS
     stored = StoredModel(written, settings)
-    decoder = Decoder(
+    build = partial(
+        Decoder,
         network,
         stored.weights,
         vnodes=vnodes,
@@ -170,6 +175,7 @@ def load(
         packed=stored.packed_file(vnodes),
         on_progress=on_progress,
     )
+    decoder = UnloadableDecoder(build) if settings.get("gpu") else build()
     if not shared:
         decoder.add_adapter(0, stored.adapter(network.vnodes.keys() - vnodes))
     vocabulary, embedded = vocabulary_sizes(network, 0 if shared else settings["vocabulary"])

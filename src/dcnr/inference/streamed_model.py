@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any, Final
 
+import numpy as np
+
 from dcnr.ids import VNodeId
-from dcnr.inference.compiler import Backend, Weights
-from dcnr.inference.decoder import Decoder, served_vnodes
+from dcnr.inference.compiler import MAX_TOKENS, Backend, Weights
+from dcnr.inference.decoder import Decoder, Value, served_vnodes
+from dcnr.inference.kv_cache import Row
 from dcnr.inference.model_runner import StoredModel, prepared_backend, vocabulary_sizes
+from dcnr.kernels.binding import NDArray
 from dcnr.kernels.matrix import Matrix, Parameter
 from dcnr.kernels.packing import Section, load_sections, pack
 from dcnr.model.audit_memory import Blocks
+from dcnr.model.inference_memory import KV_PAGE
 from dcnr.model.network import Network
 from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.platform.allocator import return_freed_memory
 
 _READ_BYTES: Final = 1 << 20
 
@@ -81,6 +88,33 @@ class StreamedModel:
         )
         decoder.add_adapter(0, self._stored.adapter(self.network.vnodes.keys() - vnodes))
         return decoder
+
+    def logits(
+        self, rows: Sequence[Row], wanted: Collection[int], between_steps: Callable[[], None] = lambda: None
+    ) -> NDArray:
+        """Computes whole sequences block by block, and returns the logits of the rows ``wanted``, in the order of ``rows``. Slots count
+        from 0. ``between_steps`` is called often, and may raise an exception."""
+        slots = 1 + max(slot for slot, _, _ in rows)
+        firsts = range(0, len(rows), MAX_TOKENS)
+        activations: list[dict[Value, NDArray]] = [{} for _ in firsts]
+        logits = []
+        for begin, end in pairwise(self.blocks.cuts):
+            decoder = self.decoder(self.blocks.vnodes[begin:end], slots, len(rows) + slots * KV_PAGE)
+            for first, values in zip(firsts, activations, strict=True):
+                between_steps()
+                chunk = rows[first : first + MAX_TOKENS]
+                own = [at for at in range(len(chunk)) if first + at in wanted]
+                outputs = decoder.step(chunk, own, [values[value] for value in decoder.entering])
+                if decoder.leaving:
+                    values.update(zip(decoder.leaving, outputs, strict=True))
+                else:
+                    logits.append(outputs[0])
+                for value in decoder.entering:
+                    if self.blocks.last_reader[value] < end:
+                        del values[value]
+            del decoder
+            return_freed_memory()
+        return np.concatenate(logits)
 
     def prefetch(self, vnodes: Sequence[VNodeId]) -> None:
         """Starts to read a block into the system's page cache, which takes no memory of this process."""

@@ -7,11 +7,12 @@ import itertools
 import math
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import cached_property, partial
 
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, Limits
 from dcnr.data.text.tokenizer import Tokenizer
-from dcnr.errors import UsageError
+from dcnr.errors import ComputeError, UsageError
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine
@@ -24,8 +25,8 @@ from dcnr.inference_types import LENGTH, Answered, Ask
 class AsyncEngine:
     """A loaded model with its scheduler. It takes steps, in a thread of its own, while it has requests."""
 
-    def __init__(self, runner: ModelRunner, tokenizer: Tokenizer, context: int) -> None:
-        self._runner, self._tokenizer, self.context = runner, tokenizer, context
+    def __init__(self, runner: ModelRunner, tokenizer: Tokenizer, context: int, limits: Limits = LIMITS) -> None:
+        self._runner, self._tokenizer, self.context, self._limits = runner, tokenizer, context, limits
         self._engine = self._empty_engine()
         self._thread = ThreadPoolExecutor(1, "dcnr-engine")
         self._grammars = GrammarCache(self._thread, LIMITS.parser_least_bytes)
@@ -80,10 +81,11 @@ class AsyncEngine:
     def _empty_engine(self) -> Engine:
         """Clears the KV cache, and returns a scheduler for it."""
         runner, slots = self._runner, range(self._runner.slots)
-        for slot in slots:
-            runner.decoder.kv_cache.free(slot)
+        with suppress(ComputeError):  # A GPU that has failed also fails every step.
+            for slot in slots:
+                runner.decoder.kv_cache.free(slot)
         return Engine(
-            slots=slots, kv_tokens=runner.kv_tokens, context=self.context, limits=LIMITS, stateful=runner.stateful
+            slots=slots, kv_tokens=runner.kv_tokens, context=self.context, limits=self._limits, stateful=runner.stateful
         )
 
     async def _matcher(self, ask: Ask) -> GrammarMatcher | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import random
 import threading
@@ -27,6 +28,8 @@ from dcnr.platform.background import in_background
 from dcnr.platform.cores import physical_cores
 from dcnr.platform.loop_thread import LoopThread
 from dcnr.platform.progress_bar import progress_bar
+
+logger = logging.getLogger(__name__)
 
 Params = SamplingParams | Sequence[SamplingParams] | None
 Adapter = LoRARequest | ModelName | None
@@ -57,7 +60,9 @@ class LLM:
     of the local Ollama. ``revision``: a branch, tag or commit on the hub. ``dtype``: the weight format, ``int8`` (``auto``), ``float16``
     or ``float32``; GGUF weights stay as they are. ``max_model_len``: the context length; by default as the free memory allows.
     ``threads``: by default the physical cores; they change no bit. ``seed`` determines the seeds of the requests that have none.
-    ``enable_lora``: whether requests may have adapters. Raises the errors of ``dcnr.pretrained``.
+    ``enable_lora``: whether requests may have adapters. ``gpu``: compute on a GPU through llama.cpp's library, if that
+    agrees with the CPU and is faster; a text chooses one, as ``--device`` does. Its tokens are not reproducible, so requests with a seed,
+    and all of an ``LLM`` with a ``seed``, stay on the CPU. Raises the errors of ``dcnr.pretrained``.
 
     Threads may share it, and their requests for the same adapter share batches. The weights are loaded by the first request.
     """
@@ -72,19 +77,22 @@ class LLM:
         threads: int | None = None,
         seed: int | None = None,
         enable_lora: bool = True,
+        gpu: bool | str = False,
     ) -> None:
         if dtype not in _WEIGHT_FORMATS:
             raise UsageError(f"dtype: found {dtype!r}, expected one of {', '.join(_WEIGHT_FORMATS)}", argument="dtype")
         for name, value in (("max_model_len", max_model_len), ("threads", threads)):
             if value is not None and (type(value) is not int or value < 1):
                 raise UsageError(f"{name}: found {value!r}, expected an integer of at least 1", argument=name)
+        device = _device(gpu, seed)
         self._base, adapter = open_model(model, revision or "")
         self._files = self._base if adapter is None else self._base.with_adapter(adapter)
-        self._seeds, self._enable_lora = random.Random(seed), enable_lora
+        self._seeds = None if seed is None else random.Random(seed)
+        self._enable_lora = enable_lora
         self._threads = threads or physical_cores()
         self._templates, self._grammars = ChatTemplates(), GrammarSandbox(LIMITS, LIMITS.grammar_cpu_s)
         self._loader = ModelLoader(
-            self._base.network, _WEIGHT_FORMATS[dtype], max_model_len, self._threads, self._templates
+            self._base.network, _WEIGHT_FORMATS[dtype], max_model_len, self._threads, self._templates, device
         )
         self._loaded: dict[str, LocalModel] = {}
         """The model itself under ``_OWN``, and the adapter that was used last under the version of its files."""
@@ -110,6 +118,9 @@ class LLM:
         with self._lock:
             if self._finalizer.detach():
                 self._loop.stop(self._templates.__aexit__)
+                for model in self._loaded.values():
+                    if model.gpu is not None:
+                        model.gpu.close()
                 self._loaded.clear()
 
     @overload
@@ -237,7 +248,9 @@ class LLM:
     def _prepare(self, bodies: Sequence[Mapping[str, Any]], params: Params, adapter: Adapter) -> Generation:
         if adapter is not None and not self._enable_lora:
             raise UsageError("lora_request: this LLM has enable_lora=False", argument="lora_request")
-        fields = [one.with_defaults(seed=self._seeds.getrandbits(_SEED_BITS)) for one in request_fields(bodies, params)]
+        fields = request_fields(bodies, params)
+        if self._seeds is not None:
+            fields = [one.with_defaults(seed=self._seeds.getrandbits(_SEED_BITS)) for one in fields]
         model = self._model(adapter.lora_path if isinstance(adapter, LoRARequest) else adapter)
         requests = []
         for number, one in enumerate(fields):
@@ -270,6 +283,16 @@ class LLM:
     def _check_open(self) -> None:
         if not self._finalizer.alive:
             raise UsageError(_CLOSED)
+
+
+def _device(gpu: bool | str, seed: int | None) -> str:
+    """The value of ``--device`` that the arguments of :class:`LLM` mean. Raises :class:`UsageError`."""
+    if not isinstance(gpu, bool | str):
+        raise UsageError(f"gpu: found {gpu!r}, expected True, False or a device such as 'cuda:1'", argument="gpu")
+    if gpu and seed is not None:
+        logger.warning("the GPU is not used, because only the CPU's tokens follow from a seed")
+        return "cpu"
+    return "auto" if gpu is True else (gpu or "cpu").strip().lower()
 
 
 def _adapter_version(adapter: ModelName) -> str:

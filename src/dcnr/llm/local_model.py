@@ -6,16 +6,16 @@ from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dcnr.completions.outputs import TokenChunk
 from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.config import LIMITS
 from dcnr.data.chat.chat_model import ChatModel
-from dcnr.data.text.tokenizer import load_tokenizer
+from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
 from dcnr.errors import Unavailable, UsageError
-from dcnr.inference.model_runner import load, threads_for
+from dcnr.inference.model_runner import ModelRunner, load, threads_for
 from dcnr.inference.serving_class import backend_for, find_backend
 from dcnr.json_documents import field_values
 from dcnr.llm.async_engine import AsyncEngine
@@ -30,29 +30,40 @@ from dcnr.platform.allocator import return_freed_memory
 from dcnr.platform.available_memory import available_bytes
 from dcnr.platform.progress_bar import lazy_progress_bar
 
+if TYPE_CHECKING:
+    from dcnr.llm.gpu_engine import GpuEngine
+
 
 @dataclass(frozen=True, kw_only=True)
 class LocalModel(ChatModel):
     """A model in this process. Implements :class:`~dcnr.completions.ports.LanguageModel`, which describes the members."""
 
     engine: AsyncEngine
+    gpu: GpuEngine | None = None
 
     @property
     def context(self) -> int:
         return self.engine.context
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
-        async with aclosing(self.engine.generate(params.to_ask(self.context))) as chunks:
+        async with aclosing((self.gpu or self.engine).generate(params.to_ask(self.context))) as chunks:
             async for chunk in chunks:
                 yield TokenChunk(**field_values(chunk), fingerprint="")
 
 
 class ModelLoader:
     """Loads one model, with or without an adapter. Unless ``max_model_len`` asks for more, its KV cache is that of a PNode with the free
-    memory. ``precision``: the weight format; '' = the default. Raises :class:`UsageError` for what the model cannot have."""
+    memory. ``precision``: the weight format; '' = the default. ``device``: the GPU, as for ``--device``. Raises
+    :class:`UsageError` for what the model cannot have."""
 
     def __init__(
-        self, written: Network, precision: str, max_model_len: int | None, threads: int, templates: ChatTemplates
+        self,
+        written: Network,
+        precision: str,
+        max_model_len: int | None,
+        threads: int,
+        templates: ChatTemplates,
+        device: str = "cpu",
     ) -> None:
         if precision and written.gguf:
             raise UsageError("dtype: GGUF weights are never converted: leave it out", argument="dtype")
@@ -66,7 +77,7 @@ class ModelLoader:
                 f"max_model_len: found {max_model_len}, expected at most the model's {needs.longest}",
                 argument="max_model_len",
             )
-        self._needs = needs
+        self._needs, self._device = needs, device
 
     def load(self, files: ModelFiles) -> LocalModel:
         """Packs the weights, or maps them from the cache. Raises :class:`Unavailable` if the native kernels do not work."""
@@ -76,7 +87,7 @@ class ModelLoader:
         files.check_unchanged()
         written = files.network
         kv_tokens = self._needs.cache.tokens(self._needs.cache_bytes(available_bytes()))
-        rewrites = TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite)
+        rewrites = _rewrites(files)
         # Caching merged weights would take the size of the model for each adapter.
         merged = files.lora is not None and not files.unmerged and not written.gguf
         folder = None if merged else packed_folder(written.definition.name, files.base.paths, files.version)
@@ -100,4 +111,26 @@ class ModelLoader:
         runner = replace(runner, vocabulary=min(runner.vocabulary, tokenizer.vocab))
         return_freed_memory()
         engine = AsyncEngine(runner, tokenizer, self._context)
-        return LocalModel(tokenizer=tokenizer, release=files, templates=self._templates, engine=engine)
+        gpu = self._load_on_gpu(files, runner, engine, tokenizer) if self._device != "cpu" else None
+        return LocalModel(tokenizer=tokenizer, release=files, templates=self._templates, engine=engine, gpu=gpu)
+
+    def _load_on_gpu(
+        self, files: ModelFiles, exact: ModelRunner, engine: AsyncEngine, tokenizer: Tokenizer
+    ) -> GpuEngine | None:
+        """A GPU applies every adapter beside its base, so that one GGUF file serves all."""
+        from dcnr.llm.gpu_engine import GpuEngine, admit_model  # It needs the optional package gguf.
+
+        with files.weight_files() as weights:
+            settings = {
+                "files": weights,
+                "rewrites": as_unmerged(_rewrites(files)),
+                "precision": self._precision,
+                "vocabulary": exact.vocabulary,
+                "packed_folder": packed_folder(files.network.definition.name, files.base.paths, files.version),
+            }
+            model = admit_model(files.network, settings, exact, self._device)
+        return None if model is None else GpuEngine(model, engine, tokenizer)
+
+
+def _rewrites(files: ModelFiles) -> tuple[str, ...]:
+    return TRAINING if files.lora is None else (*TRAINING, files.lora.rewrite)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.ids import PeerId
+from dcnr.inference_types import GpuState
 from dcnr.machine.core import Effect, Event
 from dcnr.reason_codes import WithReasonCode
 
@@ -32,6 +33,8 @@ class Serve(Effect):
     replicas have been stopped, and this one waits for its end."""
     resized: bool = False
     """Whether the replica has just ended in order to get these sizes, so that its weight files need not be verified again."""
+    gpu: bool = False
+    """Whether :class:`GrantGpu` follows when the replica is ready."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +47,26 @@ class Permit(Effect):
     """Newest token for downloading the weights while they load, because the token in :class:`Serve` may have expired."""
     source: PeerId | None = None
     """The orchestrator from which to download the tokenizer, if that in :class:`Serve` has no lease any more."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GpuGrant:
+    """The memory with which a serving process may use its PNode's GPU."""
+
+    size_bytes: int = 0
+    """The most memory for the model on the GPU; 0 = the CPU serves."""
+    exclusive: bool = False
+    """Whether the GPU's memory is that of the CPU's weights and KV cache, so that only one of the two may be loaded."""
+    reason: str = ""
+    """Why the CPU serves."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GrantGpu(Effect):
+    """Set the :class:`GpuGrant` of a ready replica's process. It frees the GPU's memory at once if it may no longer have it."""
+
+    serving: str
+    grant: GpuGrant
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,3 +119,4 @@ class Served(Event, WithReasonCode):
     prefill_tokens: int = 0
     mean_prompt_tokens: int = 0
     mean_completion_tokens: int = 0
+    gpu: GpuState | None = None

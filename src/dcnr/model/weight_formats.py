@@ -10,7 +10,8 @@ from dcnr.model.tensor_types import TENSOR_TYPES
 
 PACKED = ".packed"
 """Suffix of the files in which serving processes cache packed weights, in the folder of the weight cache."""
-
+GGUF_COPY = ".gguf"
+"""Suffix of the file beside packed weights that has the same model for a GPU."""
 
 PANEL: Final = 32
 """Number of a matrix's rows that the kernels multiply together. Matrices are padded to whole panels."""

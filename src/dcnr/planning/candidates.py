@@ -14,7 +14,7 @@ from dcnr.membership.roster import reclaimable_bytes
 from dcnr.model.file_encoding import decoded
 from dcnr.model.invisible import cleaned
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, candidate
-from dcnr.protocol.messages import NodeInfo
+from dcnr.protocol.messages import NodeInfo, ServingGpu
 from dcnr.system.sizes import duration, parse_size
 
 PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link", "gpu_gflops", "gpu_memory")
@@ -68,6 +68,7 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             raise UsageError(f"{where}: a GPU needs both gpu_gflops and gpu_memory (8GiB)")
         if name in candidates:
             raise UsageError(f"{where}: the name {name!r} is used twice")
+        gpu_bytes = parse_size(str(entry.get("gpu_memory", 0)))
         candidates[name] = Candidate(
             peer=PeerId(name),
             # The number of threads changes the order of sums, and thereby the bits.
@@ -79,7 +80,8 @@ def _parse_pnodes(file: Path, text: str) -> tuple[Candidate, ...]:
             memory_bytes=parse_size(str(entry["memory"])),
             link_bytes_per_s=link,
             gpu_gflops=float(gpu_gflops),
-            gpu_bytes=parse_size(str(entry.get("gpu_memory", 0))),
+            gpu_bytes=gpu_bytes,
+            serving_gpu=ServingGpu(memory_bytes=gpu_bytes, gflops=gpu_gflops) if gpu_gflops else None,
         )
     return tuple(candidates.values())
 

@@ -52,6 +52,12 @@ def explain_model(net: Client, name: str) -> dict[str, Any] | None:
             explanation["fits"] = True
     if comparison is None:
         return explanation if fit.least_bytes else None
+    for node in net.nodes():
+        for state in node.servings:
+            if state.gpu is not None and state.name in comparison.names:
+                explanation.setdefault("devices", []).append(
+                    {"pnode": node.descriptor.peer, **asdict(state.gpu), "sentence": state.gpu.sentence}
+                )
     return explanation | {
         "split_for_speed": not comparison.reason,
         "why_not": comparison.reason,

@@ -23,6 +23,7 @@ from dcnr.planning.forecast import placement_problem
 from dcnr.planning.inputs import ASSUMED_TOKENS, PlannedData, PlannedModel, planned_recipe
 from dcnr.planning.session import session_forecast
 from dcnr.planning.training import plan_training
+from dcnr.session.gpu_speed import expected_speedup
 from dcnr.training.defaults import DataSize
 
 DATA: Final = DataSize(train=300, validation=0, mean_tokens=ASSUMED_TOKENS, chat=False)
@@ -44,14 +45,15 @@ def serving_forecast(written: Network, candidates: Sequence[Candidate]) -> dict[
     for host, first, end in zip(hosts, (0, *ends), ends, strict=False):
         read_bytes = token_bytes(network, precision, layout.vnodes[first:end], ASSUMED_TOKENS)
         token_s += read_bytes / _decoded_bytes_per_s(host)
-    placement = None
+    placement, speedup = None, _speedup(hosts[0], need.fixed + need.least) if len(hosts) == 1 else 1.0
     if hosts:
         placement = "whole" if len(hosts) == 1 else "split"
     return {
         "memory_bytes": need.fixed + need.least,
         "placement": placement,
         "pnodes": [host.peer for host in hosts],
-        "tokens_per_s": 1 / token_s if hosts else None,
+        "tokens_per_s": speedup / token_s if hosts else None,
+        "gpu": speedup > 1,
     }
 
 
@@ -69,6 +71,10 @@ def _decoded_bytes_per_s(pnode: Candidate) -> float:
     return min(pnode.threads * _THREAD_BYTES_PER_S, _MACHINE_BYTES_PER_S, 1e9 * pnode.gflops * _BYTES_PER_FLOP)
 
 
+def _speedup(pnode: Candidate, need_bytes: int) -> float:
+    return expected_speedup(pnode.serving_gpu if pnode.trusted else None, pnode.gflops, need_bytes)
+
+
 def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) -> tuple[list[Candidate], list[int]]:
     """Returns the hosts of a replica and the ends of their stages. Like an orchestrator, it prefers one trusted PNode to several, and
     those to an untrusted one."""
@@ -79,7 +85,9 @@ def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) 
             return largest[: len(ends)], ends
     if not whole:
         return [], []
-    return [max(whole, key=lambda one: (one.trusted, _decoded_bytes_per_s(one)))], [len(layout.vnodes)]
+    return [max(whole, key=lambda one: (one.trusted, _decoded_bytes_per_s(one) * _speedup(one, need_bytes)))], [
+        len(layout.vnodes)
+    ]
 
 
 def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate], size: DataSize = DATA) -> dict[str, Any]:

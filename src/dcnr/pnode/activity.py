@@ -110,6 +110,8 @@ def describe_replica(serving: ServingState) -> str:
             doing = "serving" if serving.open else "ready for"
             # A whole replica has measured its speed when it is ready.
             detail = f"{serving.tokens_per_s:.0f} tokens/s" if serving.tokens_per_s else "a pipeline stage"
+            if serving.gpu is not None:
+                return f"{doing} inference requests to {name} {serving.gpu.sentence}"
             return f"{doing} inference requests to {name} ({detail})"
         case "loading":
             return f"loading {name} for inference"

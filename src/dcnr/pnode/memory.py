@@ -29,6 +29,8 @@ class PNodeMemory:
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.users: tuple[MemoryUsers, ...] = ()
+        self.lent: dict[str, int] = {}
+        """The unreserved bytes that a GPU on unified memory has borrowed, by their purpose. No plan counts them, because it returns them."""
 
     def _demands(self, without: Collection[Hashable] = (), down_to: Priority = Priority.IDLE) -> dict[Hashable, Demand]:
         demands = {}
@@ -69,9 +71,13 @@ class PNodeMemory:
 
         It is asked anew for each microbatch, so later work takes the memory back.
         """
-        unlimited = budget(_UNLIMITED_BYTES, self._demands())
         passes = sum(users.open_passes() for users in self.users)
-        return max(self._left_by(unlimited) - unlimited.headroom_bytes, 0) // max(passes, 1)
+        return max(self.unreserved_bytes(), 0) // max(passes, 1)
+
+    def unreserved_bytes(self) -> int:
+        """Returns the memory that is neither granted, nor headroom, nor lent."""
+        unlimited = budget(_UNLIMITED_BYTES, self._demands())
+        return self._left_by(unlimited) - unlimited.headroom_bytes - sum(self.lent.values())
 
     def report(self) -> tuple[m.MemoryGrant, ...]:
         """Returns the present budget, for heartbeats."""
@@ -87,5 +93,11 @@ class PNodeMemory:
                         shared_bytes=demand.least_bytes - grant.least_bytes,
                         cache_bytes=sum(grant.caches),
                     )
+                )
+        for name, size_bytes in self.lent.items():
+            if size_bytes > 0:
+                idle = Priority.IDLE.name.lower()
+                reported.append(
+                    m.MemoryGrant(name=name, priority=idle, least_bytes=size_bytes, shared_bytes=0, cache_bytes=0)
                 )
         return tuple(reported)

@@ -57,7 +57,7 @@ from dcnr.pnode.continuation import Continuation
 from dcnr.pnode.data_parallel.group import MachineGroup
 from dcnr.pnode.data_parallel.local_step import SumSigner
 from dcnr.pnode.data_parallel.sessions import ContributorSessions
-from dcnr.pnode.data_parallel.worker_process import ModelProcessManager
+from dcnr.pnode.data_parallel.worker_process import INT8_WORKER, ModelProcessManager
 from dcnr.pnode.fence import FENCE, Fence
 from dcnr.pnode.handover import Handover
 from dcnr.pnode.home import HomeCollector
@@ -199,8 +199,17 @@ class PNodeMachine:
             limits=limits,
             out=self._out,
         )
+        gpu, self._accelerator = capabilities.serving_gpu, capabilities.accelerator
         self._servings = LocalReplicas(
-            peer, self._hosts, self._links, limits, self._out, self._heartbeat, self._restarted, self._weights.need
+            peer,
+            self._hosts,
+            self._links,
+            limits,
+            self._out,
+            self._heartbeat,
+            self._restarted,
+            self._weights.need,
+            gpu if gpu and not gpu.failure else None,
         )
         self._memory.users = self._hosts, self._contributors, self._servings.memory
         self._home = HomeCollector(
@@ -276,6 +285,7 @@ class PNodeMachine:
             case _:
                 raise AssertionError(f"a PNode does not handle {type(event).__name__}")
         self._time_passed()
+        self._grant_gpu()
         self._shrunk = self._shrunk and self._memory.free_bytes() < 0
         if self._gossip is not None and not self._handover.ended:
             self._gossip.time_passed(now)
@@ -377,6 +387,16 @@ class PNodeMachine:
         soonest = [t for h in self._hosts.values() if (t := h.outbox.send_again(now)) is not None]
         self._frames_at = min(soonest) if soonest else None
         self._hosts.expire()
+
+    def _grant_gpu(self) -> None:
+        if self._servings.gpu is not None:
+            process = self._processes.current
+            self._servings.gpu.advance(
+                self._now,
+                trusted=self._community is None or bool(self._community.operator),
+                trains=bool(self._hosts or self._contributors),
+                trains_on_gpu=bool(self._accelerator) and process is not None and process.worker != INT8_WORKER,
+            )
 
     def _peers_to_dial(self) -> set[PeerId]:
         """Returns the peers that frames or split inference models wait for. Orchestrators are reached at their bootstrap addresses."""

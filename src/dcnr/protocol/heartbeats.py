@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import AUDIT, Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha256
+from dcnr.inference_types import GpuState
 from dcnr.protocol.base import Message, Signed
 from dcnr.reason_codes import WithReasonCode
 
@@ -69,6 +70,8 @@ class ServingState(Message, WithReasonCode):
     """Moving average of the prompt tokens per request that were not in the prefix cache."""
     mean_completion_tokens: int = 0
     """Moving average of the generated tokens per request."""
+    gpu: GpuState | None = None
+    """The state of the replica on the GPU of a PNode with ``--gpu``. The fields above describe the CPU's speeds, and the load of both."""
 
     @property
     def is_auditor(self) -> bool:

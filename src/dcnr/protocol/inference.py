@@ -13,6 +13,7 @@ from dcnr.inference_types import STOP as STOP
 from dcnr.inference_types import Answered as Answered
 from dcnr.inference_types import Ask as Ask
 from dcnr.inference_types import Constraint as Constraint
+from dcnr.inference_types import GpuState as GpuState
 from dcnr.inference_types import Range as Range
 from dcnr.inference_types import Sampling as Sampling
 from dcnr.inference_types import TokenLogprobs as TokenLogprobs
@@ -144,6 +145,8 @@ class Replica(Message):
     """The :attr:`ServeModel.pipeline` of a split replica with an untrusted stage."""
     unaudited: str = ""
     """Why nothing can audit this untrusted replica, and what would help; '' = something can."""
+    gpu: GpuState | None = None
+    """The state of the GPU for this trusted replica's requests with :attr:`Ask.gpu`; ``None`` = it has none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -230,6 +233,8 @@ class ServeModel(Message):
     ``serving`` is :func:`auditor_id` of it. Only for PNodes with the feature ``streamed-audits``."""
     current: bool = False
     """Whether clients use the model as ``current``, which comes first in the PNode's memory budget."""
+    gpu: bool = False
+    """Whether the PNode may use its GPU for the requests that allow it. Nothing audits those, so only a trusted one may."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

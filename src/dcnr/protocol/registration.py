@@ -12,6 +12,21 @@ NO_TORCH = "it needs torch, which is not installed on this PNode"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ServingGpu(Message):
+    """The GPU on which a PNode with ``--gpu`` serves models."""
+
+    name: str = ""
+    memory_bytes: int = 0
+    """The GPU's memory that the PNode may use."""
+    unified: bool = False
+    """Whether the GPU's memory is that of the machine, so that it also counts against :attr:`Capabilities.memory_bytes`."""
+    gflops: float = 0.0
+    """The speed of a product of quantized weights with a batch of tokens."""
+    failure: str = ""
+    """Why the PNode has no GPU for serving after all; '' = it has."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Capabilities(Message):
     """The resources of a PNode, within the limits that its volunteer has set. Measured once at its start."""
 
@@ -27,7 +42,7 @@ class Capabilities(Message):
     threads: int
     workers: int = 1
     accelerator: str = ""
-    """Name of the GPU that has passed its self-test; '' = there is none."""
+    """Name of the GPU that has passed its self-test for training; '' = there is none."""
     catalogue: str = ""
     """Digest of the PNode's node types as the first release computes it: orchestrators of that release compare it."""
     hostname: str = ""
@@ -60,6 +75,7 @@ class Capabilities(Message):
     """Whether the PNode expects to pause often. It gets no pipeline stage or updater role that another PNode can take."""
     pinned_cores: tuple[int, ...] = ()
     """The logical cores of the PNode's CPU affinity; empty = it may use all of its machine."""
+    serving_gpu: ServingGpu | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

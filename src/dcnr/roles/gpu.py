@@ -31,14 +31,16 @@ logger = logging.getLogger("dcnr.roles.pnode")
 
 STATUS = "gpu.json"
 """File in a PNode's home with the newest :class:`GpuReport`, for ``dcnr doctor``."""
-_DEVICE = re.compile(r"auto|cpu|mps|cuda(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?")
+_DEVICE = re.compile(
+    r"auto|cpu|mps|(cuda|vulkan)(:\d{1,3})?|emulated(:[a-z][a-z0-9]*(@\d{1,9})?(,[a-z][a-z0-9]*(@\d{1,9})?)*)?"
+)
 _REASON_CHARACTERS = 200
 
 
 def check_device(device: str) -> str:
     """Returns the value of ``--device`` in lower case. Raises :class:`UsageError` if it is unknown."""
     if not _DEVICE.fullmatch(name := str(device).strip().lower()):
-        raise UsageError(f"device must be auto, cpu, cuda:N or mps, found {device!r}", argument="device")
+        raise UsageError(f"device must be auto, cpu, cuda:N, mps or vulkan:N, found {device!r}", argument="device")
     for fault in re.findall(r"[:,]([a-z]\w*)", name):
         if fault not in FAULTS:
             raise UsageError(
@@ -47,10 +49,18 @@ def check_device(device: str) -> str:
     return name
 
 
+def check_serving_device(device: str, *, gpu: bool) -> None:
+    """Raises :class:`UsageError` if ``--gpu`` and ``--device`` contradict each other."""
+    if gpu and device == "cpu":
+        raise UsageError("--gpu needs a GPU, and --device cpu names none: leave out one of them")
+    if not gpu and device.startswith("vulkan"):
+        raise UsageError(f"--device {device} can only serve: add --gpu")
+
+
 def may_have_gpu(device: str) -> bool:
-    """Whether ``device`` names a GPU, or is ``auto`` with a build of torch for GPUs. It loads torch, but no driver."""
+    """Whether ``device`` names a GPU for torch, or is ``auto`` with a build of torch for GPUs. It loads torch, but no driver."""
     if device != "auto":
-        return device != "cpu"
+        return device != "cpu" and not device.startswith("vulkan")
     import torch
 
     return bool(torch.backends.cuda.is_built() or torch.backends.mps.is_built())  # type: ignore[no-untyped-call]

@@ -19,7 +19,7 @@ from dcnr.membership.invite import Invite
 from dcnr.platform import allocator, processes
 from dcnr.protocol.messages import Capabilities
 from dcnr.roles.capabilities import measure_capabilities
-from dcnr.roles.gpu import check_device
+from dcnr.roles.gpu import check_device, check_serving_device
 from dcnr.roles.pnode_options import PNodeOptions
 from dcnr.roles.process import Restart, end_process, process_in, supervised
 from dcnr.roles.serving import KERNEL_CACHE
@@ -40,12 +40,13 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
 
     check_machine_name(options.name)
     options = replace(options, device=check_device(options.device))
+    check_serving_device(options.device, gpu=options.gpu)
     if options.portable:
         require_torch("--portable")
     elif options.misbehave:
         require_torch("--misbehave")
-    elif options.device not in ("auto", "cpu"):
-        require_torch("a GPU")
+    elif options.device not in ("auto", "cpu") and not options.gpu:
+        require_torch("training on a GPU (add --gpu to serve on it)")
     restart, tell, page = Restart(options.restart_with), options.tell, options.page
     if options.low_priority:
         processes.lower_priority()

@@ -74,15 +74,19 @@ class PNodeOptions:
     )
     """Memory that the PNode offers; ``None`` = about half of what is available, or its share in a local network."""
     threads: int = flag(1, "Threads that compute.", min=1, max=LIMITS.threads)
+    gpu: bool = flag(
+        False,
+        "Also serve models on the GPU, through an installed llama.cpp. Its tokens are not reproducible, and only trusted PNodes use it.",
+    )
     device: str = flag(
         "auto",
-        "The GPU for sessions with --exact mixed: auto (one that torch finds), cpu (none), cuda:N or mps. Default: auto.",
+        "The GPU for --gpu and for sessions with --exact mixed: auto, cpu (none), cuda:N, mps, or vulkan:N, which only serves. Default: auto.",
         _device,
         metavar="DEVICE",
     )
     gpu_memory_bytes: int = flag(
         0,
-        "GPU memory to use, such as 4GiB. Default: 80 % of what is free.",
+        "GPU memory for serving and training together, such as 4GiB. Default: up to 80 % of it, as far as that is free.",
         lambda text, option: _nonzero("to use no GPU, give --device cpu", text, option) if text else 0,
         name="gpu_memory",
         metavar="SIZE",

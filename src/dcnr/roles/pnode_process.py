@@ -28,6 +28,7 @@ from dcnr.installation import has_torch
 from dcnr.machine import AddressesChanged, GroupChanged, Member, MemoryOffered, Pause
 from dcnr.membership.identity import sign
 from dcnr.membership.reachability import UNKNOWN, UNREACHABLE, ReachabilityVerdict, whom_to_ask
+from dcnr.model.memory import mb
 from dcnr.model.weight_formats import GGUF_FORMAT
 from dcnr.platform import allocator, children, processes
 from dcnr.platform.cores import physical_cores
@@ -40,7 +41,7 @@ from dcnr.pnode.data_parallel import tasks as model_tasks
 from dcnr.pnode.fence import FENCE
 from dcnr.pnode.limits import VolunteerLimits
 from dcnr.pnode.pnode import INT8_WITHDRAWN, PNodeMachine
-from dcnr.protocol.messages import Capabilities, Register, Registered
+from dcnr.protocol.messages import Capabilities, Register, Registered, ServingGpu
 from dcnr.roles.capabilities import default_memory_bytes
 from dcnr.roles.copy_keeper import CopyKeeper
 from dcnr.roles.descriptors import within_descriptors
@@ -50,6 +51,7 @@ from dcnr.roles.kernel_process import KernelProcess
 from dcnr.roles.limiter import Limiter
 from dcnr.roles.pnode_options import REACHABILITY, PNodeOptions
 from dcnr.roles.process import announce_ready, end_process, listen_on, seed_of, stop_on_signals
+from dcnr.roles.serving_gpu import failure_advice, find_serving_gpu
 from dcnr.roles.state import copy_home, standby_home
 from dcnr.roles.training_pause import TrainingPause
 from dcnr.roles.training_workers import TrainingWorkers
@@ -169,6 +171,8 @@ class PNodeProcess:
             answers=servings,
         )
         self.capabilities = await self.training.offered(self.capabilities)
+        if options.gpu:
+            self.capabilities = replace(self.capabilities, serving_gpu=await asyncio.to_thread(self._serving_gpu))
         self.training_workers = self.training.workers()
         self.machine = machine = self._state_machine(hang_factor)
         await self.limiter.update()  # Before the first link, so that a resting PNode gets no work.
@@ -233,9 +237,22 @@ class PNodeProcess:
 
             kind = LyingServingProcesses
         settings = {"key_file": str(self.folder.key_file.absolute()), "misbehave": periods}
+        settings["device"] = self.options.device
         return kind(
             self.folder, LIMITS, start, self.worker.yield_processor, signing, settings, self.pause.request_arrived
         )
+
+    def _serving_gpu(self) -> ServingGpu:
+        options = self.options
+        gpu = find_serving_gpu(options.device, options.gpu_memory_bytes)
+        tell = options.tell or partial(logger.warning, "GPU: %s")
+        if not gpu.failure:
+            tell(
+                f"{gpu.name} serves the models that fit into {mb(gpu.memory_bytes)}, agree with the CPU, and are faster there"
+            )
+        else:
+            tell(failure_advice(gpu))
+        return gpu
 
     def _pack(self, task: Any) -> bytes:
         """Serializes a task for a data-parallel worker process."""

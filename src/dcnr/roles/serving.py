@@ -90,8 +90,11 @@ def _serve(pipes: Pipes) -> None:
     stage = _stage_of(runner, settings)
     if runner.stage:
         run_later_stage(stage, pipes)
-    else:
-        EngineLoop(runner, pipes, codec, settings.get("parser_bytes", 0), stage).run()
+        return
+    loop = EngineLoop(runner, pipes, codec, settings.get("parser_bytes", 0), stage)
+    if settings.get("gpu"):
+        loop.use_gpu(written, settings)
+    loop.run()
 
 
 def _stage_of(runner: ModelRunner, settings: dict[str, Any]) -> Stage:

@@ -120,7 +120,7 @@ class TrainingWorkers:
         if not gpu.may_have_gpu(options.device):
             return None
         report = gpu.examine(options.device, options.gpu_memory_bytes)
-        if options.device == "auto" and report.reason_code == "no_gpu":
+        if (options.device == "auto" or options.gpu) and report.reason_code == "no_gpu":
             return None
         report.save(self._home)
         if report.failure:

@@ -42,6 +42,8 @@ URGENT = 8
 """Frame like :data:`AGAIN` to a streaming auditor, for an audit for which a person waits."""
 BUSY = 9
 """Frame that tells a streaming auditor that its PNode works on a person's request."""
+GPU = 10
+"""Frame with a serving process's grant of GPU memory (JSON). Without data, it tells the main loop that a job for the GPU has ended."""
 
 
 def pack(kind: int, number: int, data: bytes = b"") -> bytes:

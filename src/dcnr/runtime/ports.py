@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.inference_types import TokenSignature
-from dcnr.machine import DrawAgain, Event, Handle, HomeScanned, Serve, TensorRef
+from dcnr.machine import DrawAgain, Event, GpuGrant, Handle, HomeScanned, Serve, TensorRef
 from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
 from dcnr.session.pieces import Piece
@@ -124,6 +124,9 @@ class WeightFiles(Protocol):
 
     def install(self, sha256: Sha256) -> None:
         """Make the pieces of an object a whole object. Raises :class:`~dcnr.errors.CorruptObject` if they do not have its hash."""
+
+    def room_bytes(self) -> int:
+        """Returns how large a further file may be within the limits of the cache and of the home. It blocks."""
 
     def spare_bytes(self) -> int:
         """Returns what a serving process may add to the cache within the disk limit. It does not block."""
@@ -299,6 +302,8 @@ class InferenceService(Protocol):
         """Serves a model until it is stopped or fails. It can be stopped before the returned coroutine has started."""
 
     def permit(self, serving: str, tokens: tuple[str, ...], read: str = "", source: PeerId | None = None) -> None: ...
+
+    def grant_gpu(self, serving: str, grant: GpuGrant) -> None: ...
 
     def pass_stage_data(self, peer: PeerId, message: PartData) -> None: ...
 

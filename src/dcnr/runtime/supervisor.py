@@ -165,7 +165,7 @@ class LocalNetwork:
     - ``data_from``: comma-separated hosts from which the processes may read data; if ``cuttable``, only orchestrators do.
     - ``pnode_arguments``: further ones of each `dcnr pnode`. ``name``: the machine's; its PNodes are NAME-0, NAME-1 and so on.
     - ``on_start``: called with each process when it is started and again when it is ready, but not for later restarts.
-    - ``device``, ``gpu_memory_bytes``: the GPU of the first PNode, as for `dcnr pnode`. The others use none.
+    - ``gpu``, ``device``, ``gpu_memory_bytes``: the GPU of the first PNode, as for `dcnr pnode`. The others use none.
     - ``gateway``: options of a `dcnr gateway` for this network; empty = there is none.
     - ``metrics``: the ``--metrics`` options of each orchestrator, and then of each PNode.
     """
@@ -200,6 +200,7 @@ class LocalNetwork:
         first_number: int = 0,
         device: str = "auto",
         gpu_memory_bytes: int = 0,
+        gpu: bool = False,
         metrics: Sequence[Sequence[str]] = (),
     ) -> None:
         self.home = Path(home)
@@ -208,6 +209,7 @@ class LocalNetwork:
         self.portable = portable
         """Whether the PNodes that are started from now on use `--portable` kernels."""
         self._gpu = ["--device", device, *(["--gpu-memory", str(gpu_memory_bytes)] if gpu_memory_bytes else [])]
+        self._gpu += ["--gpu"] if gpu else []
         self._store = store or str(self.home / "store")
         self._listen = [listen] + ["127.0.0.1:0"] * (orchestrators - 1)
         """The address on which each orchestrator of the local network listens, by number."""

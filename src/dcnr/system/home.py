@@ -47,7 +47,7 @@ from dcnr.errors import ComputeError, Unavailable
 from dcnr.ids import SHARED, Incarnation, PeerId, SessionId, Sha256
 from dcnr.machine import HomeScanned
 from dcnr.membership.identity import PEER_CHARACTERS, peer_of
-from dcnr.model.weight_formats import PACKED
+from dcnr.model.weight_formats import GGUF_COPY, PACKED
 from dcnr.platform import files
 from dcnr.platform.durable import Content, pieces, portable_name, read_file, remove, replace_durably, replacing
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
@@ -261,7 +261,11 @@ class HomeFolder:
                 session, age_s = SessionId(folder.name), time.time() - folder.stat().st_mtime
                 ages_s[session] = min(age_s, ages_s.get(session, age_s))
         weights, shards = (
-            tuple(Sha256(file.stem) for file in cached_files(self.path / kind) if file.suffix not in (".part", PACKED))
+            tuple(
+                Sha256(file.stem)
+                for file in cached_files(self.path / kind)
+                if file.suffix not in (".part", PACKED, GGUF_COPY)
+            )
             for kind in CACHES
         )
         return HomeScanned(

@@ -2,6 +2,7 @@
 
 ``<sha256>.safetensors`` is a complete object, whose hash is checked before every use. ``<sha256>.part`` collects the pieces of one.
 ``<hash>.packed`` has a model's weights as serving processes map them, after a line with the names of the files that it was made from.
+``<hash>.gguf`` beside it has the same for a GPU, and lives no longer.
 :mod:`dcnr.pnode.weight_cache` decides what is downloaded and what is in use.
 """
 
@@ -14,13 +15,14 @@ import shutil
 import time
 from collections.abc import Collection, Mapping
 from contextlib import nullcontext, suppress
+from itertools import chain
 from pathlib import Path
 
 from dcnr.config import LIMITS
 from dcnr.errors import DISK_LIMIT, CorruptObject
 from dcnr.ids import Sha256, is_sha256
 from dcnr.model.memory import mb
-from dcnr.model.weight_formats import PACKED
+from dcnr.model.weight_formats import GGUF_COPY, PACKED
 from dcnr.platform import files
 from dcnr.platform.durable import TEMPORARY, Content, open_file, pieces, remove, replace_same, replacing
 from dcnr.session.pieces import Piece
@@ -28,6 +30,7 @@ from dcnr.system.home_cleanup import cached_files
 from dcnr.system.home_space import HomeSpace, on_disk
 
 _WHOLE, _PARTIAL = ".safetensors", ".part"
+_DERIVED = PACKED, GGUF_COPY
 _HEADER_BYTES = 16 << 20
 """Bound on the first line of packed weights, which has 77 bytes for each VNode."""
 
@@ -94,6 +97,11 @@ class WeightFiles:
     def spare_bytes(self) -> int:
         return self._space.high_water_bytes - self._space.used_bytes
 
+    def room_bytes(self) -> int:
+        unused = set(self._unused())
+        used_bytes = sum(stat.st_size for file, stat in self._files() if file not in unused)
+        return min(self.limit_bytes - used_bytes, self.spare_bytes())
+
     def reserve(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> tuple[tuple[Sha256, ...], str]:
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
@@ -145,18 +153,20 @@ class WeightFiles:
         """Lists the complete objects and packed weights that are not in use, the least recently used first."""
         names = {f"{sha256}{_WHOLE}" for sha256 in self._in_use}
         complete = (file for file, _ in self._files() if file.suffix != _PARTIAL)
-        return [file for file in complete if not (_made_from(file) if file.suffix == PACKED else {file.name}) <= names]
+        return [
+            file for file in complete if not (_made_from(file) if file.suffix in _DERIVED else {file.name}) <= names
+        ]
 
     def drop_orphans(self) -> None:
         """Deletes packed weights if a file that they were made from is gone, or if their serving process ended while it wrote them."""
-        for file in self._folder.glob(TEMPORARY.format(f"*{PACKED}")):
+        for file in chain.from_iterable(self._folder.glob(TEMPORARY.format(f"*{suffix}")) for suffix in _DERIVED):
             with suppress(OSError):
                 if time.time() - file.stat().st_mtime > LIMITS.engine_step_s:
                     file.unlink()
         cached = cached_files(self._folder)
         present = {file.name for file in cached}
         for file in cached:
-            if file.suffix == PACKED and not _made_from(file) <= present:
+            if file.suffix in _DERIVED and not _made_from(file) <= present:
                 with suppress(OSError):
                     file.unlink()
 
@@ -168,13 +178,13 @@ class WeightFiles:
         cached = []
         for file in cached_files(self._folder):
             with suppress(OSError):  # It has just been deleted.
-                cached += [(file, file.stat())] if file.suffix in (_WHOLE, _PARTIAL, PACKED) else []
+                cached += [(file, file.stat())] if file.suffix in (_WHOLE, _PARTIAL, *_DERIVED) else []
         return sorted(cached, key=lambda each: each[1].st_mtime_ns)
 
 
 def _made_from(packed: Path) -> set[str]:
     """The names of the files that packed weights were made from. If they cannot be read, it is a name that no file has."""
-    with suppress(OSError), packed.open(encoding="latin-1") as file:
+    with suppress(OSError), packed.with_suffix(PACKED).open(encoding="latin-1") as file:
         return set(file.readline(_HEADER_BYTES).split()) or {""}
     return {""}
 

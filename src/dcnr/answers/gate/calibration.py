@@ -153,7 +153,7 @@ async def _logprobs(model: TextModel, question: GateQuestion, weights: str) -> t
         prompt=question.prompt,
         max_tokens=1,
         sampling=GREEDY,
-        seed=0,
+        seed=None,
         logprobs=LIMITS.max_logprobs,
         cache_salt="calibration",
     )

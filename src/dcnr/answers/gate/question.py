@@ -30,7 +30,7 @@ class GateQuestion:
         """The completion that is Yes if log p(Yes) - log p(No) exceeds ``threshold``, and No otherwise."""
         biases = {self.yes: LOGIT_BIAS_MOST - max(threshold, 0.0), self.no: LOGIT_BIAS_MOST + min(threshold, 0.0)}
         constraint = Constraint(logit_bias=tuple(sorted(biases.items())))
-        return CompletionParams(prompt=self.prompt, max_tokens=1, sampling=GREEDY, seed=0, constraint=constraint)
+        return CompletionParams(prompt=self.prompt, max_tokens=1, sampling=GREEDY, seed=None, constraint=constraint)
 
 
 async def gate_question(model: TextModel, chat: ChatInput) -> GateQuestion | None:

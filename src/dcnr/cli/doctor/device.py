@@ -1,4 +1,4 @@
-"""``dcnr doctor --device``: the self-test of a GPU, as a report that a volunteer can send to the project."""
+"""``dcnr doctor --device``: the self-tests of a GPU for training and for serving, as a report that a volunteer can send to the project."""
 
 from __future__ import annotations
 
@@ -10,23 +10,39 @@ from typing import Any
 from dcnr.cli.doctor.numeric import cpu
 from dcnr.cli.doctor.nvidia import build_advice, find_card
 from dcnr.errors import UsageError
-from dcnr.installation import require_torch
+from dcnr.installation import has_torch, torch_command
 from dcnr.roles import gpu
 
 
 def device_report(device: str) -> dict[str, Any]:
-    """Runs the self-test of ``device``. The report has versions and hardware, and no names of machines, users or files."""
+    """Runs the self-tests of ``device``. It passes if torch or llama.cpp finds it, and none of the two sees it fail.
+
+    The report has versions and hardware, and no names of machines, users or files, except in advice."""
+    from dcnr.cli.doctor.serving_test import serving_report
+
     if device == "cpu":
         raise UsageError("--device cpu names no GPU: `dcnr doctor --compute` tests the CPU")
-    require_torch("a GPU")
-    result = gpu.examine(device, 0)
-    card = find_card(result.name)
+    if not has_torch():
+        result, mend = (
+            gpu.GpuReport(device=device, failure="torch is not installed"),
+            f"only for training: {torch_command()}",
+        )
+    elif device.startswith("vulkan"):
+        result, mend = gpu.GpuReport(device=device, failure="torch does not train on Vulkan"), ""
+    else:
+        result = gpu.examine(device, 0)
+        mend = advice(result)
+    serving, card = serving_report(device), find_card(result.name)
+    passed = [serving["passed"]] if serving["name"] else []
+    if has_torch() and not device.startswith("vulkan") and result.reason_code != "no_gpu":
+        passed.append(not result.failure)
     return {
-        "passed": not result.failure,
+        "passed": bool(passed) and all(passed),
         **asdict(result),
-        "advice": advice(result),
+        "advice": mend,
+        "serving": serving,
         "nvidia_driver_finds": card.name if card else "",
-        "versions": {name: version(name) for name in ("dcnr", "torch", "numpy")}
+        "versions": {name: version(name) for name in ("dcnr", "torch", "numpy") if name != "torch" or has_torch()}
         | {"python": platform.python_version()},
         "system": f"{platform.system()} {platform.release()}",
         "cpu": cpu(),

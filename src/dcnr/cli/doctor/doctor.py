@@ -257,6 +257,25 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
             yield Check(name="gpu", found=f"{card.name}: `dcnr doctor --device` tests it")
 
 
+def check_gpu_serving() -> Iterator[Check]:
+    """Says what a machine with a GPU needs to serve on it."""
+    from dcnr.cli.doctor.present_gpu import present_gpu
+    from dcnr.roles.serving_gpu import has_llama_cpp, install_advice
+
+    if not (name := printable(present_gpu())):
+        return
+    if has_llama_cpp():
+        yield Check(
+            name="gpu serving", found=f"{name}, and llama.cpp: --gpu serves on it, and `dcnr doctor --device` tests it"
+        )
+    else:
+        yield Check(
+            name="gpu serving",
+            found=f"{name}, on which --gpu could serve, but llama.cpp's library is missing",
+            fix=install_advice(),
+        )
+
+
 def check_reachability(given: Path | None = None) -> Iterator[Check]:
     """Reports how peers reach each PNode on this machine, as recorded in its home folder."""
     from dcnr.membership.reachability import UNREACHABLE
@@ -320,6 +339,7 @@ def checks(store: str | None, network: str | None, home: Path | None = None) -> 
     yield check_machine()
     yield from check_system(home)
     yield from check_gpu(home)
+    yield from check_gpu_serving()
     yield from check_reachability(home)
     yield from check_network(network)
     if store is not None:
@@ -390,7 +410,7 @@ def doctor(
         typer.Option(
             "--device",
             metavar="[DEVICE]",
-            help="Only run the self-test of a GPU (auto, cuda:N or mps), and print a report that you can send in. Without DEVICE: auto.",
+            help="Only test a GPU (auto, cuda:N, mps or vulkan:N) for training and serving, and print a report that you can send in. Without DEVICE: auto.",
         ),
     ] = None,
     home: Annotated[

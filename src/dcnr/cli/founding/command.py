@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr.cli.connection import open_client
 from dcnr.cli.documents_encoder import ENCODER_SIZE
 from dcnr.cli.domain import AcceptTermsOption, AcmeDirectoryOption, DomainOption
 from dcnr.cli.flags import headings, spelled
@@ -20,7 +21,9 @@ from dcnr.cli.founding.place import ask_place, free_http_port
 from dcnr.cli.founding.questions import NONE, Interview
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, RESTORED, Record, charter_file, folder
 from dcnr.cli.gateway import KEYS
-from dcnr.cli.show.output import say, warn
+from dcnr.cli.gpu import restart_advice
+from dcnr.cli.options import ORCHESTRATOR
+from dcnr.cli.show.output import printable, say, warn
 from dcnr.cli.up import is_free
 from dcnr.errors import AddressInUse, Refused, Unavailable, UsageError
 from dcnr.platform import files
@@ -34,6 +37,7 @@ if TYPE_CHECKING:
 
 _PLACE_OPTIONS = ("people", "domain", "acme_directory")
 """The options that also apply to a community that exists."""
+_YES_OR_NO = {None: "", True: "yes", False: "no"}
 _NEXT = """\
   dcnr status                  shows its state
   dcnr people link             prints a link for members
@@ -50,7 +54,7 @@ To give it a new domain name:  dcnr service install --system gateway --domain NA
         "Where people are": "people domain accept_terms acme_directory",
         "Two servers": "store second_server as_server",
         "From a backup": "restore key incomplete",
-        "Model": "model compute pnode_memory pnode_cores",
+        "Model": "model compute gpu pnode_memory pnode_cores",
     }
 )
 def init(
@@ -77,6 +81,10 @@ def init(
     ] = "",
     compute: Annotated[
         bool | None, typer.Option(help="Whether this machine runs the model. Default: only with --people lan.")
+    ] = None,
+    gpu: Annotated[
+        bool | None,
+        typer.Option(help="Whether the machine that runs the model also serves it on its GPU. Default: no."),
     ] = None,
     pnode_memory: Annotated[
         str,
@@ -127,7 +135,8 @@ def init(
         "domain": domain,
         "acme_directory": acme_directory,
         "model": model,
-        "compute": {None: "", True: "yes", False: "no"}[compute],
+        "compute": _YES_OR_NO[compute],
+        "gpu": _YES_OR_NO[gpu],
         "pnode_memory": pnode_memory,
         "pnode_cores": pnode_cores,
         "store": store,
@@ -162,6 +171,8 @@ def init(
             if record.finished or RESTORED in record.answers:
                 record.answers |= {option: given[option] for option in _PLACE_OPTIONS if option in given}
                 _start_services(founded, record, context.find_root(), accept_terms)
+                if gpu:
+                    _advise_gpu()
                 return
             warn(f"Continuing to found {founded} with the earlier answers. Options replace them.")
         else:
@@ -240,6 +251,11 @@ def _start_services(name: str, record: Record, root: Any, accept_terms: bool) ->
                 warn("\nThe restore is not complete. To continue:  dcnr init")
 
 
+def _advise_gpu() -> None:
+    with open_client(ORCHESTRATOR) as net:
+        say(printable(f"For --gpu: {restart_advice(net.nodes()) or 'a trusted PNode has that flag already'}."))
+
+
 @contextmanager
 def _locked() -> Iterator[None]:
     """Keeps a second ``dcnr init`` from running during the block."""
@@ -280,6 +296,7 @@ def _check_unused() -> None:
 def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
     """Asks the open questions, and checks all that can be checked before anything is founded."""
     from dcnr.cli.founding import bucket, second_server
+    from dcnr.cli.founding.gpu_choice import choose_gpu
     from dcnr.cli.founding.model_choice import choose_model, choose_pnode
     from dcnr.cli.founding.steps import Plan
 
@@ -304,6 +321,7 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
     if compute:
         _check_not_joined(record)
     pnode = choose_pnode(interview, compute)
+    gpu = choose_gpu(interview, compute)
     if "gateway" not in record.done:
         answers["http_port"] = str(free_http_port())
     return Plan(
@@ -325,6 +343,7 @@ def _plan(interview: Interview, record: Record, accept_terms: bool) -> Plan:
             str(pnode.threads),
             "--no-low-priority",
             "--keep-serving",
+            *(["--gpu"] if gpu else []),
         ),
     )
 

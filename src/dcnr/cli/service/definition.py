@@ -6,11 +6,13 @@ import hashlib
 import json
 import os
 import sys
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from dcnr.errors import UsageError
+from dcnr.errors import ComputeError, UsageError
+from dcnr.gpu_serving.installation import FOLDER_VARIABLE, find_installation
 from dcnr.platform import files
 from dcnr.platform.durable import read_file, replacing
 from dcnr.roles.https.domain import Domain, domain_of
@@ -28,12 +30,23 @@ _FILE = "service.json"
 _STORES = ("store", "mirror")
 """Options whose value is a URL or a folder to which the process writes."""
 _VARIABLES = (
-    *("AWS_", "CUDA_", "DCNR_KERNELS", "DCNR_OFFER_PORTABLE", "HF_", "GRPC_", "XDG_STATE_HOME"),
+    *(
+        "AWS_",
+        "CUDA_",
+        "DCNR_KERNELS",
+        "DCNR_LLAMA_CPP",
+        "DCNR_OFFER_PORTABLE",
+        "GGML_",
+        "VK_",
+        "HF_",
+        "GRPC_",
+        "XDG_STATE_HOME",
+    ),
     *("SSL_CERT_", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE"),
     *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "NO_GRPC_PROXY"),
 )
 """Prefixes, in any case, of the environment variables that a service inherits from the shell that installs it."""
-_PATH_VARIABLES = ("_FILE", "_DIR", "_PATH", "_BUNDLE")
+_PATH_VARIABLES = ("_FILE", "_DIR", "_PATH", "_BUNDLE", FOLDER_VARIABLE)
 """Suffixes of the inherited environment variables that name files or folders. ``SSL_CERT_DIR`` may name several."""
 
 
@@ -104,11 +117,15 @@ def _paths(variable: str, value: str) -> list[str]:
     return list(filter(None, value.split(os.pathsep))) if variable == "SSL_CERT_DIR" else [value]
 
 
-def _inherited() -> dict[str, str]:
+def _inherited(*, gpu: bool) -> dict[str, str]:
     """Returns the variables that a service inherits from this process, with absolute paths."""
+    environment = dict(os.environ)
+    if gpu:  # A service has another PATH, and its isolation would hide the folder.
+        with suppress(ComputeError):
+            environment[FOLDER_VARIABLE] = str(find_installation(os.environ).prefix)
     return {
         name: os.pathsep.join(os.path.abspath(os.path.expanduser(path)) for path in _paths(name, value)) or value
-        for name, value in os.environ.items()
+        for name, value in environment.items()
         if name.upper().startswith(_VARIABLES)
     }
 
@@ -173,7 +190,7 @@ def define(context: Any, manager: str, without: str = "") -> Service:
         command=name,
         home=str(home),
         arguments=tuple(arguments),
-        environment=_inherited(),
+        environment=_inherited(gpu="--gpu" in arguments),
         readable=tuple(readable),
         writable=tuple(writable),
         manager=manager,

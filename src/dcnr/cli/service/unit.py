@@ -9,6 +9,7 @@ from pathlib import Path
 import dcnr
 from dcnr.cli.service.definition import RESTART_S, STOP_S, Service
 from dcnr.errors import UsageError
+from dcnr.gpu_serving.installation import own_prefix
 
 _COMMON = f"""\
 Type=exec
@@ -104,6 +105,7 @@ def _hidden_inputs(service: Service, writable: tuple[str, ...]) -> list[Path]:
         service.file,
         *service.readable,
         *service.inherited_paths,
+        *([own_prefix(os.environ)] if service.is_pnode else []),
     )
     paths = {form for path in named for form in (Path(path), Path(path).resolve())}
     return sorted(

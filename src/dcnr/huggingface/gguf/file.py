@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO
 
@@ -29,6 +29,7 @@ from dcnr.huggingface.gguf.layout import ROPE_FACTORS, gguf_tensors, is_matrix, 
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.weight_files import Array
 from dcnr.ids import VNodeId
+from dcnr.kernels.matrix import Parameter, Typed
 from dcnr.model.lora import LoRA
 from dcnr.model.network import Network
 
@@ -89,19 +90,67 @@ class GgufModel:
 
         Raises :class:`InvalidData` for a weight that is not finite or too large for its type, and ``OSError``.
         """
-        last, constants = self.spec.layers[-1], {}
-        if last.rope and (last.rope.kind == "llama3" or self.architecture == "gemma4"):
-            constants[ROPE_FACTORS] = rope_factors(last.rope, last.head_dim)
-        header = {
-            "general.file_type": int(gguf.LlamaFileType[f"MOSTLY_{self._type.name}"]),
-            "general.quantization_version": gguf.GGML_QUANT_VERSION,
-            **{f"{self.architecture}.{key}": value for key, value in self._hyperparameters.items()},
-            **metadata,
-        }
-        self._begin(file, header, constants, self._tensors)
+        self._begin_model(file, metadata, self._tensors)
         arrays = file_tensors(self._mappings, lambda vnode: weights(self._match.nodes[vnode]), Path(file.name).parent)
         for tensor, (_, array) in zip(self._tensors, arrays, strict=True):
             _write_tensor(file, tensor.name, tensor.type, self._scaled(tensor.name, array))
+
+    def write_weights(self, file: BinaryIO, weights: Mapping[str, Parameter]) -> None:
+        """Like :meth:`write`, but without a tokenizer, and from ``weights`` by ``<node id>.<name>``, of which only some rows are in memory
+        at a time. Matrices with a GGUF type keep their bytes."""
+        shares = {tensor.name: [one for one in self._mappings if one.name == tensor.name] for tensor in self._tensors}
+        tensors = []
+        for tensor in self._tensors:
+            matrix = next(iter(self._parameters(shares[tensor.name][0], weights).values()), None)
+            tensors.append(
+                replace(tensor, type=getattr(_Type, matrix.tensor_type)) if isinstance(matrix, Typed) else tensor
+            )
+        self._begin_model(file, {"tokenizer.ggml.model": "none"}, tensors)
+        for tensor in tensors:
+            for rows in self._chunks(tensor, shares[tensor.name], weights):
+                if self._network.gguf and self._is_matrix(shares[tensor.name][0]):
+                    file.write(np.ascontiguousarray(rows).data)
+                else:
+                    _write_rows(file, tensor.name, tensor.type, rows)
+            _align(file)
+
+    def _is_matrix(self, source: TensorMap) -> bool:
+        return is_matrix(self._network.vnodes[self._match.nodes[source.vnode]], source)
+
+    def _parameters(self, source: TensorMap, weights: Mapping[str, Parameter]) -> dict[str, Parameter]:
+        """The parameters of which a tensor consists, without a bias that the model lacks."""
+        keys = {name: f"{self._match.nodes[source.vnode]}.{name}" for name, _, _ in source.parts}
+        return {name: weights[key] for name, key in keys.items() if key in weights}
+
+    def _chunks(
+        self, tensor: _Tensor, shares: Sequence[TensorMap], weights: Mapping[str, Parameter]
+    ) -> Iterator[Array]:
+        """Yields the rows of a tensor. Those whose rows need a conversion come whole, which are never the large ones."""
+        source = shares[0]
+        if len(shares) > 1 and source.share and source.share[0] == 0:
+            for share in shares:
+                yield from self._chunks(tensor, [share], weights)
+            return
+        stored = [
+            {
+                name: one.stored if isinstance(one, Typed) else one
+                for name, one in self._parameters(share, weights).items()
+            }
+            for share in shares
+        ]
+        if self._is_matrix(source) and not (
+            source.rows or source.columns or source.transposed or ".attn_q" in tensor.name
+        ):
+            for name, first, count in source.parts:
+                step = max(1, _CHUNK_VALUES // tensor.shape[-1])
+                for begin in range(first, first + count, step):
+                    rows = slice(begin, min(begin + step, first + count))
+                    yield np.concatenate([parameters[name][rows] for parameters in stored], axis=1)
+        elif self._network.gguf and self._is_matrix(source):
+            parts = [stored[0][name][first : first + count] for name, first, count in source.parts]
+            yield np.concatenate(parts)[source.row_order()]
+        else:
+            yield self._scaled(tensor.name, source.to_file({name: rows[:] for name, rows in stored[0].items()}))
 
     def write_adapter(
         self, file: BinaryIO, lora: LoRA, weights: Callable[[VNodeId], Mapping[str, Array]], metadata: Metadata
@@ -120,6 +169,18 @@ class GgufModel:
             arrays |= {f"{name}.lora_a": a, f"{name}.lora_b": self._scaled(name, b * len(module.parts))}
         header = {"general.type": "adapter", "adapter.type": "lora", "adapter.lora.alpha": lora.alpha}
         self._begin(file, header | metadata, arrays, ())
+
+    def _begin_model(self, file: BinaryIO, metadata: Metadata, tensors: Iterable[_Tensor]) -> None:
+        last, constants = self.spec.layers[-1], {}
+        if last.rope and (last.rope.kind == "llama3" or self.architecture == "gemma4"):
+            constants[ROPE_FACTORS] = rope_factors(last.rope, last.head_dim)
+        header = {
+            "general.file_type": int(gguf.LlamaFileType[f"MOSTLY_{self._type.name}"]),
+            "general.quantization_version": gguf.GGML_QUANT_VERSION,
+            **{f"{self.architecture}.{key}": value for key, value in self._hyperparameters.items()},
+            **metadata,
+        }
+        self._begin(file, header, constants, tensors)
 
     def _begin(self, file: BinaryIO, header: Metadata, floats: Mapping[str, Array], later: Iterable[_Tensor]) -> None:
         """Write the header and the float32 tensors ``floats``. The data of the tensors ``later`` has to follow."""
@@ -161,6 +222,11 @@ def _align(file: BinaryIO) -> None:
 
 
 def _write_tensor(file: BinaryIO, name: str, kind: gguf.GGMLQuantizationType, array: Array) -> None:
+    _write_rows(file, name, kind, array)
+    _align(file)
+
+
+def _write_rows(file: BinaryIO, name: str, kind: gguf.GGMLQuantizationType, array: Array) -> None:
     rows = max(1, _CHUNK_VALUES // math.prod(array.shape[1:]))
     for first in range(0, len(array), rows):
         chunk = widened(np.ascontiguousarray(array[first : first + rows]))
@@ -169,4 +235,3 @@ def _write_tensor(file: BinaryIO, name: str, kind: gguf.GGMLQuantizationType, ar
         # The reciprocal of a subnormal scale overflows. That scale is stored as 0.
         with np.errstate(over="ignore", invalid="ignore"):
             file.write(gguf.quantize(chunk, kind).tobytes())
-    _align(file)

@@ -378,7 +378,7 @@ class ServedModels:
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         validate = validates_responses(self._effects)
         coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted, validate
-        loads = tuple((one.open, one.prefill_tokens, one.tokens_per_s, one.prefill_per_s) for one in replicas)
+        loads = tuple((one.open, one.prefill_tokens, one.tokens_per_s, one.prefill_per_s, one.gpu) for one in replicas)
         for request, sent in subscription.followers.items():
             routes = len(replicas) > 1 and not (
                 request in subscription.batch_jobs or request in subscription.preemptible
@@ -434,6 +434,7 @@ class ServedModels:
             later_stages=tuple(replica.hosts)[1:],
             pipeline=replica.pipeline,
             unaudited=replica.unaudited,
+            gpu=replica.gpu(self._effects),
         )
 
 
@@ -468,5 +469,6 @@ def _for_older_client(update: m.Replicas) -> m.Replicas:
 def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change every subscriber must hear of. Loads change all the time, and only matter for routing."""
     progress = int(20 * replica.progress)
-    abilities = replica.serving_class, replica.context, replica.audited, replica.unaudited
+    gpu_class = None if replica.gpu is None else replica.gpu.serving_class
+    abilities = replica.serving_class, replica.context, replica.audited, replica.unaudited, gpu_class
     return replica.serving, replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0

@@ -70,6 +70,10 @@ class Replica:
     def trusted(self, effects: Effects) -> bool:
         return all(trusts(effects, effects.nodes[host]) for host in self.hosts)
 
+    def gpu(self, effects: Effects) -> m.GpuState | None:
+        """The state of the replica on its PNode's GPU, if it may use one."""
+        return self.state.gpu if self.state and not self.parts and self.trusted(effects) else None
+
     def why_barred(self, node: Node, effects: Effects) -> str:
         """Why a PNode must not go on with its part of the replica, or ''."""
         peer, state = node.descriptor.peer, self.state_on(node)
@@ -142,6 +146,7 @@ class Replica:
                 preemptible=preemptible,
                 audits=audits,
                 current=current,
+                gpu=effects.nodes[host].capabilities.serving_gpu is not None and self.trusted(effects),
             )
             effects.send(host, message)
 

@@ -17,6 +17,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.merging import serves_unmerged
 from dcnr.protocol.heartbeats import ServingState
 from dcnr.protocol.registration import NO_TORCH
+from dcnr.session.gpu_speed import expected_speedup
 from dcnr.session.light_pnodes import is_light
 from dcnr.training.recipe import INFERENCE, LONG_CONTEXT, LORA
 
@@ -124,6 +125,18 @@ def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
     return lambda node: node.speeds.get(need.model) or per_gflops * node.capabilities.gflops
 
 
+def answer_speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
+    """Like :func:`speeds`, but for the questions of members, which a trusted PNode answers on its GPU."""
+    on_cpu = speeds(need, effects)
+    return lambda node: on_cpu(node) * (_gpu_speedup(need, node) if trusts(effects, node) else 1.0)
+
+
+def _gpu_speedup(need: ReplicaNeeds, node: Node) -> float:
+    """How many times as fast a PNode's GPU is as its CPU: as measured with the model, or else as estimated."""
+    offered = node.capabilities
+    return node.gpu_speedups.get(need.model) or expected_speedup(offered.serving_gpu, offered.gflops, need.size_bytes)
+
+
 def choose_pnode(
     need: ReplicaNeeds,
     effects: Effects,
@@ -139,7 +152,7 @@ def choose_pnode(
     ``longest``: a long context counts for more than speed.
     """
     obstacles: dict[str, int] = {}
-    speed = speeds(need, effects)
+    speed = answer_speeds(need, effects)
     fit: list[tuple[tuple[bool, bool, bool, int, float, PeerId], Node]] = []
     for peer, node in effects.nodes.items():
         if not node.usable or peer in without:

@@ -18,7 +18,7 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica, new_replica
-from dcnr.orchestrator.inference.replica_placement import choose_pnode, room_on, speeds
+from dcnr.orchestrator.inference.replica_placement import answer_speeds, choose_pnode, room_on
 from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
@@ -331,6 +331,8 @@ class ReplicaSet:
             replica.context = need.context_on(node, effects)
             if first.tokens_per_s > 0:
                 node.speeds[need.model] = first.tokens_per_s
+            if first.gpu and first.gpu.speedup > 0:
+                node.gpu_speedups[need.model] = first.gpu.speedup
             if first.prefill_per_s > 0 and trusts(effects, node):
                 node.prefill_speeds[need.model] = max(first.prefill_per_s, node.prefill_speeds.get(need.model, 0.0))
         if replica.update(states, effects) and not self._leaves(peer):
@@ -348,7 +350,7 @@ class ReplicaSet:
         """Adds a replica on a much faster PNode, on one with a much longer context, or a spare on a second machine; or ends the slowest
         one if it is not needed any more."""
         effects, need = self.effects, self.weights.need
-        speed = speeds(need, effects)
+        speed = answer_speeds(need, effects)
         trusted = {peer for peer in ready if ready[peer].trusted(effects)}
         rivals, omitted = [ready[peer] for peer in trusted], self._omitted()
         signing = next((one for one in self.replicas.values() if one.pipeline and not one.trusted(effects)), None)

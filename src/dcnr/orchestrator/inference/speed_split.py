@@ -174,6 +174,8 @@ class SpeedSplit:
             return "some VNodes run in torch, whose bits differ between machines"
         if not spares:
             return "it needs a whole replica as the spare, and none is loaded yet on a trusted PNode"
+        if any(gpu and gpu.serving_class for gpu in (spare.gpu(effects) for spare in spares)):
+            return "a GPU serves it"
         if not any(spare.state and spare.state.prefill_per_s for spare in spares):
             return "the PNodes with whole replicas are too old to measure prefill, upgrade them"
         if batch_job or effects.now - self._no_queue_at >= effects.limits.rebalance_every_s:

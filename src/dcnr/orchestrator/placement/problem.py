@@ -14,7 +14,7 @@ from dcnr.model.group_partition import Capacity, VNodes, cut
 from dcnr.model.int8_base import INT8_CLASS
 from dcnr.model.memory import contributor_bytes
 from dcnr.model.network import Network
-from dcnr.protocol.messages import Capabilities
+from dcnr.protocol.messages import Capabilities, ServingGpu
 from dcnr.session.light_pnodes import is_light
 from dcnr.session.memory import hosted_bytes
 from dcnr.training.dataset import Manifest
@@ -55,6 +55,7 @@ class Candidate:
     gpu_gflops: float = 0.0
     """Speed of the PNode's GPU, which only mixed sessions use; 0 = it has none."""
     gpu_bytes: int = 0
+    serving_gpu: ServingGpu | None = None
     often_away: bool = False
     """Whether the PNode pauses often, so that it only gets a pipeline stage or an updater role that no other one can take."""
     has_torch: bool = True
@@ -88,6 +89,7 @@ def candidate(
         contributing_class=offered.contributing_class,
         member_bytes=offered.member_bytes[: LIMITS.group_members],
         portable_class=offered.portable_class,
+        serving_gpu=offered.serving_gpu,
         portable_gflops=offered.portable_gflops,
         gpu_gflops=offered.accelerator_gflops if 0 < offered.accelerator_gflops < math.inf else 0.0,
         gpu_bytes=offered.accelerator_bytes,

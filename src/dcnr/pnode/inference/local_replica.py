@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dcnr.ids import PeerId
-from dcnr.machine import Instant, Permit, Served
+from dcnr.machine import GpuGrant, Instant, Permit, Served
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory_budget import NO_CACHES, Caches
 from dcnr.pnode.packed_files import PackedFile
@@ -27,6 +27,13 @@ class Reservation:
     """The file that an auditor streams, with the size of the one block that ``reserved_bytes`` includes."""
     caches: Caches | None = None
     """The memory that the process has beyond its minimum; ``None`` = it is not admitted yet."""
+    gpu_needs: InferenceMemory | None = None
+    """The memory of the model on the PNode's GPU; ``None`` = there is none, or the process has no whole replica."""
+    block_bytes: int = 0
+    """The memory with which the CPU streams the model, to check the GPU."""
+    gpu_grant: GpuGrant = field(default_factory=GpuGrant)
+    gpu_returns_at: Instant = Instant(0.0)
+    """The time before which the GPU gets no new grant, because other work has just needed its memory."""
 
     @property
     def reserved_bytes(self) -> int:
@@ -57,6 +64,10 @@ class LocalReplica:
     """Per orchestrator that needs the replica, the time at which its lease expires."""
     tokens: dict[PeerId, tuple[str, ...]] = field(default_factory=dict)
     permitted: Permit | None = None
+    gpu_permits: set[PeerId] = field(default_factory=set)
+    """The orchestrators whose newest lease has allowed the GPU."""
+    gpu_grant: GpuGrant | None = None
+    """The grant that the replica's process has got through it."""
     source: PeerId = PeerId("")
     """The orchestrator from which the weights are downloaded."""
     read: str = ""

@@ -8,7 +8,8 @@ from dataclasses import replace
 from dcnr.config import Limits
 from dcnr.ids import PeerId, VNodeId
 from dcnr.machine import Effect, Instant, StopServing
-from dcnr.model.audit_memory import auditor_memory
+from dcnr.model.audit_memory import Blocks, auditor_memory
+from dcnr.model.gpu_memory import gpu_memory
 from dcnr.model.inference_memory import max_context
 from dcnr.model.inference_memory import memory as memory_needs
 from dcnr.model.memory_budget import NO_CACHES, Budget, Caches, Demand, Priority
@@ -40,7 +41,9 @@ class ReplicaMemory:
         limits: Limits,
         out: list[Effect],
         announce: Callable[[], None],
+        gpu: m.ServingGpu | None = None,
     ) -> None:
+        self._gpu = gpu
         self._models, self._hosts, self._links, self._memory = models, hosts, links, hosts.memory
         self._peer, self._limits, self._out, self._announce = peer, limits, out, announce
         self.contended_at = Instant(0.0)
@@ -64,7 +67,11 @@ class ReplicaMemory:
             )
         if message.audits:
             return self._auditor_reservation(message, network, packed)
-        return Reservation(needs=needs, message=message, base=base, packed=packed)
+        reservation = Reservation(needs=needs, message=message, base=base, packed=packed)
+        if self._gpu is not None and not message.parts:
+            reservation.gpu_needs = gpu_memory(network, message.precision, self._limits)
+            reservation.block_bytes = Blocks(network, message.precision).block_bytes
+        return reservation
 
     def _auditor_reservation(self, message: m.ServeModel, network: Network, packed: PackedFile | None) -> Reservation:
         """An auditor holds one block of the ``packed`` weights at a time. If other work has mapped them, it downloads none."""
@@ -127,10 +134,20 @@ class ReplicaMemory:
                 demand,
                 least_bytes=demand.least_bytes - self._spare_bytes(memory),
                 most=Caches(memory.needs.most - memory.needs.least, self._limits.parser_extra_bytes if parses else 0),
-                cache_scale=_AUDITOR_CACHE_SCALE if memory.message.audits else 1.0,
+                cache_scale=self._cache_scale(memory),
                 held=memory.caches,
             )
         return mapping(demand, memory.packed)
+
+    def _cache_scale(self, memory: Reservation) -> float:
+        """The share of the unreserved memory by which a process's caches are sized. They leave room for a copy on the GPU, if it fits."""
+        if memory.message.audits:
+            return _AUDITOR_CACHE_SCALE
+        if memory.gpu_needs is None or self._gpu is None or not self._gpu.unified:
+            return 1.0
+        unreserved_bytes = self._memory.limit_bytes - memory.needs.fixed - memory.needs.least
+        gpu_bytes = memory.gpu_needs.fixed + memory.gpu_needs.least + memory.block_bytes
+        return 1 - gpu_bytes / unreserved_bytes if gpu_bytes <= unreserved_bytes else 1.0
 
     def _own_bytes(self, memory: Reservation) -> int:
         """The memory of a process, without an auditor's block for as long as other work has reserved the whole file."""

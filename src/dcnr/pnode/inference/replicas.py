@@ -20,6 +20,7 @@ from dcnr.model.shared_base import adapter_bytes
 from dcnr.model.weight_formats import WEIGHT_FORMATS
 from dcnr.pnode.data_parallel.worker_process import Restarted
 from dcnr.pnode.hosting.tickets import Hosts
+from dcnr.pnode.inference.gpu_grants import GpuGrants
 from dcnr.pnode.inference.local_replica import LocalReplica
 from dcnr.pnode.inference.replica_memory import ReplicaMemory
 from dcnr.pnode.links import LinkManager
@@ -27,6 +28,10 @@ from dcnr.pnode.weight_cache import Need
 from dcnr.protocol import messages as m
 
 _NOT_NEEDED = "no orchestrator needs it any more"
+
+
+def _gpu_class(status: Served) -> str:
+    return status.gpu.serving_class if status.gpu else ""
 
 
 class LocalReplicas:
@@ -43,11 +48,14 @@ class LocalReplicas:
         announce: Callable[[], None],
         restarted: Restarted,
         need: Callable[[Need], None],
+        gpu: m.ServingGpu | None = None,
     ) -> None:
+        """``gpu``: the one for serving, if it works."""
         self._peer, self._links, self._restarted, self._need = peer, links, restarted, need
         self._hosts, self._limits, self._out, self._announce = hosts, limits, out, announce
         self._models: dict[str, LocalReplica] = {}
-        self.memory = ReplicaMemory(peer, self._models, hosts, links, limits, out, announce)
+        self.memory = ReplicaMemory(peer, self._models, hosts, links, limits, out, announce, gpu)
+        self.gpu = None if gpu is None else GpuGrants(peer, gpu, self._models, hosts.memory, limits, out)
         self._reserved_until = Instant(0.0)
         """The time until which no preemptible replica starts, because memory is being freed for the store's orchestrator."""
 
@@ -95,14 +103,21 @@ class LocalReplicas:
                 prefill_tokens=model.status.prefill_tokens,
                 mean_prompt_tokens=model.status.mean_prompt_tokens,
                 mean_completion_tokens=model.status.mean_completion_tokens,
+                gpu=model.status.gpu,
             )
             for serving, model in self._models.items()
         )
 
     def activity(self) -> tuple[m.ServingState, ...]:
         """Returns the replicas' states for the volunteer's display, with the speed measured at their start, so that it does not flicker."""
-        speeds = (model.tokens_per_s for model in self._models.values())
-        return tuple(replace(state, tokens_per_s=speed) for state, speed in zip(self.states(), speeds, strict=True))
+        return tuple(
+            replace(
+                state,
+                tokens_per_s=model.tokens_per_s,
+                gpu=state.gpu and replace(state.gpu, tokens_per_s=0, prefill_per_s=0),
+            )
+            for state, model in zip(self.states(), self._models.values(), strict=True)
+        )
 
     # --- orchestrators' messages ---------------------------------------------------------------------------------
 
@@ -132,6 +147,7 @@ class LocalReplicas:
         if peer == model.source and model.status.state == "loading":
             model.read = next((state.token for state in message.states), "")
         model.leases[peer] = Instant(now + message.time_to_live_s)
+        (model.gpu_permits.add if message.gpu else model.gpu_permits.discard)(peer)
         before = [token for token in model.tokens.get(peer, ()) if token != message.token]
         model.tokens[peer] = (*before[-1:], message.token)
 
@@ -186,7 +202,7 @@ class LocalReplicas:
     def _start(self, peer: PeerId, model: LocalReplica, *, resized: bool = False) -> None:
         model.status = Served(serving=model.message.serving, state="loading", progress=1.0 if resized else 0.0)
         model.permitted, model.source, model.started, model.resizing = None, peer, False, False
-        serving = model.message.serving
+        model.gpu_grant, serving = None, model.message.serving
 
         def wanted() -> bool:
             return self._models.get(serving) is model and model.source == peer and not (model.started or model.failed)
@@ -213,6 +229,7 @@ class LocalReplicas:
                     parser_bytes=memory.caches.parser_bytes,
                     base=memory.base,
                     resized=resized,
+                    gpu=memory.gpu_needs is not None,
                 )
             )
 
@@ -226,6 +243,8 @@ class LocalReplicas:
         before, model.status = model.status, event
         if event.state == before.state:
             model.status = replace(event, progress=max(event.progress, before.progress))
+            if _gpu_class(event) != _gpu_class(before):
+                self._announce()
             return
         if event.state == "ready":
             model.tokens_per_s = event.tokens_per_s

@@ -5,6 +5,8 @@ steps in flight, so that all stages compute at the same time. A result out of or
 
 Replicas with the same base share a process, and so its engine. The PNode adds and removes them by number. In any other process, the
 only replica has the number 0.
+
+With a GPU, there is a second engine (:mod:`~dcnr.workers.serving.gpu_engine`). While both have requests, they get equal time.
 """
 
 from __future__ import annotations
@@ -17,29 +19,33 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from queue import Empty
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, Unavailable
 from dcnr.ids import sha256_of
 from dcnr.inference.adapters import ServedAdapter
+from dcnr.inference.calibration import time_steps
 from dcnr.inference.compiler import MAX_TOKENS
 from dcnr.inference.constraints.cache import GrammarCache
 from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabulary
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import ModelRunner, StoredModel
 from dcnr.inference_types import LENGTH, Answered, Ask
+from dcnr.machine import GpuGrant
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
 from dcnr.trust.responses import ResponseReceipt
 from dcnr.workers.serving.stage import Stage
 
-_CALIBRATION_STEPS, _CALIBRATION_TOKENS = 4, 16
-"""Number of decode steps, and size of the prefill chunk, with which a loaded model's speeds are measured."""
+if TYPE_CHECKING:
+    from dcnr.model.network import Network
+    from dcnr.workers.serving.gpu_engine import GpuEngine
+
 _LOAD_REPORT_S = 0.25
 """Least interval at which the numbers of running and waiting requests are reported to the PNode."""
 _STAGE_SILENT = "a PNode with another pipeline stage of the model does not answer"
@@ -63,6 +69,8 @@ class _Replica:
     vocabulary: Future[Vocabulary] = field(default_factory=Future)
     load: tuple[int, int, int] = 0, 0, 0
     """The numbers of running requests, waiting requests and pending prompt tokens that the PNode knows."""
+    gpu_status: str = ""
+    """The status of the GPU that the PNode knows."""
 
 
 def _ready_state(runner: ModelRunner) -> dict[str, Any]:
@@ -119,7 +127,11 @@ class EngineLoop:
             clock=time.perf_counter,
         )
         self._steps_sent = self._steps_received = 0
-        self._calibrate()
+        self._times = time_steps(runner)
+        self._engine.speeds.calibrate(*self._times)
+        self._gpu: GpuEngine | None = None
+        self._gpu_credit_s = 0.0
+        """The time for which the GPU takes steps before the CPU's next one."""
         self._load_reported_at = 0.0
         self._replicas = {0: _Replica(None)} if runner.shared_base is None else {}
         self._joining: dict[int, tuple[dict[str, Any], Future[ServedAdapter]]] = {}
@@ -143,6 +155,19 @@ class EngineLoop:
         self._compiling: dict[int, tuple[Ask, int, Future[Grammar]]] = {}
         """The requests that wait for their grammars, each with the number of tokens that it resamples."""
 
+    def use_gpu(self, written: Network, settings: dict[str, Any]) -> None:
+        """Lets the PNode grant its GPU to this process, which has the whole model ``written`` with these ``settings``."""
+        from dcnr.workers.serving.gpu_engine import GpuEngine  # It needs the optional package gguf.
+
+        wake = partial(self._pipes.inbox.put, (frames.GPU, 0, b""))
+        self._gpu = GpuEngine(written, settings, self._engine, self._runner, self._times, wake)
+        for number in self._replicas:
+            self._gpu.add_replica(number, settings)
+
+    @property
+    def _engines(self) -> list[Engine]:
+        return [self._engine, self._gpu.engine] if self._gpu and self._gpu.engine else [self._engine]
+
     def run(self) -> None:
         self._report_ready(0)
         stopped = threading.Event()
@@ -160,12 +185,16 @@ class EngineLoop:
     def _receive(self) -> None:
         """Handles all frames that have arrived, and waits for more until the engine is ready."""
         inbox = self._pipes.inbox
-        while not inbox.empty() or not self._engine.ready:
-            if not self._engine.requests:
+        while True:
+            if self._gpu:
+                self._gpu.advance()
+            if inbox.empty() and (self._engine.ready or (self._gpu and self._gpu.ready)):
+                return
+            if not any(engine.requests for engine in self._engines):
                 self._report_load(at_once=True)
-            in_flight = self._steps_sent > self._steps_received
+            polls = self._steps_sent > self._steps_received or self._gpu
             try:
-                frame = inbox.get(timeout=LIMITS.response_keepalive_s if in_flight else None)
+                frame = inbox.get(timeout=LIMITS.response_keepalive_s if polls else None)
             except Empty:
                 self._progress_at = time.monotonic()
                 self._check()
@@ -187,6 +216,9 @@ class EngineLoop:
                 [(id, self._stage.with_statements(id, chunk)) for id, chunk in self._engine.postprocess(sampled)]
             )
             self._pipes.out.flush()
+        elif kind == frames.GPU:
+            if self._gpu and data:
+                self._gpu.grant(GpuGrant(**json.loads(data)))
         elif kind == frames.STATE:
             self._read_replica(id, json.loads(data))
         elif kind == frames.COMPILED and id in self._joining:
@@ -235,12 +267,16 @@ class EngineLoop:
         return Grammar(vocabulary.result(), text, mask_cpu_s)
 
     def _add(self, id: int, ask: Ask, resample: int, matcher: GrammarMatcher | None) -> None:
+        if self._gpu and self._gpu.take(id, ask, matcher, self._replica_of[id]):
+            return
         if not self._engine.add_request(id, ask, resample, matcher, self._replica_of[id]):
             self._send([(id, Answered(finish=LENGTH))])
             self._pipes.out.flush()
 
     def _abort(self, id: int) -> None:
         self._engine.abort_request(id)
+        if self._gpu:
+            self._gpu.abort_request(id)
         self._forget(id)
 
     def _refuse(self, id: int, reason: str) -> None:
@@ -248,6 +284,18 @@ class EngineLoop:
         self._forget(id)
 
     def _step(self) -> None:
+        started_at = time.monotonic()
+        if self._gpu and self._gpu.ready and (self._gpu_credit_s > 0 or not self._engine.ready):
+            self._send(self._gpu.step())
+            self._gpu_credit_s -= time.monotonic() - started_at
+        else:
+            self._step_on_cpu()
+            self._gpu_credit_s = time.monotonic() - started_at
+        while self._engine.failures:
+            self._refuse(*self._engine.failures.popitem())
+        self._grammars.limit_memory()
+
+    def _step_on_cpu(self) -> None:
         runner, engine = self._runner, self._engine
         max_prefill_tokens = engine.speeds.chunk_tokens(engine.scheduler.backlog())
         if runner.stages == 1:
@@ -259,9 +307,6 @@ class EngineLoop:
             requests = {request.id: request.ask for request in engine.requests.values()}
             self._pipes.send(frames.PART, 1, self._stage.start(self._steps_sent, batch, requests), flush=True)
             self._steps_sent += 1
-        while engine.failures:
-            self._refuse(*engine.failures.popitem())
-        self._grammars.limit_memory()
 
     def _send(self, outputs: Outputs) -> None:
         """Takes a step's chunks. A request's first and last tokens are sent at once, and those between them together at intervals."""
@@ -312,6 +357,8 @@ class EngineLoop:
             self._remove_replica(number, str(error) or type(error).__name__)
         else:
             self._replicas[number] = _Replica(settings["serving"])
+            if self._gpu:
+                self._gpu.add_replica(number, settings)
             self._report_ready(number)
 
     def _remove_replica(self, number: int, failure: str = "") -> None:
@@ -320,6 +367,8 @@ class EngineLoop:
         self._joining.pop(number, None)
         self._replicas.pop(number, None)
         self._runner.remove_replica(number)
+        if self._gpu:
+            self._gpu.remove_replica(number)
         if failure:
             self._pipes.report({"failed": failure}, number)
 
@@ -335,19 +384,6 @@ class EngineLoop:
         self._pipes.report(_ready_state(self._runner) | sizes | self._measurements(), number)
 
     # --- speed, load and liveness ------------------------------------------------------------------------------
-
-    def _calibrate(self) -> None:
-        """Times decode steps and a prefill chunk, whose different tokens reach different experts."""
-        decoder, count = self._runner.decoder, min(_CALIBRATION_TOKENS, self._runner.decoder.context)
-        rows = [(0, position, position % self._runner.prompt_vocabulary) for position in range(count)]
-        seconds = []
-        for batch in [rows[:1]] * _CALIBRATION_STEPS + [rows]:
-            started_at = time.perf_counter()
-            decoder.step(batch, logits_rows=[len(batch) - 1])
-            seconds.append(time.perf_counter() - started_at)
-        decoder.kv_cache.free(0)
-        # The first step allocates memory.
-        self._engine.speeds.calibrate(statistics.median(seconds[1:-1]), seconds[-1], count)
 
     def _measurements(self) -> dict[str, Any]:
         """The fields of a status report that describe the engine's speeds and its typical request."""
@@ -385,12 +421,19 @@ class EngineLoop:
         now = time.monotonic()
         if not at_once and now - self._load_reported_at <= _LOAD_REPORT_S:
             return
-        scheduler = self._engine.scheduler
-        queued = (self._engine.requests[seq].id for seq in scheduler.queue())
-        self._places = {id: place for place, id in enumerate(queued, 1) if id not in self._audits}
-        counts = Counter((request.replica, seq in scheduler.running) for seq, request in self._engine.requests.items())
+        places, counts, backlog = dict[int, int](), Counter[tuple[int, bool]](), 0
+        for engine in self._engines:
+            scheduler = engine.scheduler
+            queued = (engine.requests[seq].id for seq in scheduler.queue())
+            places |= {id: place for place, id in enumerate(queued, 1) if id not in self._audits}
+            counts.update((request.replica, seq in scheduler.running) for seq, request in engine.requests.items())
+            backlog += scheduler.backlog()
+        self._places = places
         for number, replica in self._replicas.items():
-            if (load := (counts[number, True], counts[number, False], scheduler.backlog())) != replica.load:
+            load, gpu = (counts[number, True], counts[number, False], backlog), self._gpu and self._gpu.state(number)
+            if load != replica.load or (gpu and gpu.status != replica.gpu_status):
                 replica.load, self._load_reported_at = load, now
-                state = dict(zip(("open", "waiting", "prefill_tokens"), load, strict=True))
+                state: dict[str, Any] = dict(zip(("open", "waiting", "prefill_tokens"), load, strict=True))
+                if gpu:
+                    replica.gpu_status, state["gpu"] = gpu.status, asdict(gpu)
                 self._pipes.report(state | self._measurements(), number)

@@ -15,7 +15,7 @@ import sys
 from collections import ChainMap
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -27,8 +27,8 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId, Sha256
 from dcnr.inference.validation import check, embeddable, only_scores
-from dcnr.inference_types import STEPS_PER_STAGE, TokenSignature
-from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, Serve, Served
+from dcnr.inference_types import STEPS_PER_STAGE, GpuState, TokenSignature
+from dcnr.machine import FETCHED, DrawAgain, DrawnAgain, Event, GpuGrant, Serve, Served
 from dcnr.platform import children
 from dcnr.protocol.inference import NOT_SERVING, auditor_id
 from dcnr.protocol.messages import AnswerAudited, Ask, Constraint, PartData, ServeModel, Signed, StateRef
@@ -99,7 +99,14 @@ class _Replica:
         else:
             self.context = min(state.pop("context", self.context), self.context)
             self.vocabulary = state.pop("vocabulary", self.vocabulary)
+            if "gpu" in state:
+                self._log_gpu(gpu := GpuState(**state["gpu"]))
+                state["gpu"] = gpu
             self.update(state="ready", progress=1.0, **state)
+
+    def _log_gpu(self, gpu: GpuState) -> None:
+        if self.status.gpu is None or gpu.status != self.status.gpu.status:
+            logger.warning("GPU: %s is served %s", self.model.name or self.model.serving[:12], gpu.sentence)
 
     def receive(self, kind: int, number: int, data: bytes) -> None:
         if kind == frames.PART:
@@ -151,6 +158,10 @@ class ServingProcesses:
     def permit(self, serving: str, tokens: tuple[str, ...], read: str = "", source: PeerId | None = None) -> None:
         if (replica := self._running.get(serving)) is not None:
             replica.tokens, replica.read, replica.other_source = tokens, read, source
+
+    def grant_gpu(self, serving: str, grant: GpuGrant) -> None:
+        if (replica := self._running.get(serving)) is not None:
+            replica.send(frames.GPU, 0, json.dumps(asdict(grant)).encode())
 
     def pass_stage_data(self, peer: PeerId, message: PartData) -> None:
         """Passes on data from the previous pipeline stage. Other data is dropped, which its sender notices by the silence."""
@@ -247,9 +258,12 @@ class ServingProcesses:
             "pipeline": model.pipeline.decode(),
             "positions": model.positions,
             "threads": model.threads,
+            "gpu": effect.gpu,
             "packed_folder": next((str(Path(path).parent) for path in files.values()), ""),
             "packed_bytes_most": self._home.weights.spare_bytes(),
         }
+        if effect.gpu:
+            settings["gguf_bytes_most"] = await asyncio.to_thread(self._home.weights.room_bytes)
         process.load(replica.number, settings)
         return await asyncio.shield(process.ended)
 
@@ -341,7 +355,7 @@ class ServingProcesses:
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
         replica = self._running.get(ask.serving)
-        if replica is None or self._sign is None:
+        if replica is None or self._sign is None or ask.gpu:  # A receipt for a GPU's tokens would prove a lie.
             return None
         receipt = ResponseReceipt.of(
             ask, self._home.peer, replica.status.serving_class, replica.model.vocabulary, tokens

@@ -1,0 +1,195 @@
+"""One model in llama.cpp's library, with its KV cache and adapters. Only the end of the process frees it."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from dcnr.errors import ComputeError
+from dcnr.gpu_serving.binding import Library
+from dcnr.gpu_serving.devices import EMULATED, Device, choose_device, measure_gflops, memory_of
+from dcnr.gpu_serving.installation import find_installation
+
+Row = tuple[int, int, int]
+"""One token of a batch: KV cache slot, position in the sequence, token id."""
+_LogCallback = ctypes.CFUNCTYPE(None, ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
+_OFFLOADED: Final = re.compile(r"offloaded (\d+)/(\d+) layers")
+_ALL_LAYERS: Final = 999
+_BATCH_TOKENS: Final = 2048
+"""Most rows of one call, which the library computes in microbatches."""
+_RECURRENT_STATE_ONLY: Final = 1
+"""Flag with which a sequence's state is saved without its keys and values."""
+_LOGIT_BYTES: Final = 4
+
+
+class Step(NamedTuple):
+    logits: list[bytes]
+    """The float32 logits of each wanted row."""
+    seconds: float
+
+
+class LlamaModel:
+    """The calls of :class:`~dcnr.gpu_serving.decoder.GpuDecoder`, which its child process carries out. They raise :class:`ComputeError`.
+
+    A slot of the KV cache is one of llama.cpp's sequences."""
+
+    def __init__(self) -> None:
+        self._first_error = ""
+        """The first error that the library has logged. Later ones only repeat that a call has failed."""
+        self._offloaded = 0, 0
+        self._adapters: dict[int, int] = {}
+        self._active_adapter: int | None = None
+        self._snapshots: dict[int, ctypes.Array[ctypes.c_char]] = {}
+        """Saved recurrent state, by slot."""
+
+    # --- the device ----------------------------------------------------------------------------------------------
+
+    def open(self, device: str) -> Device:
+        """Loads the library, and chooses the device."""
+        installation = find_installation(os.environ)
+        os.chdir(installation.backends)  # ggml also loads backends from the working directory.
+        self._library = library = Library(installation.libraries, installation.headers)
+        self._error_level = library.enum("ggml_log_level")["GGML_LOG_LEVEL_ERROR"]
+        self._log_callback = _LogCallback(self._log)
+        library.llama_log_set(self._log_callback, None)
+        library.ggml_backend_load_all()
+        library.llama_backend_init()
+        self._device, self._is_emulated = choose_device(library, device), device.startswith(EMULATED)
+        return self._device
+
+    def free_bytes(self) -> int:
+        return memory_of(self._library, self._device.handle)[0]
+
+    def gflops(self) -> float:
+        return measure_gflops(self._library, self._device)
+
+    def _log(self, level: int, text: bytes, _user_data: int) -> None:
+        line = text.decode(errors="replace").strip()
+        if level == self._error_level:
+            self._first_error = self._first_error or line
+        elif offloaded := _OFFLOADED.search(line):
+            self._offloaded = int(offloaded[1]), int(offloaded[2])
+
+    def _expect(self, result: Any, action: str) -> Any:
+        if not result:
+            raise ComputeError(
+                f"llama.cpp could not {action}" + (f": {self._first_error}" if self._first_error else "")
+            )
+        return result
+
+    # --- loading -------------------------------------------------------------------------------------------------
+
+    def load(self, file: str, slots: int, kv_tokens: int, microbatch_tokens: int, threads: int) -> int:
+        """Loads a GGUF file, and allocates the KV cache. Returns the number of layers that the library reports on the GPU."""
+        library, self._first_error = self._library, ""
+        devices = (ctypes.c_void_p * 2)(None if self._is_emulated else self._device.handle, None)
+        options = library.llama_model_default_params()
+        options.devices = ctypes.addressof(devices)
+        options.n_gpu_layers = 0 if self._is_emulated else _ALL_LAYERS
+        self._model = self._expect(library.llama_model_load_from_file(os.fsencode(file), options), "load the model")
+        offloaded, layers = self._offloaded
+        self._expect(self._is_emulated or offloaded == layers, f"offload more than {offloaded} of {layers} layers")
+        self._logits_bytes = _LOGIT_BYTES * library.llama_vocab_n_tokens(library.llama_model_get_vocab(self._model))
+        options = library.llama_context_default_params()
+        options.n_ctx, options.n_seq_max = kv_tokens, slots
+        options.n_batch, options.n_ubatch = _BATCH_TOKENS, microbatch_tokens
+        options.n_threads = options.n_threads_batch = threads if self._is_emulated else 1
+        options.kv_unified = options.swa_full = True  # One pool for all slots, each of which can be cut anywhere.
+        self._context = self._expect(library.llama_init_from_model(self._model, options), "allocate the KV cache")
+        self._memory = library.llama_get_memory(self._context)
+        return offloaded
+
+    def add_adapter(self, number: int, file: str) -> None:
+        adapter = self._library.llama_adapter_lora_init(self._model, os.fsencode(file))
+        self._adapters[number] = self._expect(adapter, "load the LoRA adapter")
+
+    def remove_adapter(self, number: int) -> None:
+        if (adapter := self._adapters.pop(number, None)) is not None:
+            self._activate(None)
+            self._library.llama_adapter_lora_free(adapter)
+
+    # --- the KV cache, as in dcnr.inference.kv_cache ---------------------------------------------------------------
+
+    def free(self, slot: int) -> None:
+        self._snapshots.pop(slot, None)
+        self._truncate(slot, 0)
+
+    def copy(self, source: int, target: int, length: int, state: int | None) -> None:
+        library, context = self._library, self._context
+        if state is not None and not length and source != target:
+            size = library.llama_state_seq_get_size_ext(context, state, _RECURRENT_STATE_ONLY)
+            data = self._snapshots[target] = ctypes.create_string_buffer(size)
+            saved = library.llama_state_seq_get_data_ext(context, data, size, state, _RECURRENT_STATE_ONLY)
+            self._expect(saved, "save recurrent state")
+            return
+        if source != target:
+            self.free(target)
+            library.llama_memory_seq_cp(self._memory, source, target, 0, length)
+        if state is not None and length:
+            data = self._snapshots[state]
+            restored = library.llama_state_seq_set_data_ext(context, data, len(data), target, _RECURRENT_STATE_ONLY)
+            self._expect(restored, "restore recurrent state")
+        self._truncate(target, length)
+
+    def _truncate(self, slot: int, length: int) -> None:
+        self._expect(self._library.llama_memory_seq_rm(self._memory, slot, length, -1), "truncate a sequence")
+
+    # --- steps ---------------------------------------------------------------------------------------------------
+
+    def step(self, rows: Sequence[Row], wanted: Sequence[int], adapters: Sequence[int]) -> Step:
+        """Computes rows, and the logits of those with the indexes ``wanted``. ``adapters``: the number of each row's."""
+        started_at = time.perf_counter()
+        first_positions: dict[int, int] = {}
+        by_adapter = defaultdict[int | None, list[int]](list)  # An adapter applies to a whole call.
+        for index, (slot, position, _) in enumerate(rows):
+            first_positions.setdefault(slot, position)
+            by_adapter[self._adapters.get(adapters[index])].append(index)
+        for slot, position in first_positions.items():
+            self._truncate(slot, position)  # This forgets rejected drafts.
+        logits = dict.fromkeys(wanted, b"")
+        for adapter, indexes in by_adapter.items():
+            self._activate(adapter)
+            self._decode([rows[index] for index in indexes], [index in logits for index in indexes])
+            for place, index in enumerate(indexes):
+                if index in logits:
+                    address = self._expect(self._library.llama_get_logits_ith(self._context, place), "return logits")
+                    logits[index] = ctypes.string_at(address, self._logits_bytes)
+        self._library.llama_synchronize(self._context)
+        return Step(list(logits.values()), time.perf_counter() - started_at)
+
+    def _activate(self, adapter: int | None) -> None:
+        if adapter == self._active_adapter:
+            return
+        library, context = self._library, self._context
+        if library.has("llama_set_adapters_lora"):
+            handles, scales = ctypes.c_void_p(adapter), ctypes.c_float(1.0)
+            status = library.llama_set_adapters_lora(
+                context, ctypes.byref(handles), bool(adapter), ctypes.byref(scales)
+            )
+        else:
+            library.llama_clear_adapter_lora(context)
+            status = library.llama_set_adapter_lora(context, adapter, 1.0) if adapter else 0
+        self._expect(status == 0, "apply the LoRA adapter")
+        self._active_adapter = adapter
+
+    def _decode(self, rows: Sequence[Row], has_logits: Sequence[bool]) -> None:
+        integers = ctypes.c_int32 * len(rows)
+        slots, positions, tokens = (integers(*column) for column in zip(*rows, strict=True))
+        first_slot, slot_bytes = ctypes.addressof(slots), ctypes.sizeof(ctypes.c_int32)
+        arrays: dict[str, ctypes.Array[Any]] = {
+            "token": tokens,
+            "pos": positions,
+            "n_seq_id": integers(*[1] * len(rows)),
+            "seq_id": (ctypes.c_void_p * len(rows))(*(first_slot + row * slot_bytes for row in range(len(rows)))),
+            "logits": (ctypes.c_int8 * len(rows))(*has_logits),
+        }
+        batch = self._library.struct("llama_batch")()
+        batch.n_tokens = len(rows)
+        for name, array in arrays.items():
+            setattr(batch, name, ctypes.addressof(array))
+        self._expect(self._library.llama_decode(self._context, batch) == 0, "compute a batch")

@@ -1,0 +1,324 @@
+"""The second engine of a serving process, on its PNode's GPU. It takes the requests that need not be exact.
+
+The CPU serves until a model is admitted, and continues the GPU's requests whenever that stops. One thread does the slow jobs, one at a time:
+it writes the GGUF file, loads it, and compares logits. The main loop starts each job, and takes its result.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from dcnr.config import LIMITS
+from dcnr.errors import ComputeError
+from dcnr.gpu_serving.admission import DISAGREES, FAULTY, GpuModel
+from dcnr.gpu_serving.contention import ContentionWatch
+from dcnr.gpu_serving.gguf_cache import model_file
+from dcnr.gpu_serving.handover import GpuRequest, suits_gpu
+from dcnr.gpu_serving.process import GpuProcess
+from dcnr.gpu_serving.spot_check import SpotCheck
+from dcnr.inference.calibration import StepTimes
+from dcnr.inference.constraints.matcher import GrammarMatcher
+from dcnr.inference.engine import Engine, Outputs
+from dcnr.inference.model_runner import ModelRunner
+from dcnr.inference.unloadable_decoder import UnloadableDecoder
+from dcnr.inference_types import Ask, GpuState
+from dcnr.machine import GpuGrant
+from dcnr.model.network import Network
+from dcnr.platform.durable import remove
+
+_RETRY_MOST_S: Final = 2 * 3600.0
+"""Longest pause after a failure. After the GPU has served for as long, the pauses begin anew."""
+_PREPARING: Final = GpuState(status="it is being prepared", preparing=True)
+_EXACT_REQUESTS: Final = "a ballot, an evaluation or a seed needs the CPU's weights, and the memory holds only one copy"
+
+
+@dataclass(slots=True)
+class _Request:
+    progress: GpuRequest
+    matcher: GrammarMatcher | None
+    replica: int
+    waits: bool = True
+    """Whether the request is not in the engine yet, because neither device has the weights while the GPU loads them."""
+
+
+@dataclass(slots=True)
+class _Loaded:
+    """A model that the GPU has loaded."""
+
+    model: GpuModel
+    engine: Engine
+    watch: ContentionWatch
+    admitted: set[int] = field(default_factory=set)
+    """The numbers of the replicas whose logits have agreed with the CPU's."""
+    started_at: float = field(default_factory=time.monotonic)
+
+
+class GpuEngine:
+    """The GPU's side of a serving process, for the model ``written``. Only the main loop calls it.
+
+    ``settings``: those of the process. ``exact`` and ``exact_runner``: the CPU's side, with its ``cpu_times``. ``wake`` has the main loop
+    call :meth:`advance`."""
+
+    def __init__(
+        self,
+        written: Network,
+        settings: dict[str, Any],
+        exact: Engine,
+        exact_runner: ModelRunner,
+        cpu_times: StepTimes,
+        wake: Callable[[], None],
+    ) -> None:
+        self._written, self._settings, self._wake = written, settings, wake
+        self._exact, self._exact_runner, self._cpu_times = exact, exact_runner, cpu_times
+        self._replicas: dict[int, dict[str, Any]] = {}
+        """The settings of each replica, by its number."""
+        self._requests: dict[int, _Request] = {}
+        self._grant = GpuGrant()
+        self._file: Path | None = None
+        self._process: GpuProcess | None = None
+        self._loaded: _Loaded | None = None
+        self._thread = ThreadPoolExecutor(1, "gpu")
+        self._job: tuple[Future[Any], Callable[[Any], None], GpuProcess | None] | None = None
+        """The running job, the function that takes its result, and the GPU's process at its start."""
+        self._spot_check = SpotCheck()
+        self._off = _PREPARING
+        """The state of the replicas that the GPU does not serve."""
+        self._paused_until = self._pause_s = self._speedup = 0.0
+
+    # --- the PNode's orders --------------------------------------------------------------------------------------
+
+    def grant(self, grant: GpuGrant) -> None:
+        if grant != self._grant:
+            self._grant = grant
+            self._stop()
+
+    def add_replica(self, number: int, settings: dict[str, Any]) -> None:
+        self._replicas[number] = settings
+
+    def remove_replica(self, number: int) -> None:
+        self._replicas.pop(number, None)
+        if (loaded := self._loaded) is not None and number in loaded.admitted:
+            loaded.admitted.remove(number)
+            self._guarded(partial(loaded.model.decoder.remove_adapter, number))
+
+    def state(self, number: int) -> GpuState:
+        loaded = self._loaded
+        if loaded is None or number not in loaded.admitted:
+            return GpuState(status=self._grant.reason) if self._grant.reason and not self._off.faulty else self._off
+        return GpuState(
+            status=f"{loaded.model.summary}, {self._speedup:.2g} times as fast as the CPU",
+            serving_class=loaded.model.runner.serving_class,
+            tokens_per_s=loaded.engine.speeds.decode_per_s,
+            prefill_per_s=loaded.engine.speeds.prefill_per_s,
+            speedup=self._speedup,
+            exclusive=self._grant.exclusive,
+        )
+
+    # --- requests ------------------------------------------------------------------------------------------------
+
+    @property
+    def engine(self) -> Engine | None:
+        return None if self._loaded is None else self._loaded.engine
+
+    @property
+    def ready(self) -> bool:
+        """Whether :meth:`step` may be called."""
+        return self.engine is not None and self.engine.ready
+
+    def take(self, id: int, ask: Ask, matcher: GrammarMatcher | None, replica: int) -> bool:
+        """Returns whether the GPU takes a request. Otherwise the CPU is now free to."""
+        loaded, exclusive = self._loaded, self._grant.exclusive
+        if not suits_gpu(ask, self._exact.max_model_len):
+            if exclusive:
+                self._yield_to_cpu()
+            return False
+        is_admitted = loaded is not None and replica in loaded.admitted
+        if not (is_admitted or (exclusive and self._process is not None)):
+            return False
+        self._requests[id] = _Request(GpuRequest(ask), matcher, replica)
+        self._start_requests()
+        return True
+
+    def abort_request(self, id: int) -> None:
+        self._spot_check.end(id)
+        if self._requests.pop(id, None) and self.engine is not None:
+            self.engine.abort_request(id)
+
+    def _start_requests(self) -> None:
+        """Moves the waiting requests of admitted replicas into the engine."""
+        for id, request in list(self._requests.items()):
+            loaded, ask = self._loaded, request.progress.ask
+            if loaded is None or request.replica not in loaded.admitted or not request.waits:
+                continue
+            if suits_gpu(ask, length := loaded.engine.max_model_len):
+                request.waits = False
+                loaded.engine.add_request(id, request.progress.within(length), 0, request.matcher, request.replica)
+                self._spot_check.offer(id, ask.prompt, request.replica, time.monotonic())
+            else:
+                self._hand_over_long(id)
+
+    def step(self) -> Outputs:
+        """Runs one step on the GPU. If that fails, the CPU has its requests, and there are no outputs."""
+        return self._guarded(self._step) or []
+
+    def _step(self) -> Outputs:
+        loaded = self._loaded
+        assert loaded is not None
+        engine, runner = loaded.engine, loaded.model.runner
+        batch = engine.schedule(engine.speeds.chunk_tokens(engine.scheduler.backlog()))
+        assert batch is not None
+        logits = runner.forward(batch)
+        loaded.watch.record_step(len(batch.rows), loaded.model.decoder.last_step_s)
+        sampled = runner.sample(batch, logits)
+        if runner.failures:
+            raise ComputeError(runner.failures.popitem()[1])
+        self._spot_check.observe(batch, logits[0])
+        outputs = []
+        for id, chunk in engine.postprocess(sampled):
+            outputs.append((id, self._requests[id].progress.record(chunk, runner.serving_class)))
+            self._spot_check.extend(id, chunk.tokens)
+        for id, chunk in outputs:
+            if chunk.finish:
+                self.abort_request(id)
+        while engine.failures:  # The main loop reports those of the exact engine.
+            id, self._exact.failures[id] = engine.failures.popitem()
+            self.abort_request(id)
+        for id in [id for id, request in self._requests.items() if request.progress.outgrown]:
+            self._hand_over_long(id)
+        return outputs
+
+    def _hand_over_long(self, id: int) -> None:
+        """Gives the CPU a request for which the GPU's KV cache is too small."""
+        if self._grant.exclusive:
+            self._yield_to_cpu(
+                "a long conversation needs the CPU's KV cache, and the memory holds only one copy of the weights"
+            )
+        else:
+            self._hand_over(id)
+
+    def _hand_over(self, id: int) -> None:
+        self._spot_check.end(id)
+        request = self._requests.pop(id)
+        self._exact.add_request(id, request.progress.remaining(), 0, request.matcher, request.replica)
+
+    # --- starting and stopping -----------------------------------------------------------------------------------
+
+    def advance(self) -> None:
+        """Takes the result of a job, starts the next one, and gives the GPU up if another program needs it."""
+        self._guarded(self._advance)
+
+    def _advance(self) -> None:
+        if self._job is not None and self._job[0].done():
+            (future, then, process), self._job = self._job, None
+            if process is self._process:
+                then(future.result())
+        if self._job is not None:
+            return
+        if self._loaded is None:
+            self._start()
+        else:
+            self._loaded.watch.check(time.monotonic())
+            self._compare(self._loaded)
+
+    def _start(self) -> None:
+        if not (self._grant.size_bytes and self._replicas) or time.monotonic() < self._paused_until:
+            return
+        if self._file is None or not self._file.exists():
+            self._off = replace(_PREPARING, status="its GGUF file is being written")
+            room_bytes = self._settings["gguf_bytes_most"]
+            self._submit(partial(model_file, self._written, self._settings, room_bytes), self._has_file)
+            return
+        if self._grant.exclusive:
+            if self._exact.requests:
+                return
+            decoder = self._exact_runner.decoder
+            assert isinstance(decoder, UnloadableDecoder)
+            self._exact.reset_prefix_cache()
+            decoder.unload()
+        self._off = replace(_PREPARING, status="it is loading the model")
+        self._process = GpuProcess()
+        self._submit(partial(self._load, self._process, self._file, self._grant), self._has_loaded)
+
+    def _submit(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
+        self._job = self._thread.submit(job), then, self._process
+        self._job[0].add_done_callback(lambda _: self._wake())
+
+    def _has_file(self, file: Path) -> None:
+        self._file = file
+
+    def _load(self, process: GpuProcess, file: Path, grant: GpuGrant) -> GpuModel:
+        model = GpuModel(self._written, self._exact_runner, process, self._settings["device"])
+        model.load(file, self._settings["precision"], grant.size_bytes)
+        return model
+
+    def _has_loaded(self, model: GpuModel) -> None:
+        self._speedup = model.race(self._cpu_times)
+        runner = model.runner
+        engine = Engine(
+            slots=range(runner.slots),
+            kv_tokens=runner.kv_tokens,
+            context=runner.decoder.context,
+            limits=model.limits(),
+            stateful=runner.stateful,
+        )
+        engine.speeds.calibrate(*model.times)
+        self._loaded = _Loaded(model, engine, ContentionWatch(model))
+
+    def _compare(self, loaded: _Loaded) -> None:
+        """Starts the admission of a new replica, or else the comparison of a recent response."""
+        if new := self._replicas.keys() - loaded.admitted:
+            number = min(new)
+            self._off = replace(_PREPARING, status="its logits are being compared with the CPU's")
+            self._submit(
+                partial(loaded.model.admit, number, self._replicas[number]), lambda _: self._admit(loaded, number)
+            )
+        elif (taken := self._spot_check.take()) and (settings := self._replicas.get(taken[1])):
+            self._submit(partial(loaded.model.check_response, taken[0], settings), lambda _: None)
+
+    def _admit(self, loaded: _Loaded, number: int) -> None:
+        loaded.admitted.add(number)
+        self._off = _PREPARING
+        if number not in self._replicas:
+            self.remove_replica(number)
+        self._start_requests()
+
+    def _guarded(self, work: Callable[[], Any]) -> Any:
+        """Does some work on the GPU. After a failure, the CPU serves: for a while, or for good if the logits were wrong."""
+        try:
+            return work()
+        except ComputeError as error:
+            now, loaded = time.monotonic(), self._loaded
+            if loaded is not None and now - loaded.started_at >= _RETRY_MOST_S:
+                self._pause_s = 0.0
+            self._pause_s = min(max(2 * self._pause_s, LIMITS.gpu_retry_s), _RETRY_MOST_S)
+            self._paused_until = now + self._pause_s
+            self._stop()
+            self._off = GpuState(status=f"{error}. It is tried again after {self._pause_s / 60:.0f} min", speedup=1.0)
+            if error.reason_code in (DISAGREES, FAULTY):
+                self._paused_until = math.inf
+                self._off = GpuState(status=str(error), speedup=1.0, faulty=error.reason_code == FAULTY)
+                if self._file is not None:
+                    remove(self._file)  # It may be damaged.
+            return None
+
+    def _yield_to_cpu(self, reason: str = _EXACT_REQUESTS) -> None:
+        """Leaves the memory to the CPU, until no request has needed that for a while."""
+        until = time.monotonic() + LIMITS.gpu_return_s
+        if until > self._paused_until:
+            self._paused_until, self._off = until, GpuState(status=reason)
+        self._stop()
+
+    def _stop(self) -> None:
+        """Frees the GPU's memory, and gives its requests to the CPU."""
+        if self._process is not None:
+            self._process.close()
+        self._process = self._loaded = None
+        for id in list(self._requests):
+            self._hand_over(id)
