@@ -92,6 +92,7 @@ class Lab:
         community: Community | None = None,
         signs: bool = False,
         seed: int = 0,
+        **capabilities: Any,
     ) -> None:
         """``signs``: it has a key, and signs receipts of what it computes."""
         self.now = 0.0
@@ -104,7 +105,8 @@ class Lab:
             peer=ME,
             incarnation=BOOT[ME],
             capabilities=m.Capabilities(
-                cores=1, memory_bytes=memory_bytes, architecture="", numeric_class="", class_facts=(), gflops=1.0, threads=1
+                cores=1, memory_bytes=memory_bytes, architecture="", numeric_class="", class_facts=(), gflops=1.0, threads=1,
+                **capabilities,
             ),
             bootstrap=(ADDRESS,),
             fence=fence,

@@ -113,6 +113,7 @@ class Completion:
         return replace(
             self.origin,
             tokens=part.tokens,
+            gpu_class=part.gpu_class,
             logprobs=part.logprobs,
             prompt_logprobs=scores,
             queue_place=part.queue_place,

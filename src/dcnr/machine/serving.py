@@ -57,6 +57,8 @@ class GpuGrant:
     """The most memory for the model on the GPU; 0 = the CPU serves."""
     exclusive: bool = False
     """Whether the GPU's memory is that of the CPU's weights and KV cache, so that only one of the two may be loaded."""
+    return_s: float = 0.0
+    """With ``exclusive``, the time for which the CPU keeps the memory after a request that has needed it."""
     reason: str = ""
     """Why the CPU serves."""
 

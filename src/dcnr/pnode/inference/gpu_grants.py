@@ -12,7 +12,7 @@ from dcnr.config import Limits
 from dcnr.ids import PeerId
 from dcnr.machine import Effect, GpuGrant, GrantGpu, Instant
 from dcnr.model.memory import mb
-from dcnr.model.memory_budget import memory_option
+from dcnr.model.memory_budget import NO_CACHES, memory_option
 from dcnr.pnode.inference.local_replica import LocalReplica, Reservation
 from dcnr.pnode.memory import PNodeMemory
 from dcnr.protocol import messages as m
@@ -90,7 +90,8 @@ class GpuGrants:
             if held.size_bytes and held.exclusive == exclusive and held.size_bytes <= room_bytes:
                 return held  # Another size would load the model again.
             if least_bytes <= room_bytes and now >= memory.gpu_returns_at:
-                return GpuGrant(size_bytes=needs.fixed + needs.cache_bytes(room_bytes), exclusive=exclusive)
+                size_bytes = needs.fixed + needs.cache_bytes(room_bytes)
+                return GpuGrant(size_bytes=size_bytes, exclusive=exclusive, return_s=self._limits.gpu_return_s)
         if least_bytes <= max(rooms.values()):
             return held if not held.size_bytes else GpuGrant(reason="other work has needed its memory")
         if not alone:
@@ -98,7 +99,7 @@ class GpuGrants:
             return GpuGrant(
                 reason="training, a vote or another model needs the memory, which holds only one copy of the weights"
             )
-        enough = memory_option(self._memory.limit_bytes + least_bytes - rooms[True])
+        enough = memory_option(self._memory.limit_bytes + least_bytes - rooms[True] - (memory.caches or NO_CACHES).parser_bytes)
         return GpuGrant(reason=f"the GPU's memory is that of the machine, and the model needs {enough} for it")
 
     def _cpu_bytes(self, memory: Reservation) -> int:

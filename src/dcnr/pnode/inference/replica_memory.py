@@ -134,20 +134,25 @@ class ReplicaMemory:
                 demand,
                 least_bytes=demand.least_bytes - self._spare_bytes(memory),
                 most=Caches(memory.needs.most - memory.needs.least, self._limits.parser_extra_bytes if parses else 0),
-                cache_scale=self._cache_scale(memory),
+                cache_scale=_AUDITOR_CACHE_SCALE if memory.message.audits else 1.0,
                 held=memory.caches,
             )
+            if self._gpu is not None and self._gpu.unified:
+                demand = self._with_room_for_gpu(demand, memory)
         return mapping(demand, memory.packed)
 
-    def _cache_scale(self, memory: Reservation) -> float:
-        """The share of the unreserved memory by which a process's caches are sized. They leave room for a copy on the GPU, if it fits."""
-        if memory.message.audits:
-            return _AUDITOR_CACHE_SCALE
-        if memory.gpu_needs is None or self._gpu is None or not self._gpu.unified:
-            return 1.0
-        unreserved_bytes = self._memory.limit_bytes - memory.needs.fixed - memory.needs.least
+    def _with_room_for_gpu(self, demand: Demand, memory: Reservation) -> Demand:
+        """Sizes a process's caches so that its copy on the GPU fits beside the CPU's, or else in place of its weights and KV cache."""
+        if memory.gpu_needs is None:
+            return demand
         gpu_bytes = memory.gpu_needs.fixed + memory.gpu_needs.least + memory.block_bytes
-        return 1 - gpu_bytes / unreserved_bytes if gpu_bytes <= unreserved_bytes else 1.0
+        unreserved_bytes = self._memory.limit_bytes - demand.least_bytes
+        if gpu_bytes <= unreserved_bytes:
+            return replace(demand, cache_scale=1 - gpu_bytes / unreserved_bytes)
+        spare_bytes = unreserved_bytes + memory.needs.fixed + memory.needs.least - self._limits.serving_overhead_bytes - gpu_bytes
+        if 0 <= spare_bytes < demand.most.parser_bytes:
+            return replace(demand, most=demand.most._replace(parser_bytes=spare_bytes))
+        return demand
 
     def _own_bytes(self, memory: Reservation) -> int:
         """The memory of a process, without an auditor's block for as long as other work has reserved the whole file."""

@@ -310,7 +310,7 @@ class GpuEngine:
 
     def _yield_to_cpu(self, reason: str = _EXACT_REQUESTS) -> None:
         """Leaves the memory to the CPU, until no request has needed that for a while."""
-        until = time.monotonic() + LIMITS.gpu_return_s
+        until = time.monotonic() + self._grant.return_s
         if until > self._paused_until:
             self._paused_until, self._off = until, GpuState(status=reason)
         self._stop()

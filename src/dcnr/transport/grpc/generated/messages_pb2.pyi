@@ -488,7 +488,7 @@ class ServingState(_message.Message):
     def __init__(self, serving: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., reason: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., slots: _Optional[int] = ..., reserved_bytes: _Optional[int] = ..., name: _Optional[str] = ..., context: _Optional[int] = ..., spare_bytes: _Optional[int] = ..., base: _Optional[str] = ..., preemptible: bool = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., mean_prompt_tokens: _Optional[int] = ..., mean_completion_tokens: _Optional[int] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ...) -> None: ...
 
 class GpuState(_message.Message):
-    __slots__ = ("status", "serving_class", "tokens_per_s", "prefill_per_s", "speedup", "exclusive", "faulty")
+    __slots__ = ("status", "serving_class", "tokens_per_s", "prefill_per_s", "speedup", "exclusive", "faulty", "preparing")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     SERVING_CLASS_FIELD_NUMBER: _ClassVar[int]
     TOKENS_PER_S_FIELD_NUMBER: _ClassVar[int]
@@ -496,6 +496,7 @@ class GpuState(_message.Message):
     SPEEDUP_FIELD_NUMBER: _ClassVar[int]
     EXCLUSIVE_FIELD_NUMBER: _ClassVar[int]
     FAULTY_FIELD_NUMBER: _ClassVar[int]
+    PREPARING_FIELD_NUMBER: _ClassVar[int]
     status: str
     serving_class: str
     tokens_per_s: float
@@ -503,7 +504,8 @@ class GpuState(_message.Message):
     speedup: float
     exclusive: bool
     faulty: bool
-    def __init__(self, status: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., prefill_per_s: _Optional[float] = ..., speedup: _Optional[float] = ..., exclusive: bool = ..., faulty: bool = ...) -> None: ...
+    preparing: bool
+    def __init__(self, status: _Optional[str] = ..., serving_class: _Optional[str] = ..., tokens_per_s: _Optional[float] = ..., prefill_per_s: _Optional[float] = ..., speedup: _Optional[float] = ..., exclusive: bool = ..., faulty: bool = ..., preparing: bool = ...) -> None: ...
 
 class PackedWeights(_message.Message):
     __slots__ = ("user", "network", "size_bytes", "digest")

@@ -1,0 +1,13 @@
+"""The command line of a PNode whose GPU returns a second after other work has needed its memory."""
+
+from dcnr.cli import main as cli
+from dcnr.config import LIMITS
+
+
+def main():
+    object.__setattr__(LIMITS, "gpu_return_s", 1.0)
+    cli.main()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,188 @@
+"""Serving with ``--gpu`` on real networks: through Vulkan on lavapipe, and on llama.cpp's CPU backend."""
+
+import asyncio
+import json
+import math
+import socket
+from contextlib import aclosing, asynccontextmanager
+
+import aiohttp
+import pytest
+from typer.testing import CliRunner
+
+import dcnr
+from dcnr.answers.gate import calibration
+from dcnr.cli.main import app
+from dcnr.client.inference import Answers
+from dcnr.config import LIMITS
+from dcnr.gpu_serving.admission import RACE_VARIABLE
+from dcnr.huggingface import read_pretrained
+from dcnr.model.analysis import analyse
+from dcnr.model.inference_memory import memory
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.weight_formats import GGUF_COPY
+from dcnr.protocol import messages as m
+from dcnr.roles.gateway import GatewayOptions, serve_gateway
+from dcnr.runtime.supervisor import LocalNetwork
+from tests import small_qwen3
+from tests.e2e.test_gate import REQUEST
+from tests.e2e.test_shared_base import mapping
+from tests.e2e.test_trusted_documents import add_document
+from tests.gateway.test_gate import background
+from tests.gpu_serving.devices import decoder_processes, use_lavapipe, use_llama_cpp
+from tests.waiting import until
+
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
+
+PROMPT = (40, 41, 42)
+GREEDY = m.Sampling(temperature=0.0)
+SCHEMA = {"type": "object", "properties": {"day": {"enum": ["Monday", "Friday"]}}, "required": ["day"], "additionalProperties": False}
+
+
+class Network(LocalNetwork):
+    main = "tests.e2e.impatient_gpu"
+
+
+@pytest.fixture
+def model(tmp_path, monkeypatch):
+    """A tiny model with heads of a usual size, and so with a KV cache whose memory matters."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    for name, value in {"POSITIONS": 2048, "HEAD_DIM": 64, "KV_HEADS": 4}.items():
+        monkeypatch.setattr(small_qwen3, name, value)
+    return read_pretrained(small_qwen3.write(tmp_path / "model"))
+
+
+async def gpu_state(local, condition, number=0):
+    """Waits until the GPU's state of all replicas on a PNode meets a condition, and returns the first."""
+
+    def wait():
+        found = []
+
+        def holds():
+            (node,) = (node for node in net.nodes() if node.descriptor.peer == local.pnodes[number].peer)
+            found[:] = [serving.gpu for serving in node.servings]
+            return found and all(state and condition(state) for state in found)
+
+        with dcnr.connect(local.address) as net:
+            until(holds)
+        return found[0]
+
+    return await asyncio.to_thread(wait)
+
+
+async def on_gpu(local, answers, number=0):
+    """Waits until a PNode's GPU serves, and the client knows that. Returns its state."""
+    with answers.replicas.used():
+        state = await gpu_state(local, lambda state: state.serving_class or state.speedup == 1, number)
+        assert state.serving_class, state.status
+        while not any(replica.gpu and replica.gpu.serving_class for replica in answers.replicas.ready):
+            await answers.replicas.changed(1.0)
+    return state
+
+
+async def response(answers, **options):
+    """Returns the tokens, the last fingerprint and the PNode of a response."""
+    chunks = [chunk async for chunk in answers.stream(PROMPT, **{"max_tokens": 6, "sampling": GREEDY} | options)]
+    return [token for chunk in chunks for token in chunk.tokens], chunks[-1].fingerprint, chunks[-1].peer
+
+
+@asynccontextmanager
+async def gateway(address, home):
+    options, stopping = GatewayOptions(network=address, listen="127.0.0.1:0", home=home, keys=("k",)), asyncio.Event()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        async with asyncio.TaskGroup() as tasks, aiohttp.ClientSession(url, headers={"Authorization": "Bearer k"}) as session:
+            tasks.create_task(serve_gateway(options, listener, dcnr.AsyncClient(address), stopping, asyncio.Event()))
+            try:
+                yield session
+            finally:
+                stopping.set()
+
+
+async def explained(local, subject):
+    done = await asyncio.to_thread(CliRunner().invoke, app, ["explain", subject, "--network", local.address])
+    assert done.exit_code == 0, done.output
+    return " ".join(done.output.split())
+
+
+async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkeypatch):
+    use_lavapipe(monkeypatch)
+    cases = calibration.calibration_cases()[:1]
+    monkeypatch.setattr(calibration, "calibration_cases", lambda: cases)
+    monkeypatch.setattr(calibration, "choose_threshold", lambda *_: -40)
+    monkeypatch.setattr(calibration, "_REPLY_LOGPROB_LEAST", -math.inf)  # The weights are random.
+    monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
+    needs = memory(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
+    with Network(tmp_path / "network", 1, 1, gpu=True, memory_bytes=2 * needs.fixed + needs.least) as local:
+        async with dcnr.AsyncClient(local.address) as net, net.answers("current") as current:
+            await net.add_release(model, name="base")
+            await net.promote("base")
+            await add_document(local.address)
+            state = await on_gpu(local, current)
+            assert state.exclusive
+            assert "llvmpipe" in state.status
+            assert f"with all {small_qwen3.LAYERS + 1} layers" in state.status
+            assert not mapping(tmp_path), "the CPU's weights have left the memory"
+
+            async with gateway(local.address, tmp_path / "gateway") as session:
+                await session.get("/api/v1/serving")
+                await background()
+                answer = await (await session.post("/v1/chat/completions", json=REQUEST)).json()
+                assert answer["answer_type"] == "documents"
+                assert answer["system_fingerprint"].endswith(state.serving_class)
+                usage = answer["usage"]  # The gate has run on the GPU too.
+                assert usage["prompt_tokens_details"]["cached_tokens"] > usage["prompt_tokens"] / 2
+                schema = {"type": "json_schema", "json_schema": {"name": "day", "schema": SCHEMA}}
+                body = {"messages": [{"role": "user", "content": "When?"}], "response_format": schema, "max_tokens": 200}
+                answer = await (await session.post("/v1/chat/completions", json=body)).json()
+                assert json.loads(answer["choices"][0]["message"]["content"])["day"] in ("Monday", "Friday")
+                assert answer["system_fingerprint"].endswith(state.serving_class)
+
+            # Training: the CPU serves.
+            (tmp_path / "chats.jsonl").write_text(json.dumps({"prompt": "When?", "completion": "Friday"}) + "\n")
+            run = await net.train(
+                "base", str(tmp_path / "chats.jsonl"), lora=dcnr.LoRA(base_precision="int8"), steps=10**6, batch_size=1, checkpoint_every=5, optimizer=dcnr.AdamW(lr=0.05), schedule=dcnr.Constant()
+            )
+            await gpu_state(local, lambda state: "training, a vote" in state.status)
+            assert not decoder_processes(tmp_path)
+            base_tokens, exact, _ = await response(current)
+            assert "gpu" not in exact
+            async for event in run.events():
+                if event.kind == "checkpoint_committed" and event.step >= 5:
+                    break
+            await run.suspend()
+
+            # The vote: the candidate is evaluated, and both sides of a ballot are exact.
+            async with Answers(net, run.id, replicas=1) as candidate:
+                tuned_tokens, fingerprint, _ = await response(candidate)
+                assert "gpu" not in fingerprint
+                assert tuned_tokens != base_tokens
+                assert (await response(current, ballot="1"))[:2] == (base_tokens, exact)
+                assert not decoder_processes(tmp_path)
+
+            # Afterwards the GPU returns, with the adapter.
+            await net.promote(run.id, name="tuned")
+            with current.replicas.used():
+                while (await current.model()).release.name != "tuned":
+                    await current.replicas.changed(1.0)
+            await on_gpu(local, current)
+            tokens, fingerprint, _ = await response(current)
+            assert fingerprint.endswith(state.serving_class)
+            assert tokens[:2] == tuned_tokens[:2]
+
+            # A decoder that is killed in the middle of a response.
+            chunks = []
+            async with aclosing(current.stream(PROMPT, max_tokens=1500)) as stream:
+                async for chunk in stream:
+                    if chunk.tokens and not chunks:
+                        (decoder,) = decoder_processes(tmp_path)
+                        decoder.kill()
+                    chunks += [chunk] if chunk.tokens else []
+            assert sum(len(chunk.tokens) for chunk in chunks) == 1500
+            assert (chunks[0].gpu_class, chunks[-1].gpu_class) == (state.serving_class, "")
+            assert chunks[-1].fingerprint.endswith(state.serving_class)
+            await gpu_state(local, lambda state: not state.serving_class)
+            for subject in (local.pnodes[0].peer, "current"):
+                assert "on the CPU, not the GPU: its process has crashed (SIGKILL)" in await explained(local, subject)
+
+

@@ -1,0 +1,51 @@
+"""The devices of the tests: llama.cpp's CPU backend, and Vulkan on Mesa's lavapipe. Without one, its tests are skipped."""
+
+import os
+from pathlib import Path
+
+import psutil
+import pytest
+
+from dcnr.errors import ComputeError
+from dcnr.gpu_serving.admission import RACE_VARIABLE
+from dcnr.gpu_serving.installation import FOLDER_VARIABLE, find_installation
+from tests.sources import ROOT
+
+PROGRAMS = Path(os.environ.get("GPU_TEST_PROGRAMS") or ROOT / "build" / "programs")
+"""The folder in which ``.ci/run`` installs lavapipe and an older llama.cpp."""
+
+
+def use_llama_cpp(monkeypatch, *, older=False):
+    """Lets the processes that start from now on serve on the device ``emulated``, although that is slower than the CPU."""
+    if older:
+        monkeypatch.setenv(FOLDER_VARIABLE, str(PROGRAMS / "older-llama.cpp"))
+    try:
+        find_installation(os.environ)
+    except ComputeError as error:
+        pytest.skip(str(error))
+    monkeypatch.setenv(RACE_VARIABLE, "0")
+
+
+def use_lavapipe(monkeypatch):
+    """The same for the device ``auto``, which is then lavapipe."""
+    use_llama_cpp(monkeypatch)
+    drivers = sorted(PROGRAMS.glob("lavapipe/share/vulkan/icd.d/*.json"))
+    if not drivers:
+        pytest.skip("lavapipe is not installed")
+    monkeypatch.setenv("VK_DRIVER_FILES", str(drivers[0]))
+    # All tests share the compiled shaders.
+    monkeypatch.setenv("MESA_SHADER_CACHE_DIR", str(ROOT / "build" / "shaders"))
+    monkeypatch.setenv("LP_NUM_THREADS", "0")  # Its threads would wait for each other on busy cores.
+    monkeypatch.setenv("GGML_VK_VISIBLE_DEVICES", "0")  # Otherwise llama.cpp ignores software devices.
+    for name in ("GGML_VK_DISABLE_COOPMAT", "GGML_VK_DISABLE_COOPMAT2"):
+        monkeypatch.setenv(name, "1")
+
+
+def decoder_processes(marker):
+    """The running processes with llama.cpp's library that have mapped or loaded files for the home or cache folder ``marker``."""
+    found = []
+    for process in psutil.process_iter(["cmdline", "environ"]):
+        is_decoder = any("gpu_serving" in word for word in process.info["cmdline"] or ())
+        if is_decoder and any(str(marker) in value for value in (process.info["environ"] or {}).values()):
+            found.append(process)
+    return found
