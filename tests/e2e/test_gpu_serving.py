@@ -2,9 +2,10 @@
 
 import asyncio
 import json
-import math
 import socket
+import subprocess
 from contextlib import aclosing, asynccontextmanager
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
@@ -25,18 +26,26 @@ from dcnr.protocol import messages as m
 from dcnr.roles.gateway import GatewayOptions, serve_gateway
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
+from tests.e2e.test_frozen import old_command
 from tests.e2e.test_gate import REQUEST
 from tests.e2e.test_shared_base import mapping
 from tests.e2e.test_trusted_documents import add_document
 from tests.gateway.test_gate import background
 from tests.gpu_serving.devices import decoder_processes, use_lavapipe, use_llama_cpp
+from tests.released import python_path
 from tests.waiting import until
+from tests.without_torch import light_python
 
 pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
 
 PROMPT = (40, 41, 42)
 GREEDY = m.Sampling(temperature=0.0)
-SCHEMA = {"type": "object", "properties": {"day": {"enum": ["Monday", "Friday"]}}, "required": ["day"], "additionalProperties": False}
+SCHEMA = {
+    "type": "object",
+    "properties": {"day": {"enum": ["Monday", "Friday"]}},
+    "required": ["day"],
+    "additionalProperties": False,
+}
 
 
 class Network(LocalNetwork):
@@ -45,11 +54,11 @@ class Network(LocalNetwork):
 
 @pytest.fixture
 def model(tmp_path, monkeypatch):
-    """A tiny model with heads of a usual size, and so with a KV cache whose memory matters."""
+    """A tiny model whose KV cache matters in the budget. Its heads have no flash attention, whose shader takes long to compile."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    for name, value in {"POSITIONS": 2048, "HEAD_DIM": 64, "KV_HEADS": 4}.items():
+    for name, value in {"POSITIONS": 2048, "HEAD_DIM": 36, "HEADS": 8, "KV_HEADS": 8}.items():
         monkeypatch.setattr(small_qwen3, name, value)
-    return read_pretrained(small_qwen3.write(tmp_path / "model"))
+    return read_pretrained(small_qwen3.write(tmp_path / "model"), context=2048)
 
 
 async def gpu_state(local, condition, number=0):
@@ -91,7 +100,10 @@ async def gateway(address, home):
     options, stopping = GatewayOptions(network=address, listen="127.0.0.1:0", home=home, keys=("k",)), asyncio.Event()
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        async with asyncio.TaskGroup() as tasks, aiohttp.ClientSession(url, headers={"Authorization": "Bearer k"}) as session:
+        async with (
+            asyncio.TaskGroup() as tasks,
+            aiohttp.ClientSession(url, headers={"Authorization": "Bearer k"}) as session,
+        ):
             tasks.create_task(serve_gateway(options, listener, dcnr.AsyncClient(address), stopping, asyncio.Event()))
             try:
                 yield session
@@ -107,10 +119,9 @@ async def explained(local, subject):
 
 async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkeypatch):
     use_lavapipe(monkeypatch)
-    cases = calibration.calibration_cases()[:1]
-    monkeypatch.setattr(calibration, "calibration_cases", lambda: cases)
-    monkeypatch.setattr(calibration, "choose_threshold", lambda *_: -40)
-    monkeypatch.setattr(calibration, "_REPLY_LOGPROB_LEAST", -math.inf)  # The weights are random.
+    monkeypatch.setattr(
+        calibration, "_measure", AsyncMock(return_value=calibration.Threshold(-40))
+    )  # The weights are random.
     monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
     needs = memory(rewritten(analyse(model.definition), SERVING), "int8", LIMITS)
     with Network(tmp_path / "network", 1, 1, gpu=True, memory_bytes=2 * needs.fixed + needs.least) as local:
@@ -133,7 +144,11 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
                 usage = answer["usage"]  # The gate has run on the GPU too.
                 assert usage["prompt_tokens_details"]["cached_tokens"] > usage["prompt_tokens"] / 2
                 schema = {"type": "json_schema", "json_schema": {"name": "day", "schema": SCHEMA}}
-                body = {"messages": [{"role": "user", "content": "When?"}], "response_format": schema, "max_tokens": 200}
+                body = {
+                    "messages": [{"role": "user", "content": "When?"}],
+                    "response_format": schema,
+                    "max_tokens": 200,
+                }
                 answer = await (await session.post("/v1/chat/completions", json=body)).json()
                 assert json.loads(answer["choices"][0]["message"]["content"])["day"] in ("Monday", "Friday")
                 assert answer["system_fingerprint"].endswith(state.serving_class)
@@ -141,7 +156,14 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
             # Training: the CPU serves.
             (tmp_path / "chats.jsonl").write_text(json.dumps({"prompt": "When?", "completion": "Friday"}) + "\n")
             run = await net.train(
-                "base", str(tmp_path / "chats.jsonl"), lora=dcnr.LoRA(base_precision="int8"), steps=10**6, batch_size=1, checkpoint_every=5, optimizer=dcnr.AdamW(lr=0.05), schedule=dcnr.Constant()
+                "base",
+                str(tmp_path / "chats.jsonl"),
+                lora=dcnr.LoRA(base_precision="int8"),
+                steps=10**6,
+                batch_size=1,
+                checkpoint_every=5,
+                optimizer=dcnr.AdamW(lr=0.05),
+                schedule=dcnr.Constant(),
             )
             await gpu_state(local, lambda state: "training, a vote" in state.status)
             assert not decoder_processes(tmp_path)
@@ -186,3 +208,51 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
                 assert "on the CPU, not the GPU: its process has crashed (SIGKILL)" in await explained(local, subject)
 
 
+async def test_lavapipe_loses_the_race(model, tmp_path, monkeypatch):
+    use_lavapipe(monkeypatch)
+    monkeypatch.delenv(RACE_VARIABLE)
+    with LocalNetwork(tmp_path / "network", 1, 1, gpu=True) as local:
+        async with dcnr.AsyncClient(local.address) as net, net.answers("base") as answers:
+            await net.add_release(model, name="base")
+            _, fingerprint, _ = await response(answers)
+            state = await gpu_state(local, lambda state: not state.preparing)
+            assert "times the CPU's speed, and would need 1.25" in state.status
+            assert (await response(answers))[1] == fingerprint
+            assert not decoder_processes(tmp_path)
+
+
+async def test_a_gpu_serves_once_it_is_trusted_and_an_older_client_gets_exact_tokens(model, tmp_path, monkeypatch):
+    use_llama_cpp(monkeypatch)
+    with LocalNetwork(tmp_path / "network", 1, 1, gpu=True, device="emulated", untrusted={0: ""}) as local:
+        async with dcnr.AsyncClient(local.address) as net, net.answers("base") as answers:
+            await net.add_release(model, name="base")
+            exact = await response(answers)
+            state = await gpu_state(local, lambda state: not state.preparing)
+            assert not list(tmp_path.rglob(f"*{GGUF_COPY}"))
+            command = state.status.split("`")[1].split()
+            assert command == ["dcnr", "trust", "issue", local.pnodes[0].peer]
+            done = await asyncio.to_thread(CliRunner().invoke, app, [*command[1:], "--network", local.address])
+            assert done.exit_code == 0, done.output
+            with answers.replicas.used():
+                while any(replica.audited for replica in answers.replicas.ready):
+                    await answers.replicas.changed(1.0)
+            state = await on_gpu(local, answers)
+            assert not state.exclusive
+            assert (await response(answers))[1] == f"{exact[1].partition('-')[0]}-{state.serving_class}"
+            assert await response(answers, seed=1) == exact
+            words = "generate", "base", "--prompt", "Hello", "--max-tokens", "8", "--network", local.address
+            older = await asyncio.to_thread(old_command, python_path("f53f83f5"), *words)
+            assert older.returncode == 0, older.stderr
+            assert older.stdout == (await asyncio.to_thread(CliRunner().invoke, app, words)).stdout
+            await net.drain(local.pnodes[0].peer)
+            await asyncio.to_thread(until, lambda: not decoder_processes(tmp_path))
+
+
+def test_doctor_reports_serving_without_torch(tmp_path, monkeypatch):
+    use_llama_cpp(monkeypatch)
+    command = [light_python(tmp_path / "light"), "-m", "dcnr.cli.main"]
+    done = subprocess.run([*command, "doctor", "--device", "emulated"], capture_output=True, text=True, check=True)
+    report = json.loads(done.stdout)
+    assert (report["passed"], report["failure"]) == (True, "torch is not installed")
+    assert 0 < report["serving"]["logits_error"] < report["serving"]["logits_tolerance"]
+    assert min(report["serving"]["gflops"], *report["serving"]["test_model"]["gpu"].values()) > 0

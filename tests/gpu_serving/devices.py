@@ -37,12 +37,14 @@ def use_lavapipe(monkeypatch):
     monkeypatch.setenv("MESA_SHADER_CACHE_DIR", str(ROOT / "build" / "shaders"))
     monkeypatch.setenv("LP_NUM_THREADS", "0")  # Its threads would wait for each other on busy cores.
     monkeypatch.setenv("GGML_VK_VISIBLE_DEVICES", "0")  # Otherwise llama.cpp ignores software devices.
-    for name in ("GGML_VK_DISABLE_COOPMAT", "GGML_VK_DISABLE_COOPMAT2"):
-        monkeypatch.setenv(name, "1")
+    # Compiling the shaders takes a quarter of the time without these features, and without optimization.
+    for feature in ("COOPMAT", "COOPMAT2", "F16", "INTEGER_DOT_PRODUCT", "FUSION", "MULTI_ADD"):
+        monkeypatch.setenv(f"GGML_VK_DISABLE_{feature}", "1")
+    monkeypatch.setenv("GALLIVM_PERF", "nopt")
 
 
 def decoder_processes(marker):
-    """The running processes with llama.cpp's library that have mapped or loaded files for the home or cache folder ``marker``."""
+    """The running processes with llama.cpp's library that have the folder ``marker`` in a variable."""
     found = []
     for process in psutil.process_iter(["cmdline", "environ"]):
         is_decoder = any("gpu_serving" in word for word in process.info["cmdline"] or ())

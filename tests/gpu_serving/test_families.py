@@ -66,7 +66,11 @@ def errors_of_a_conversation(exact, model):
     """Runs requests that share prefixes and repeat themselves, and returns the error of the logits of each generated token."""
     runner = model.runner
     engine = Engine(
-        slots=range(runner.slots), kv_tokens=runner.kv_tokens, context=CONTEXT, limits=model.limits(), stateful=runner.stateful
+        slots=range(runner.slots),
+        kv_tokens=runner.kv_tokens,
+        context=CONTEXT,
+        limits=model.limits(),
+        stateful=runner.stateful,
     )
     document = [3 + number * 7 % 90 for number in range(70)]
     sequences, observed, cached, drafted = {}, {}, 0, 0
@@ -76,7 +80,9 @@ def errors_of_a_conversation(exact, model):
         # The bias makes the tokens repeat, so that there are drafts, of which some are wrong.
         constraint = Constraint(logit_bias=((10, 30.0), (17, 30.0), (24, 30.0)))
         sampling = Sampling(seed=id, temperature=5.0)
-        engine.add_request(id, Ask(serving="", token="", prompt=tuple(prompt), max_tokens=14, sampling=sampling, constraint=constraint))
+        engine.add_request(
+            id, Ask(serving="", token="", prompt=tuple(prompt), max_tokens=14, sampling=sampling, constraint=constraint)
+        )
 
     def finish():
         nonlocal cached, drafted
@@ -101,7 +107,9 @@ def errors_of_a_conversation(exact, model):
     for id, tokens in sequences.items():
         exact.decoder.kv_cache.free(0)
         (expected,) = exact.decoder.step([(0, position, token) for position, token in enumerate(tokens)])
-        errors[id] = [relative_error(logits, expected[at]) for at, logits in observed[id].items() if at < len(tokens) - 1]
+        errors[id] = [
+            relative_error(logits, expected[at]) for at, logits in observed[id].items() if at < len(tokens) - 1
+        ]
     return errors
 
 

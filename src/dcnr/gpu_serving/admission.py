@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.comparison import PROBE_SLOTS, PROBE_TOKENS, TOLERANCE, Trace, largest_error, probe
+from dcnr.gpu_serving.comparison import PROBE_SLOTS, PROBE_TOKENS, TOLERANCE, Trace, median_errors, probe
 from dcnr.gpu_serving.decoder import GpuDecoder
 from dcnr.gpu_serving.gguf_cache import adapter_file
 from dcnr.gpu_serving.process import GpuProcess
@@ -124,9 +124,10 @@ class GpuModel:
         """Returns the relative error of the logits in ``traces`` for the replica with these ``settings``, unless it is too large."""
         backend = replace(self._exact.decoder.backend, threads=threads)
         try:
-            error, kind = largest_error(traces, StreamedModel(self._written, settings, backend), self._check_open)
+            errors = median_errors(traces, StreamedModel(self._written, settings, backend), self._check_open)
         except (OSError, ValueError) as cause:
             raise ComputeError("the CPU could not read its weights for a comparison") from cause
+        error, kind = max((error, kind) for kind, error in errors.items())
         if error > TOLERANCE:
             failure = ComputeError(
                 f"its logits in {kind} differ from the CPU's by {error:.0%}, and {TOLERANCE:.0%} are allowed"

@@ -74,10 +74,10 @@ def probe(decoder: StepDecoder, first_slot: int, adapter: int, vocabulary: int) 
     return list(traces.values())
 
 
-def largest_error(
+def median_errors(
     traces: Sequence[Trace], model: StreamedModel, between_steps: Callable[[], None] = lambda: None
-) -> tuple[float, str]:
-    """Recomputes the traces exactly. Returns the median error of the kind of step in which that is largest, and this kind."""
+) -> dict[str, float]:
+    """Recomputes the traces exactly. Returns the median :func:`relative_error` of each kind of step."""
     rows: list[Row] = []
     observed: dict[int, Observed] = {}
     for slot, trace in enumerate(traces):
@@ -88,7 +88,7 @@ def largest_error(
     errors = defaultdict[str, list[float]](list)
     for one, exact in zip(observed.values(), model.logits(rows, observed, between_steps), strict=True):
         errors[one.kind].append(relative_error(one.logits[: model.vocabulary], exact[: model.vocabulary]))
-    return max((statistics.median(values), kind) for kind, values in errors.items())
+    return {kind: statistics.median(values) for kind, values in errors.items()}
 
 
 def relative_error(logits: NDArray, exact: NDArray) -> float:

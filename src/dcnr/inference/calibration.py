@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import statistics
 import time
+from collections.abc import Callable
 from typing import NamedTuple
 
 from dcnr.inference.model_runner import ModelRunner
@@ -20,16 +21,18 @@ class StepTimes(NamedTuple):
     tokens: int
 
 
-def time_steps(runner: ModelRunner, tokens: int = _CHUNK_TOKENS) -> StepTimes:
+def time_steps(
+    runner: ModelRunner, tokens: int = _CHUNK_TOKENS, clock: Callable[[], float] = time.perf_counter
+) -> StepTimes:
     """Times decode steps and a prefill chunk, whose different tokens reach different experts. The KV cache must be empty."""
     decoder, count = runner.decoder, min(tokens, runner.decoder.context)
     rows = [(0, position, position % runner.prompt_vocabulary) for position in range(count)]
     seconds = []
     for batch in [rows[:1]] * _DECODE_STEPS + [rows]:
         decoder.kv_cache.free(0)
-        started_at = time.perf_counter()
+        started_at = clock()
         decoder.step(batch, logits_rows=[len(batch) - 1])
-        seconds.append(time.perf_counter() - started_at)
+        seconds.append(clock() - started_at)
     decoder.kv_cache.free(0)
     # The first step allocates memory.
     return StepTimes(statistics.median(seconds[1:-1]), seconds[-1], count)

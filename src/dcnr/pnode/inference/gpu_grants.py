@@ -99,7 +99,9 @@ class GpuGrants:
             return GpuGrant(
                 reason="training, a vote or another model needs the memory, which holds only one copy of the weights"
             )
-        enough = memory_option(self._memory.limit_bytes + least_bytes - rooms[True] - (memory.caches or NO_CACHES).parser_bytes)
+        enough = memory_option(
+            self._memory.limit_bytes + least_bytes - rooms[True] - (memory.caches or NO_CACHES).parser_bytes
+        )
         return GpuGrant(reason=f"the GPU's memory is that of the machine, and the model needs {enough} for it")
 
     def _cpu_bytes(self, memory: Reservation) -> int:

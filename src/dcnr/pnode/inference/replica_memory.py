@@ -149,7 +149,9 @@ class ReplicaMemory:
         unreserved_bytes = self._memory.limit_bytes - demand.least_bytes
         if gpu_bytes <= unreserved_bytes:
             return replace(demand, cache_scale=1 - gpu_bytes / unreserved_bytes)
-        spare_bytes = unreserved_bytes + memory.needs.fixed + memory.needs.least - self._limits.serving_overhead_bytes - gpu_bytes
+        spare_bytes = (
+            unreserved_bytes + memory.needs.fixed + memory.needs.least - self._limits.serving_overhead_bytes - gpu_bytes
+        )
         if 0 <= spare_bytes < demand.most.parser_bytes:
             return replace(demand, most=demand.most._replace(parser_bytes=spare_bytes))
         return demand

@@ -127,7 +127,7 @@ class EngineLoop:
             clock=time.perf_counter,
         )
         self._steps_sent = self._steps_received = 0
-        self._times = time_steps(runner)
+        self._times = time_steps(runner, clock=time.perf_counter)
         self._engine.speeds.calibrate(*self._times)
         self._gpu: GpuEngine | None = None
         self._gpu_credit_s = 0.0

@@ -1,0 +1,38 @@
+"""llama.cpp's CPU backend as a discrete GPU, which has the fault that the file ``GPU_FAULT_FILE`` names at the moment."""
+
+import os
+import threading
+from pathlib import Path
+
+from dcnr.gpu_serving.decoder_process import serve
+from dcnr.gpu_serving.llama_model import LlamaModel
+
+TOTAL_BYTES = 8 << 30
+
+
+def fault():
+    return Path(os.environ["GPU_FAULT_FILE"]).read_text()
+
+
+class Faulty(LlamaModel):
+    def open(self, device):
+        return super().open(device)._replace(unified=False, total_bytes=TOTAL_BYTES)
+
+    def free_bytes(self):
+        return TOTAL_BYTES // 100 if fault() == "game" else TOTAL_BYTES
+
+    def step(self, rows, wanted, adapters):
+        if (now := fault()) == "crash":
+            os._exit(3)
+        if now == "hang":
+            threading.Event().wait()
+        step = super().step(rows, wanted, adapters)
+        if now == "nan":
+            return step._replace(logits=[b"\xff\xff\xff\x7f" + row[4:] for row in step.logits])
+        if now == "wrong" or (now == "wrong in batches" and len(rows) == 2):
+            return step._replace(logits=[row[4:] + row[:4] for row in step.logits])
+        return step._replace(seconds=0.004 if now == "slow" else 0.001)
+
+
+if __name__ == "__main__":
+    serve(Faulty())

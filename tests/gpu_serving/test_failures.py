@@ -1,0 +1,245 @@
+"""A serving process and ``dcnr.LLM`` with a GPU that fails: the response goes on, and the reason is reported."""
+
+import json
+import math
+import threading
+from contextlib import suppress
+from dataclasses import asdict, replace
+from queue import SimpleQueue
+
+import pytest
+
+import dcnr
+from dcnr.config import LIMITS
+from dcnr.gpu_serving import admission, contention, decoder
+from dcnr.gpu_serving.process import PROGRAM_VARIABLE
+from dcnr.inference.model_runner import load
+from dcnr.inference.serving_class import find_backend
+from dcnr.inference_types import Ask, GpuState, Sampling
+from dcnr.machine import GpuGrant
+from dcnr.model.analysis import analyse
+from dcnr.model.gpu_memory import gpu_memory
+from dcnr.model.rewrite import SERVING, rewritten
+from dcnr.model.weight_formats import GGUF_COPY
+from dcnr.roles.serving import protobuf_codec
+from dcnr.runtime import frames
+from dcnr.transport.grpc.codec import from_proto, to_proto
+from dcnr.transport.grpc.generated.messages_pb2 import Answered
+from dcnr.workers.serving.loop import EngineLoop
+from tests import small_qwen3
+from tests.gpu_serving.devices import decoder_processes, use_llama_cpp
+from tests.gpu_serving.test_families import settings_for, tiny
+from tests.huggingface.objects import object_of
+
+pytestmark = [pytest.mark.trial, pytest.mark.timeout(120)]
+
+ASK = Ask(
+    serving="", token="", prompt=(5, 6, 7), max_tokens=12, sampling=Sampling(temperature=0.0), no_drafts=True, gpu=True
+)
+PLENTY = GpuGrant(size_bytes=1 << 30)
+
+
+@pytest.fixture
+def fault(tmp_path, monkeypatch):
+    """Sets the fault of the GPU."""
+    use_llama_cpp(monkeypatch)
+    (file := tmp_path / "fault").touch()
+    monkeypatch.setenv("GPU_FAULT_FILE", str(file))
+    monkeypatch.setenv(PROGRAM_VARIABLE, "tests.gpu_serving.faulty_decoder")
+    monkeypatch.setattr(contention, "_POLL_S", 0.0)
+    yield file.write_text
+    for process in decoder_processes(tmp_path):
+        process.kill()
+
+
+class Process:
+    """The main loop of a serving process in a thread, as its PNode sees it."""
+
+    def __init__(self, folder, grant=PLENTY, gguf_bytes_most=math.inf):
+        weights = tiny("llama 3")
+        self.written, self.gpu, self.on_token = analyse(weights.definition), GpuState(preparing=True), lambda: None
+        files = {vnode: object_of(arrays) for vnode, arrays in weights.arrays.items()}
+        settings = settings_for(files, folder, "fp16") | {
+            "gpu": True,
+            "device": "emulated",
+            "gguf_bytes_most": gguf_bytes_most,
+        }
+        self._frames, self._pipes = SimpleQueue(), frames.Pipes(inbox=SimpleQueue(), out=self)
+        loop = EngineLoop(load(self.written, settings, find_backend("fp16", 1)), self._pipes, protobuf_codec())
+        loop.use_gpu(self.written, settings)
+        self._thread = threading.Thread(target=self._run, args=(loop,), daemon=True)
+        self._thread.start()
+        self.grant(grant)
+
+    def _run(self, loop):
+        with suppress(TypeError):  # That is how it ends.
+            loop.run()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._pipes.inbox.put(None)
+        self._thread.join()
+
+    def write(self, data):
+        kind, number, _ = frames.unpack(data[: frames.HEAD_BYTES])
+        self._frames.put((kind, number, data[frames.HEAD_BYTES :]))
+        if kind == frames.DATA:
+            self.on_token()
+
+    def flush(self):
+        pass
+
+    def grant(self, grant):
+        self._pipes.inbox.put((frames.GPU, 0, json.dumps(asdict(grant)).encode()))
+
+    def _next(self):
+        kind, _, data = self._frames.get()
+        if kind == frames.STATE and "gpu" in (state := json.loads(data)):
+            self.gpu = GpuState(**state["gpu"])
+        return kind, data
+
+    def until(self, condition):
+        while not condition(self.gpu):
+            self._next()
+        return self.gpu
+
+    def settled(self):
+        return self.until(lambda gpu: not gpu.preparing)
+
+    def ask(self, ask=ASK):
+        """Returns the tokens, and the devices that have computed the first and the last chunk."""
+        self._pipes.inbox.put((frames.DATA, 1, to_proto(ask).SerializeToString()))
+        chunks = []
+        while (frame := self._next())[0] != frames.END:
+            if frame[0] == frames.DATA and (chunk := from_proto(Answered.FromString(frame[1]))).tokens:
+                chunks.append(chunk)
+        devices = tuple("gpu" if chunk.gpu_class else "cpu" for chunk in (chunks[0], chunks[-1]))
+        return [token for chunk in chunks for token in chunk.tokens], devices
+
+
+@pytest.mark.parametrize(
+    ("kind", "reason"),
+    [
+        ("crash", "its process has crashed (3)"),
+        ("hang", "it did not answer within 1 s"),
+        ("nan", "NaN"),
+        ("game", "another program needs its memory"),
+    ],
+)
+def test_the_cpu_continues_a_response(kind, reason, fault, tmp_path, monkeypatch):
+    monkeypatch.setattr("dcnr.gpu_serving.spot_check._PROMPT_TOKENS_MOST", 0)
+    if kind == "hang":
+        monkeypatch.setattr(decoder, "LIMITS", replace(LIMITS, gpu_patience_s=1.0))
+    with Process(tmp_path) as process:
+        assert process.settled().serving_class
+        expected, devices = process.ask(replace(ASK, gpu=False))
+        assert devices == ("cpu", "cpu")
+        assert process.ask() == (expected, ("gpu", "gpu"))
+        process.on_token = lambda: fault(kind)
+        assert process.ask() == (expected, ("gpu", "cpu"))
+        state = process.until(lambda gpu: not gpu.serving_class)
+        assert reason in state.status
+        assert (state.faulty, state.speedup) == (False, 1)
+        assert not decoder_processes(tmp_path)
+
+
+def test_a_gpu_that_has_become_slow_is_left_to_a_game_and_tried_again(fault, tmp_path, monkeypatch):
+    monkeypatch.setenv(admission.RACE_VARIABLE, "1")
+    monkeypatch.setattr(admission, "_LEAST_SPEEDUP", 0.0)
+    monkeypatch.setattr("dcnr.workers.serving.gpu_engine.LIMITS", replace(LIMITS, gpu_retry_s=1.0))
+    monkeypatch.setattr("dcnr.gpu_serving.spot_check._PROMPT_TOKENS_MOST", 0)
+    with Process(tmp_path) as process:
+        process.settled()
+        assert process.ask(replace(ASK, max_tokens=60))[1] == ("gpu", "gpu")
+        fault("slow")
+        assert process.ask(replace(ASK, max_tokens=60))[1] == ("gpu", "cpu")
+        assert "three times as slow" in process.until(lambda gpu: not gpu.serving_class).status
+        fault("")
+        process.until(lambda gpu: gpu.serving_class)
+
+
+def test_a_recent_prompt_is_compared_again(fault, tmp_path):
+    with Process(tmp_path) as process:
+        process.settled()
+        fault("wrong")
+        process.ask()
+        assert "its logits in a response differ from the CPU's" in process.until(lambda gpu: gpu.faulty).status
+        assert process.ask()[1] == ("cpu", "cpu")
+
+
+def test_a_gpu_that_is_only_wrong_in_batches_is_not_admitted(fault, tmp_path):
+    fault("wrong in batches")
+    with Process(tmp_path) as process:
+        assert "its logits in a batch differ from the CPU's" in process.settled().status
+        assert process.ask()[1] == ("cpu", "cpu")
+    assert not list(tmp_path.glob(f"*{GGUF_COPY}"))
+
+
+def test_the_limits_of_the_disk_and_of_the_gpus_memory_hold(fault, tmp_path):
+    with Process(tmp_path, gguf_bytes_most=1000) as process:
+        assert "--cache-limit or the disk limit has no room" in process.settled().status
+    assert not list(tmp_path.glob(f"*{GGUF_COPY}*"))
+    with Process(tmp_path) as process:
+        process.settled()
+        needs = gpu_memory(rewritten(process.written, SERVING), "fp16", LIMITS)
+        process.grant(GpuGrant(reason="the limit was lowered"))
+        process.until(lambda gpu: gpu.status == "the limit was lowered")
+        assert not decoder_processes(tmp_path)
+        process.grant(GpuGrant(size_bytes=needs.fixed + needs.cache.bytes(64)))
+        process.until(lambda gpu: gpu.serving_class)
+        assert process.ask(replace(ASK, max_tokens=61))[1] == ("gpu", "gpu")
+        assert process.ask(replace(ASK, max_tokens=200))[1] == ("cpu", "cpu")
+
+
+def test_a_sequence_that_outgrows_the_gpu_moves_to_the_cpu(fault, tmp_path, monkeypatch):
+    monkeypatch.setattr("dcnr.gpu_serving.handover._LEAST_ROOM", 8)
+    needs = gpu_memory(rewritten(analyse(tiny("llama 3").definition), SERVING), "fp16", LIMITS)
+    with Process(tmp_path, GpuGrant(size_bytes=needs.fixed + needs.cache.bytes(64))) as process:
+        process.settled()
+        tokens, devices = process.ask(replace(ASK, max_tokens=100))
+    assert (len(tokens), devices) == (100, ("gpu", "cpu"))
+
+
+def test_an_exact_request_takes_the_only_copys_memory_back_for_a_while(fault, tmp_path):
+    with Process(tmp_path, replace(PLENTY, exclusive=True, return_s=0.5)) as process:
+        expected, _ = process.ask(replace(ASK, gpu=False))
+        for _ in range(2):
+            process.until(lambda gpu: gpu.status == "it is loading the model")
+            assert process.ask() == (expected, ("gpu", "gpu")), "it has waited, because neither device had the weights"
+            assert process.ask(replace(ASK, gpu=False)) == (expected, ("cpu", "cpu"))
+            assert (
+                "a ballot, an evaluation or a seed"
+                in process.until(lambda gpu: not (gpu.serving_class or gpu.preparing)).status
+            )
+
+
+def test_an_llm_uses_the_gpu_without_a_seed_and_survives_its_crash(fault, tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    folder, options = (
+        small_qwen3.write(tmp_path / "model"),
+        {"temperature": 0, "max_tokens": 8, "logprobs": 0, "ignore_eos": True},
+    )
+
+    def logprob(llm, **more):
+        (output,) = llm.generate("Hello", dcnr.SamplingParams(**options, **more))[0].outputs
+        assert len(output.token_ids) == 8
+        return sum(scores[token].logprob for token, scores in zip(output.token_ids, output.logprobs, strict=True))
+
+    with dcnr.LLM(folder, dtype="fp16") as llm:
+        exact = logprob(llm)
+    assert not decoder_processes(tmp_path)
+    with dcnr.LLM(folder, dtype="fp16", gpu="emulated") as llm:
+        assert 0 < abs(logprob(llm) - exact) < 0.1
+        assert logprob(llm, seed=3) == exact
+        fault("crash")
+        assert logprob(llm) == exact
+        assert "the CPU takes over from the GPU: its process has crashed" in caplog.text
+    fault("")
+    with dcnr.LLM(folder, dtype="fp16", gpu="emulated") as llm:
+        logprob(llm)
+        assert len(decoder_processes(tmp_path)) == 1
+    assert not decoder_processes(tmp_path)
+    with dcnr.LLM(folder, dtype="fp16", gpu="emulated", seed=1) as llm:
+        assert logprob(llm) == exact
