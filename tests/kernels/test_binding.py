@@ -1,5 +1,9 @@
 """What is refused before machine code sees it, and how programs divide their work."""
 
+import ctypes
+import threading
+from dataclasses import replace
+
 import numpy as np
 import pytest
 
@@ -72,6 +76,31 @@ def test_each_unit_is_computed_once_and_after_all_earlier_calls(threads):
         for x, y in [expected, expected[::-1]] * 50:
             y[:tokens] = (y[:tokens] + x[:tokens][::-1]) % 1_000_003
     assert np.array_equal([a, b], expected)
+
+
+@pytest.mark.parametrize(("by_rows", "tokens"), [(False, 1), (False, 4), (True, 1)])
+def test_a_fast_thread_takes_over_the_share_of_one_that_is_stuck_in_its_first_task(by_rows, tokens):
+    units, caller = 64, threading.get_ident()
+    stuck, finished = threading.Event(), threading.Event()
+    fast, slow = [], []
+
+    @ctypes.CFUNCTYPE(None, ctypes.c_int64, ctypes.c_int64)
+    def task(first, end):
+        if threading.get_ident() == caller:
+            stuck.wait(10)
+            fast.extend(range(first, end))
+            if len(fast) + len(slow) == units:
+                finished.set()
+        else:
+            slow.extend(range(first, end))
+            stuck.set()
+            finished.wait(10)
+
+    function = ctypes.cast(task, ctypes.c_void_p).value
+    call = replace(RELU.bind(NATIVE, x=X, y=X), function=function, units=units, by_rows=by_rows, cost=2_000_000)
+    Program([call], len(X), 2, NATIVE)(tokens)
+    assert slow == list(range(32, 40))
+    assert fast == [*range(32), *range(40, units)]
 
 
 def test_python_cannot_branch_on_a_traced_value():
