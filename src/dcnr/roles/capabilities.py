@@ -8,12 +8,12 @@ import platform
 import socket
 
 from dcnr.compute.environment import measure_kernels, variables
-from dcnr.compute.speed import numpy_gflops
 from dcnr.config import LIMITS
 from dcnr.errors import Unavailable
 from dcnr.installation import has_torch, torch_command
 from dcnr.platform.cores import pinned_cores
 from dcnr.protocol.messages import Capabilities
+from dcnr.roles.kernel_speed import measure_gflops
 
 logger = logging.getLogger("dcnr.roles.pnode")
 
@@ -31,7 +31,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
     # The measurement comes before the imports, because NumPy reads its settings only once.
     if light := not portable and not has_torch():
         os.environ.update(variables(1))
-    measured = ("", ("torch=none",), threads * numpy_gflops()) if light else measure_kernels(threads, portable)
+    measured = ("", ("torch=none",), threads * measure_gflops(1)) if light else measure_kernels(threads, portable)
     from dcnr.inference.constraints import constraints_feature
     from dcnr.model.compatibility import catalogue_digest, offered
     from dcnr.model.int8_base import INT8_CLASS

@@ -12,7 +12,6 @@ import psutil
 
 from dcnr.cli.founding.questions import Interview, parse_cores, parse_memory
 from dcnr.cli.show.output import duration, print_understood, size, warn
-from dcnr.compute.speed import numpy_gflops
 from dcnr.errors import DCNRError, UsageError
 from dcnr.huggingface import hub, read_definition
 from dcnr.huggingface.gguf.sources import GgufSource
@@ -27,6 +26,7 @@ from dcnr.planning import proposal
 from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
 from dcnr.platform.available_memory import available_bytes
 from dcnr.platform.cores import physical_cores
+from dcnr.roles.kernel_speed import measure_gflops
 from dcnr.roles.state import state_folder
 
 _HOME_MBIT_PER_S = 50
@@ -56,7 +56,10 @@ def choose_pnode(interview: Interview, compute: bool) -> Candidate:
         "pnode_memory", "How much memory does your machine for the model have?", parse_memory, memory
     )
     count = interview.answer("pnode_cores", "How many processor cores does it have?", parse_cores, cores)
-    gflops = numpy_gflops() * min(1, count / physical_cores()) if compute else count * proposal.CORE_GFLOPS
+    if compute:
+        gflops = measure_gflops(physical_cores()) * min(1, count / physical_cores())
+    else:
+        gflops = count * proposal.CORE_GFLOPS
     return proposal.pnode_of(proposal.offered_bytes(total), count, gflops)
 
 

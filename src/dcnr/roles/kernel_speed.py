@@ -1,0 +1,47 @@
+"""Times the native kernels for a PNode without torch and for ``dcnr init``: ``python -m dcnr.roles.kernel_speed THREADS``.
+
+It is a child process, so that LLVM does not stay in the parent's memory, and a crash of a kernel ends nothing else.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from dcnr.compute.environment import variables
+from dcnr.compute.speed import kernel_gflops, numpy_gflops
+from dcnr.errors import DCNRError
+from dcnr.kernels.target import cache_in, find_target
+from dcnr.roles.child import json_lines
+from dcnr.roles.int8_training import why_no_int8_training
+from dcnr.roles.serving import KERNEL_CACHE, chosen_target
+
+logger = logging.getLogger("dcnr")
+
+
+def measure_gflops(threads: int) -> float:
+    """Returns the speed of the kernels on ``threads`` threads in GFLOP/s, or that of NumPy if they cannot be used."""
+    from dcnr.roles.compute_child import started
+
+    if not why_no_int8_training():
+        try:
+            with started("timing the kernels", __name__, [threads], 1, False, variables(1)) as lines:
+                (gflops,) = lines
+            return float(gflops)
+        except (DCNRError, OSError) as error:
+            logger.warning("%s; NumPy's speed is used instead", error)
+    return numpy_gflops()
+
+
+@json_lines
+def main() -> Iterator[float]:
+    if folder := os.environ.get(KERNEL_CACHE):
+        cache_in(Path(folder))
+    yield kernel_gflops(find_target(chosen_target()), int(sys.argv[1]))
+
+
+if __name__ == "__main__":
+    main()
