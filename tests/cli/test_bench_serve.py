@@ -12,6 +12,7 @@ from dcnr.devtools.bench import (
     serve,
     serve_adapters,
     serve_audit,
+    serve_cores,
     serve_gguf,
     serve_latency,
     serve_load,
@@ -129,6 +130,16 @@ def test_first_tokens_and_answers_beside_training_are_timed():
 def test_hops_are_timed_with_a_model_on_one_two_and_three_pnodes():
     two, three = serve_latency.hops(serve_latency.divisible(), 1, tokens=4)
     assert (set(two["samples"]), set(three["samples"])) == ({"pnodes_1", "pnodes_2"}, {"pnodes_1", "pnodes_3"})
+
+
+@pytest.mark.trial
+def test_unequal_cores_alternate_with_the_threads_of_another_version(monkeypatch):
+    monkeypatch.setattr(serve_cores, "_CONTEXT", 8)
+    model, sources = random_model(TINY | {"max_position_embeddings": 128}), Path(dcnr.__file__).parents[1]
+    lines = list(serve_cores.run("tiny", model, serve.native_backend(), 2, sources))
+    goals = {line["figure"]: line["goal"] for line in lines}
+    assert goals == {"tiny_unequal_cores": 0.85, "tiny_unequal_cores_of_baseline": None, "tiny_equal_cores": 0.98}
+    assert [len(speeds) for speeds in lines[0]["samples"].values()] == [2] * 6
 
 
 def test_speeds_are_compared_round_by_round():

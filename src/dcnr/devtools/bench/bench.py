@@ -87,7 +87,7 @@ def bench(
         str | None,
         typer.Option(
             metavar="PART",
-            help="For serve: only one part: network, quality, adapters, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
+            help="For serve: only one part: network, quality, adapters, cores, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
             "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "
@@ -116,7 +116,9 @@ def bench(
     ] = None,
     baseline: Annotated[
         Path | None,
-        typer.Option(metavar="DIR", help="For documents and serve --only up: the folder src of another version."),
+        typer.Option(
+            metavar="DIR", help="For documents and serve --only up or cores: the folder src of another version."
+        ),
     ] = None,
     split: Annotated[
         str | None, typer.Option(metavar="NAME", help="For documents: only the questions of this split, such as test.")

@@ -15,7 +15,15 @@ from typing import Final
 
 from dcnr.cli.show.output import warn
 from dcnr.compute.environment import variables
-from dcnr.devtools.bench import serve_adapters, serve_cases, serve_latency, serve_llama_cpp, serve_load, serve_quality
+from dcnr.devtools.bench import (
+    serve_adapters,
+    serve_cases,
+    serve_cores,
+    serve_latency,
+    serve_llama_cpp,
+    serve_load,
+    serve_quality,
+)
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, ratio
 from dcnr.devtools.bench.processes import compute
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
@@ -68,6 +76,9 @@ def measure(
     :data:`QUALITY`, or some of :data:`.serve_cases.CASES`. ``requests``: instead, send that many requests to a small model, and then
     measure failover. ``baseline``: the sources of another version."""
     cases = (only or "").split(",")
+    if only == serve_cores.CASE:
+        yield from serve_cores.measure(rounds, native_backend(), baseline)
+        return
     if ("up" in cases) != (baseline is not None) or (baseline and not (baseline / "dcnr" / "cli").is_dir()):
         raise UsageError("give --only up together with --baseline, the folder src of another version")
     if requests is not None:
@@ -83,7 +94,7 @@ def measure(
     parts = (NETWORK, QUALITY, *MODELS)
     if only is not None and only not in parts:
         raise UsageError(
-            f"--only must be one of {', '.join(parts)}, {ADAPTERS}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
+            f"--only must be one of {', '.join(parts)}, {ADAPTERS}, {serve_cores.CASE}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
         )
     for part in parts[:-1] if only is None else (only,):
         if part == NETWORK:
