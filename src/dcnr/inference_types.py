@@ -176,4 +176,6 @@ class GpuState(Message):
     @property
     def sentence(self) -> str:
         """Says on which device the model is served, and why."""
-        return f"on the GPU: {self.status}" if self.serving_class else f"on the CPU, not the GPU: {self.status}"
+        if self.serving_class:
+            return f"on the GPU: {self.status}"
+        return f"on the CPU{' until the GPU is ready' if self.preparing else ', not the GPU'}: {self.status}"

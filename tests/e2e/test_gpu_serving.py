@@ -147,7 +147,8 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
                 body = {
                     "messages": [{"role": "user", "content": "When?"}],
                     "response_format": schema,
-                    "max_tokens": 200,
+                    "max_tokens": 40,
+                    "chat_template_kwargs": {"enable_thinking": False},
                 }
                 answer = await (await session.post("/v1/chat/completions", json=body)).json()
                 assert json.loads(answer["choices"][0]["message"]["content"])["day"] in ("Monday", "Friday")
