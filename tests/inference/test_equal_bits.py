@@ -120,6 +120,7 @@ def digest(name, target="native", threads=1, rows=LENGTH):
 
 
 def pytest_generate_tests(metafunc):
+    from tests.aarch64 import CPUS
     from tests.kernels.running import RUNNABLE
 
     def models(names):
@@ -131,6 +132,7 @@ def pytest_generate_tests(metafunc):
         "name": models(DIGESTS),
         "newer": models(TINY),
         "emulated": emulated,
+        "level": CPUS,
         "target": [pytest.param(name, marks=() if name == "native" else pytest.mark.trial) for name in RUNNABLE],
         "precision": KNOWN_ANSWERS,
         # A decorator could not mark its test, because this module also loads without pytest.
@@ -180,11 +182,11 @@ print(platform.machine(), *(digest_of(network, "int8", backend, (1, 2, 33, 114))
 """A program that needs only numpy and llvmlite."""
 
 
-def test_aarch64_has_the_same_bits(emulated):
+def test_aarch64_has_the_same_bits(emulated, level):
     from tests.aarch64 import aarch64_python
 
     printed = subprocess.check_output(
-        [*aarch64_python(), "-c", ON_AARCH64],
+        [*aarch64_python(level), "-c", ON_AARCH64],
         input=b"\n".join(canonical_json(network_of(name).definition) for name in emulated),
         env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2] / "src")},
     )

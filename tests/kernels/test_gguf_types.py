@@ -18,7 +18,7 @@ from dcnr.kernels.program import Program
 from dcnr.model.gguf_blocks import dequantize
 from dcnr.model.tensor_types import TENSOR_TYPES
 from dcnr.model.weight_formats import GGUF_FORMAT
-from tests.aarch64 import ROOT, aarch64_python
+from tests.aarch64 import CPUS, ROOT, aarch64_python
 from tests.gguf_types import QUANTIZED, random_blocks, random_bytes
 from tests.kernels.running import NATIVE, RUNNABLE, SEEDED, SEEDS, WIDTHS, guarded, noise, poisoned
 
@@ -151,15 +151,14 @@ def test_every_code_path_computes_the_known_answers(name, target):
 
 @pytest.mark.timeout(900)
 @pytest.mark.trial(long=True)
-@pytest.mark.parametrize("names", [["IQ4_XS"], TENSOR_TYPES], ids=["one", "all"])
-def test_aarch64_computes_the_known_answers(names):
-    """A codebook is the only part for which ARM has other code than the target ``generic``."""
+@pytest.mark.parametrize("level", CPUS)
+def test_aarch64_computes_the_known_answers(level):
     code = (
         "import platform, sys; from dcnr.kernels import gguf_self_test, target;"
         "print(platform.machine(), gguf_self_test.why_wrong(sys.argv[1:], target.find_target(), training=True))"
     )
     environment = os.environ | {"PYTHONPATH": str(ROOT / "src")}
-    printed = subprocess.check_output([*aarch64_python(), "-c", code, *names], env=environment, text=True)
+    printed = subprocess.check_output([*aarch64_python(level), "-c", code, *TENSOR_TYPES], env=environment, text=True)
     assert printed.split() == ["aarch64"]
 
 

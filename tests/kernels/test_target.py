@@ -5,7 +5,7 @@ import pytest
 
 from dcnr.kernels.dots import Prefetcher, dots
 from dcnr.kernels.language import I8, I16, Array, Variable, trace
-from dcnr.kernels.target import _optimize, find_target
+from dcnr.kernels.target import find_target, optimize
 
 
 @pytest.mark.skipif(not find_target().x86, reason="needs LLVM's code generator for x86")
@@ -22,6 +22,6 @@ def test_cpus_with_vnni_multiply_and_add_in_one_instruction(monkeypatch, cpu, fe
     target = find_target.__wrapped__()
     machine = llvm.Target.from_default_triple().create_target_machine(target.cpu, target.features)
     module = llvm.parse_assembly(trace(products, ("ptr", "ptr"), target))
-    _optimize(module, machine)
+    optimize(module, machine)
     code = machine.emit_assembly(module)
     assert ("vpdpwssd" in code, "vpmaddwd" in code) == (True, False)

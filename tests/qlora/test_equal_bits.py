@@ -17,7 +17,7 @@ import pytest
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
 from dcnr.qlora.engines import int8_engines
-from tests.aarch64 import aarch64_python
+from tests.aarch64 import CPUS, aarch64_python
 from tests.huggingface.tiny_models import TINY
 from tests.inference.test_equal_bits import CONFIGS, IN_CI, TEMPLATES, graph_of
 from tests.kernels.running import RUNNABLE
@@ -111,13 +111,15 @@ def test_contributors_and_updaters_import_no_torch():
 
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize(
-    "names",
-    [pytest.param(["template gpt"], marks=pytest.mark.trial), pytest.param(NAMES, marks=pytest.mark.trial(long=True))],
-    ids=["one", "all"],
+    ("names", "level"),
+    [
+        pytest.param(["template gpt"], "i8mm", marks=pytest.mark.trial, id="one"),
+        *(pytest.param(NAMES, level, marks=pytest.mark.trial(long=True), id=f"all-{level}") for level in CPUS),
+    ],
 )
-def test_aarch64_has_the_same_bits(names):
+def test_aarch64_has_the_same_bits(names, level):
     """One model is enough to run every kernel, because the process begins with the known-answer test."""
-    assert in_another_process(aarch64_python(), names) == ["aarch64", *(DIGESTS[name] for name in names)]
+    assert in_another_process(aarch64_python(level), names) == ["aarch64", *(DIGESTS[name] for name in names)]
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from typing import Final
 
 import numpy as np
 
+from dcnr.kernels import byte_dots
 from dcnr.kernels.arithmetic import look_up, widen
 from dcnr.kernels.binding import NDArray
 from dcnr.kernels.language import (
@@ -46,6 +47,8 @@ CHUNK: Final = 32
 _STEPS: Final = CHUNK // 2
 _WORD_BITS: Final = 16
 _LOW_NIBBLES: Final = 0x0F0F
+OCTET_ORDER: Final = (0, 4, 1, 5, 2, 6, 3, 7)
+"""The order of the inputs in the quads of :meth:`PackedBlock.octets`: that of a word's low nibbles, and then of its high ones."""
 _PMADDUBSW: Final = {32: "x86.avx2.pmadd.ub.sw", 64: "x86.avx512.pmaddubs.w.512"}
 """The instruction that multiplies unsigned with signed bytes and adds the products in pairs, by the bytes of a register."""
 Steps = Iterator[tuple[Value, list[Value]]]
@@ -128,13 +131,37 @@ class PackedBlock:
 
     def levels(self, words: Words, step: int, raised: int = 0) -> Value:
         """Returns a register with the levels of pair ``step`` in ``words``, times ``2**raised``."""
-        bits = self.kind.bits
-        word, shift = divmod(step * bits, _WORD_BITS)
-        codes = words(word).shifted_down(shift - raised)
-        if shift + bits > _WORD_BITS:
-            codes |= words(word + 1) << (_WORD_BITS - shift)
-        codes &= (2**bits - 1) << raised
+        codes = self._unmasked(words, step, raised) & (2**self.kind.bits - 1) << raised
         return look_up(self.kind.codebook, codes) if self.kind.codebook else codes
+
+    def _unmasked(self, words: Words, step: int, raised: int = 0) -> Value:
+        """Returns a register that has the codes of pair ``step`` from bit ``raised`` on, among other bits."""
+        word, shift = divmod(step * self.kind.bits, _WORD_BITS)
+        codes = words(word).shifted_down(shift - raised)
+        if shift + self.kind.bits > _WORD_BITS:
+            codes |= words(word + 1) << (_WORD_BITS - shift)
+        return codes
+
+    def octets(self, group: Value, rows: int) -> byte_dots.Octets:
+        """Yields a group's levels without their zero point as int8, for a product with ``rows`` tokens."""
+        steps = self.kind.group // 2
+        registers = self.words(group * (steps * self.kind.bits // _WORD_BITS))
+        for step in range(0, steps, byte_dots.OCTET // 2):
+            weights = []
+            for words in registers:
+                weights += byte_dots.operands(self._quad(words, step), self._quad(words, step + 1), rows)
+            yield weights
+
+    def _quad(self, words: Words, step: int) -> Value:
+        """Returns the levels of the pairs ``step`` and ``step + 2``, without their zero point, in alternate bytes."""
+        kind = self.kind
+        byte = step % 2 if kind.bits == 8 else 0  # A code that is a word's high byte needs no shift.
+        codes = self._unmasked(words, step - byte).view(I8)
+        if kind.bits != 4:  # Nibbles are in place already.
+            lanes = product(range(byte, codes.lanes, 2), (0, codes.lanes))
+            codes = codes.pick(map(sum, lanes), self._unmasked(words, step - byte + 2).view(I8))
+        codes &= 2**kind.bits - 1
+        return (look_up(kind.codebook, codes).view(I8) if kind.codebook else codes) - kind.zero_point
 
     def pairs(self, chunk: Index) -> Iterator[Value]:
         """Yields the levels of each pair of a chunk's inputs as int16 [PANEL, 2], without their zero point."""
@@ -159,8 +186,9 @@ class PackedBlock:
             yield group * steps + step, [each * factor for each, factor in zip(levels, factors, strict=True)]
 
     def subscales(self, group: Index) -> Value:
-        """Returns the subscales of a group of the block as int32 [PANEL]."""
-        return self._load(_section_ends(self.kind)[0] + group * ROWS, I8, convert=lambda part: part.cast("sext", I32))
+        """Returns the subscales of a group of the block as int32 [width]."""
+        at_bytes = _section_ends(self.kind)[0] + group * ROWS
+        return self._load(at_bytes, I8, count=self.width, convert=lambda part: part.cast("sext", I32))
 
     def suboffsets(self, group: Index) -> Value:
         """Returns the suboffsets of a group of the block as float32 [PANEL]."""

@@ -7,18 +7,20 @@ packed codes directly, and more tokens a tile of unpacked ones, with the same bi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from itertools import chain
 from typing import Final
 
+from dcnr.kernels import byte_dots
 from dcnr.kernels.arithmetic import at_least, at_most, fma, fold, int16_scale, largest_magnitude, sqrt, square, to_int16
 from dcnr.kernels.binding import Kernel, blocks, kernel
-from dcnr.kernels.block_layout import CHUNK, ROWS, PackedBlock, Steps, has_nibbles
+from dcnr.kernels.block_layout import CHUNK, OCTET_ORDER, ROWS, PackedBlock, Steps, has_nibbles
 from dcnr.kernels.dots import RegisterSums, add_step, cases, most_rows, registers_per_row, row_tiles
 from dcnr.kernels.language import (
     F32,
+    I8,
     I16,
     I32,
     LANES,
@@ -85,7 +87,7 @@ def quantize(first: Value, end: Value, x: Array, y: Array, sums: Array, scales: 
         for at in source.chunks():
             span, chunk = at // SPAN, at % SPAN // CHUNK
             rounded = to_int16(source.load(at, CHUNK) * factor)
-            y[span, row].store(chunk * CHUNK, rounded)
+            y[span, row].store(chunk * CHUNK, byte_dots.split(rounded, OCTET_ORDER))
             halves = range(_SMALL_GROUP), range(_SMALL_GROUP, CHUNK)
             low, high = (fold(rounded.pick(half).cast("sext", I32)) for half in halves)
             for index, total in ((2 * chunk, low), (2 * chunk + 1, high), (SPAN // _SMALL_GROUP + chunk, low + high)):
@@ -146,7 +148,11 @@ def _add_few_rows(first: PackedBlock, count: Value, x: Array, sums: Array, total
         block = replace(first, index=first.index + index)
         for height in cases(rows, range(1, _few(kind) + 1)):
             inputs = _inputs(x, height, index * kind.block)
-            if height <= _UNSCALED_TOKENS or (has_nibbles(kind) and not target().x86):
+            if target().byte_dots:
+                registers = registers_per_row(max(height, 2))  # With more, unpacking would run out of registers.
+                for column, part in block.parts(registers * target().vector_bytes // 4):
+                    _multiply_bytes(part, partial(_unpacked_bytes, part, height), inputs, products, column)
+            elif height <= _UNSCALED_TOKENS or (has_nibbles(kind) and not target().x86):
                 _multiply_levels(block, inputs, sums, index, products)
             else:
                 for column, part in block.parts(_width()):
@@ -185,6 +191,33 @@ def _multiply(steps: Steps, rows: Sequence[Array], products: Array, column: Valu
         add_step(sums, weights, rows, step)
     for line, row_sums in enumerate(sums):
         products[line].store(column, concatenate([register.totals() for register in row_sums]))
+
+
+def _unpacked_bytes(block: PackedBlock, rows: int, group: Value) -> byte_dots.Octets:
+    """Returns a group's levels for ``rows`` tokens, and prefetches the blocks that follow."""
+    group_bytes = ROWS * block.kind.packed_block_bytes * block.kind.group // block.kind.block
+    block.prefetch(_PREFETCH_BYTES + group * group_bytes, group_bytes)
+    return block.octets(group, rows)
+
+
+def _multiply_bytes(
+    block: PackedBlock,
+    levels: Callable[[Value], byte_dots.Octets],
+    rows: Sequence[Array],
+    products: Array,
+    column: Value,
+) -> None:
+    """Computes what :func:`_multiply` does from the ``levels`` of each group. Integer weights exceed a byte, so the sums get the subscales."""
+    kind = block.kind
+    for line in range(len(rows) if kind.subscales else 0):
+        products[line].store(column, zeros(I32, block.width))
+    for group in loop(0, kind.block // kind.group):
+        results = byte_dots.multiply(levels(group), rows, group * kind.group)
+        if kind.subscales:
+            subscales = block.subscales(group)
+            results = [products[line].load(column, block.width) + each * subscales for line, each in enumerate(results)]
+        for line, result in enumerate(results):
+            products[line].store(column, result)
 
 
 def _multiply_levels(block: PackedBlock, rows: Sequence[Array], sums: Array, index: Value, products: Array) -> None:
@@ -231,7 +264,7 @@ def _group_products(block: PackedBlock, chunk: Value, number: int, rows: Sequenc
 
 
 def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: Array) -> None:
-    """Adds the products of several tokens with the ``count`` blocks of a span to ``totals``, through a tile of int16 weights."""
+    """Adds the products of several tokens with the ``count`` blocks of a span to ``totals``, through a tile of unpacked weights."""
     kind, rows, most = first.kind, x.size(0), most_rows()
     per_span, width, lanes = SPAN // kind.block, _width(), target().vector_bytes // 2
     fields = 2 + kind.subscales if kind.has_offset else 1  # As many as `_factors` returns.
@@ -248,11 +281,20 @@ def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: A
     ahead = Variable(first.weights[0, first.panel, first.index + count].pointer)
     distances = [plane * first.weights.step for plane in range(PLANES)]
 
+    def prefetch_rounds(passed: int) -> None:
+        for distance in distances:
+            prefetch(moved(ahead.get(), distance))
+        ahead.set(moved(ahead.get(), pace * passed))
+
+    def stored_bytes(part: Array, group: Value) -> byte_dots.Octets:
+        prefetch_rounds(kind.group // (2 * _ROUND))
+        octets, size = _byte_tile(kind, part)[group], byte_dots.REGISTER_BYTES
+        for number in range(kind.group // byte_dots.OCTET):
+            yield [octets[number].load(at, size) for at in range(0, byte_dots.OCTET * width, size)]
+
     def stored(part: Array) -> Steps:
         for start in loop(0, kind.block // 2, _ROUND):
-            for distance in distances:
-                prefetch(moved(ahead.get(), distance))
-            ahead.set(moved(ahead.get(), pace))
+            prefetch_rounds(1)
             for step in (start + offset for offset in range(_ROUND)):
                 yield step, [part[step].load(at, lanes) for at in range(0, 2 * width, lanes)]
 
@@ -260,18 +302,33 @@ def _add_rows(first: PackedBlock, count: Value, x: Array, sums: Array, totals: A
         for index in loop(0, count):
             for height in cases(taken, range((most + 1) // 2, most + 1)):
                 inputs = _inputs(x.rows(row, rows), height, index * kind.block)
-                for number in loop(0, PANEL // width):
-                    _multiply(stored(tile[index, number]), inputs, products, number * width)
+                if target().byte_dots:
+                    for column, part in replace(first, index=first.index + index).parts(width):
+                        levels = partial(stored_bytes, tile[index, column // width])
+                        _multiply_bytes(part, levels, inputs, products, column)
+                else:
+                    for number in loop(0, PANEL // width):
+                        _multiply(stored(tile[index, number]), inputs, products, number * width)
             own = [factors[index, field].load(0, PANEL) for field in range(fields)]
             _add_block(kind, totals.rows(row, row + taken), products, own, sums.rows(row, rows), index)
 
 
 def _unpack(block: PackedBlock, tile: Array) -> None:
-    """Writes a block's integer weights to ``tile``, in the order in which :func:`_multiply` reads them."""
+    """Writes a block's integer weights to ``tile``, in the order in which :func:`_multiply` reads them; or levels for :func:`_multiply_bytes`."""
     for column, part in block.parts(_width()):
         for group in loop(0, block.kind.block // block.kind.group):
-            for step, weights in part.integers(group):
-                tile[column // _width(), step].store(0, concatenate(weights))
+            if target().byte_dots:
+                for number, weights in enumerate(part.octets(group, most_rows())):
+                    _byte_tile(block.kind, tile[column // _width()])[group, number].store(0, concatenate(weights))
+            else:
+                for step, weights in part.integers(group):
+                    tile[column // _width(), step].store(0, concatenate(weights))
+
+
+def _byte_tile(kind: TensorType, part: Array) -> Array:
+    """Views the first half of a tile's part as int8 [groups, octets, bytes]."""
+    shape = kind.block // kind.group, kind.group // byte_dots.OCTET, byte_dots.OCTET * _width()
+    return Array(part.pointer, I8, shape)
 
 
 def _factors(block: PackedBlock) -> list[Value]:

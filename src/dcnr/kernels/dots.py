@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dcnr.kernels import byte_dots
 from dcnr.kernels.arithmetic import at_most, fma, widen
 from dcnr.kernels.language import (
     BYTES,
@@ -33,6 +34,7 @@ from dcnr.kernels.language import (
     moved,
     prefetch,
     repeat,
+    scratch,
     select,
     target,
     when,
@@ -98,7 +100,7 @@ def dots(
     """Returns, for each row, its dot products with the first ``width`` columns of a panel as float32 [width].
 
     ``planes``: [planes, ..] of int8 or int16, for rows of int16; or of fp16 or float32, for rows of float32. ``length`` is rounded up to a
-    whole round through the planes.
+    whole round through the planes. Rows for int8 are from :func:`~dcnr.kernels.byte_dots.split`.
     """
     integers, pair, count = rows[0].kind == I16, pair_of(planes.kind), planes.shape[0]
     assert integers == (pair == 2)
@@ -106,6 +108,14 @@ def dots(
     columns, registers = target().vector_bytes // 4, registers_per_row(len(rows), width)
     passes = width // (columns * registers)
     stride_bytes = planes.step * BYTES[planes.kind] if prefetcher.stride_bytes is None else prefetcher.stride_bytes
+    if planes.kind == I8 and target().byte_dots:
+        assert isinstance(length, int)
+        products = scratch(F32, len(rows), width)
+        for column in loop(0, width, columns * registers):
+            octets = _octets(planes, column, columns * registers, len(rows), length, prefetcher)
+            for line, product in enumerate(byte_dots.multiply(octets, rows)):
+                products[line].store(column, product.cast("sitofp", F32))
+        return [products[line].load(0, width) for line in range(len(rows))]
     results: list[list[Value]] = [[] for _ in rows]
     for first in range(0, width, columns * registers):
         sums = [[RegisterSums(I32 if integers else F32) for _ in range(registers)] for _ in rows]
@@ -125,12 +135,35 @@ def dots(
     return [concatenate(result) for result in results]
 
 
+def _octets(
+    planes: Array, column: Value, width: int, rows: int, length: int, prefetcher: Prefetcher
+) -> byte_dots.Octets:
+    """Yields ``width`` columns of an int8 panel from ``column`` on. Each round through its four planes is an octet."""
+    count, pair = byte_dots.OCTET // pair_of(I8), pair_of(I8)
+    assert (planes.shape[0], prefetcher.stride_bytes) == (count, None)
+    columns = [Array(planes[plane].address(column * pair), I16, ()) for plane in range(count)]
+    for step in range(length // byte_dots.OCTET):
+        if step % (PANEL // width) == 0:  # All passes together prefetch once per round.
+            for plane in range(count):
+                prefetch(moved(prefetcher.pointer.get(), plane * planes.step))
+            prefetcher.pointer.set(moved(prefetcher.pointer.get(), prefetcher.pace_bytes))
+        weights, lanes = [], byte_dots.REGISTER_BYTES // pair
+        for first in range(0, width, lanes):
+            pairs = [plane.load(step * PANEL + first, lanes) for plane in columns]
+            for quads in zip(byte_dots.interleave(*pairs[:2]), byte_dots.interleave(*pairs[2:]), strict=True):
+                weights += byte_dots.operands(*quads, rows)
+        yield weights
+
+
 def add_step(
     sums: Sequence[Sequence[RegisterSums]], weights: Sequence[Value], rows: Sequence[Array], step: Index
 ) -> None:
     """Adds the products of registers of ``weights`` with one step of each row, a float32 or a pair of int16, to that row's ``sums``."""
     for row, row_sums in zip(rows, sums, strict=True):
         word = Array(row.pointer, I32, ()).load(step).splat(target().vector_bytes // 4).view(row.kind)
+        if target().arm and row.kind == I16:
+            # An empty instruction. If LLVM knows that both halves are equal, it shuffles the weights instead of using smlal2.
+            word = emit(f'call {word.type} asm "", "=w,0"({word})', word.kind, word.lanes)
         for part, part_sums in zip(weights, row_sums, strict=True):
             part_sums.add(part, word)
 

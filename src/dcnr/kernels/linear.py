@@ -7,6 +7,7 @@ from typing import Final
 
 from dcnr.kernels.arithmetic import int16_scale, largest_magnitude, to_int16, total
 from dcnr.kernels.binding import blocks, kernel
+from dcnr.kernels.byte_dots import split
 from dcnr.kernels.dots import Prefetcher, cases, dots, most_rows, row_tiles, step_bytes
 from dcnr.kernels.language import (
     BYTES,
@@ -57,7 +58,7 @@ def quantize(first: Value, end: Value, x: Array, columns: Array, y: Array, affin
         affine[row].store(1, total(source, offset))
         factor = 1.0 / scale
         for at in source.chunks():
-            y[row].store(at, scaled(at) if y.kind == F32 else to_int16(scaled(at) * factor))
+            y[row].store(at, scaled(at) if y.kind == F32 else split(to_int16(scaled(at) * factor)))
         for at in loop((x.size(1) + (PANEL - 1)) // PANEL * PANEL, y.size(1) * GROUP, PANEL):
             y[row].store(at, zeros(y.kind))
 

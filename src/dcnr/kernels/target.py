@@ -6,6 +6,7 @@ import contextlib
 import functools
 import hashlib
 import importlib
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +14,7 @@ from typing import Any, Final
 from dcnr.errors import Unavailable, UsageError
 from dcnr.installation import extra_command
 from dcnr.platform import files
+from dcnr.platform.arm import arm_features
 from dcnr.platform.durable import replace_whole
 
 NATIVE: Final = "native"
@@ -23,8 +25,13 @@ _LEVELS: Final = {
     "avx512": ("x86-64-v4", (*_AVX2, "avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl")),
 }
 """LLVM's CPU name for each level of x86, and the features that a machine needs to run its code."""
-TARGETS: Final = (NATIVE, *_LEVELS, "generic")
-"""``native`` uses all that this CPU has. ``generic`` is the code for CPUs other than x86, such as ARM, compiled for this one."""
+NEON, DOTPROD, I8MM = "neon", "dotprod", "i8mm"
+_ARM_LEVELS: Final = (NEON, DOTPROD, I8MM)
+"""The levels of 64-bit ARM, by LLVM's name of the feature that each adds to those before it."""
+_SLOW_I8MM: Final = ("apple", "oryon")
+"""Families of cores on which one ``smmla`` takes as long as two ``sdot``, so that its further shuffles are a loss."""
+TARGETS: Final = (NATIVE, *_LEVELS, *_ARM_LEVELS, "generic")
+"""``native`` uses all that this CPU has. ``generic`` is the code for CPUs other than x86 and ARM, compiled for this one."""
 
 _engines: list[Any] = []
 """LLVM's execution engines, which own the machine code. They are never freed, because programs hold its bare addresses."""
@@ -45,6 +52,13 @@ class Target:
     """Whether the CPU has fused multiply-add and converts fp16. Otherwise both are emulated exactly."""
     byte_shuffle: str = ""
     """The intrinsic that looks up a register of bytes in a table of 16; '' = there is none."""
+    arm: str = ""
+    """The level of ARM whose instructions multiply integers; '' = none."""
+
+    @property
+    def byte_dots(self) -> bool:
+        """Whether quantized weights are multiplied by :mod:`dcnr.kernels.byte_dots`."""
+        return self.arm in (DOTPROD, I8MM)
 
 
 @functools.cache
@@ -70,6 +84,10 @@ def find_target(name: str = NATIVE) -> Target:
         features = llvm.get_host_cpu_features().flatten()
     except RuntimeError:  # On some systems, only the CPU's name is known.
         features = ""
+    if llvm.get_process_triple().startswith(("aarch64", "arm64")) and name not in _LEVELS:
+        return arm_target(name, cpu, features, arm_features())
+    if name in _ARM_LEVELS:
+        raise UsageError(f"this CPU cannot run kernels for {name}")
     present = {feature[1:] for feature in features.split(",") if feature.startswith("+")}
     if name in _LEVELS:
         cpu, needed = _LEVELS[name]
@@ -94,9 +112,28 @@ def find_target(name: str = NATIVE) -> Target:
         vector_bytes=vector_bytes,
         x86=intrinsics,
         fma=not x86 or present >= {"fma", "f16c"},
-        byte_shuffle="aarch64.neon.tbl1.v16i8"
-        if llvm.get_process_triple().startswith(("aarch64", "arm64"))
-        else shuffle,
+        byte_shuffle=shuffle,
+    )
+
+
+def arm_target(name: str, cpu: str, features: str, present: Collection[str]) -> Target:
+    """Returns a target for an ARM CPU with LLVM's ``features``. The levels that are ``present`` must come from the operating system:
+    LLVM 20 reports them on no system, and calls a CPU that it does not know ``generic``."""
+    levels = [NEON]
+    if DOTPROD in present:
+        levels += [DOTPROD, I8MM] if I8MM in present else [DOTPROD]
+    if name in _ARM_LEVELS and name not in levels:
+        raise UsageError(f"this CPU cannot run kernels for {name}")
+    fastest = DOTPROD if I8MM in levels and cpu.startswith(_SLOW_I8MM) else levels[-1]
+    return Target(
+        name=name,
+        cpu=cpu,
+        features=",".join([*filter(None, [features]), *(f"+{level}" for level in levels)]),
+        vector_bytes=16,
+        x86=False,
+        fma=True,
+        byte_shuffle="aarch64.neon.tbl1.v16i8",
+        arm={NATIVE: fastest, "generic": ""}.get(name, name),
     )
 
 
@@ -120,7 +157,7 @@ def compile_function(source: str, target: Target) -> int:
         # The engine only gets the machine code, because it would keep the module and the code generator's tables.
         with machine() as generator, llvm.parse_assembly(source) as module:
             module.triple, module.data_layout = triple, str(generator.target_data)
-            _optimize(module, generator)
+            optimize(module, generator)
             code = generator.emit_object(module)
         if file is not None:
             _store(file, code)
@@ -133,7 +170,8 @@ def compile_function(source: str, target: Target) -> int:
     return int(engine.get_function_address("kernel"))
 
 
-def _optimize(module: Any, machine: Any) -> None:
+def optimize(module: Any, machine: Any) -> None:
+    """Runs the passes that every kernel gets on llvmlite's ``module``, for its target ``machine``."""
     llvm = _llvm()
     module.verify()
     # The kernels are vectorized and unrolled already. A whole -O2 pipeline would triple the time of a start, and gain nothing.

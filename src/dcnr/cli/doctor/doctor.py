@@ -76,6 +76,8 @@ def check_kernels() -> Check:
     if backend.target is None:
         return Check(name="kernels", found=f"not used: {backend.fallback}", fix=f"correct that on a PNode: {FALLBACK}")
     code = f"{backend.target.name} code for {backend.target.cpu}"
+    if backend.target.arm:
+        code += f" with {backend.target.arm}"
     return Check(name="kernels", found=f"{DEFAULT_FORMAT.name}, {code}; the self-test has passed")
 
 
