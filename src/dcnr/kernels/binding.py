@@ -159,26 +159,28 @@ def _parsed(text: str) -> _Parameter:
     return _Parameter(tuple(match[2].split("|")), tuple(match[3].split(", ")) if match[3] else None, bool(match[1]))
 
 
+def enter(declared: Kernel, dtypes: tuple[str, ...], first: Value, end: Value, rows: Value, pointer: Value) -> None:
+    """Traces a kernel for arrays of these ``dtypes``, with the arguments in the :attr:`Call.words` at ``pointer``."""
+    words, kinds = Array(pointer, I64, ()), (_KINDS[dtype] for dtype in dtypes)
+    arguments: list[Array | Value] = []
+    at = 0
+    for parameter in declared.parameters.values():
+        word, at = words.load(at), at + 1
+        if parameter.axes is None:
+            arguments.append(word.cast("trunc", I32).view(F32) if parameter.dtypes == ("f32",) else word)
+            continue
+        shape: list[Index] = [
+            int(axis) if axis.isdigit() else rows if axis == ROWS else words.load(index)
+            for index, axis in enumerate(parameter.axes, at + 1)
+        ]
+        arguments.append(Array(word.cast("inttoptr", "ptr"), next(kinds), tuple(shape), words.load(at)))
+        at += 1 + len(shape)
+    declared.body(first, end, *arguments)
+
+
 @functools.cache
 def _compiled(declared: Kernel, dtypes: tuple[str, ...], target: Target) -> int:
-    def unpack(first: Value, end: Value, rows: Value, pointer: Value) -> None:
-        words, kinds = Array(pointer, I64, ()), (_KINDS[dtype] for dtype in dtypes)
-        arguments: list[Array | Value] = []
-        at = 0
-        for parameter in declared.parameters.values():
-            word, at = words.load(at), at + 1
-            if parameter.axes is None:
-                arguments.append(word.cast("trunc", I32).view(F32) if parameter.dtypes == ("f32",) else word)
-                continue
-            shape: list[Index] = [
-                int(axis) if axis.isdigit() else rows if axis == ROWS else words.load(index)
-                for index, axis in enumerate(parameter.axes, at + 1)
-            ]
-            arguments.append(Array(word.cast("inttoptr", "ptr"), next(kinds), tuple(shape), words.load(at)))
-            at += 1 + len(shape)
-        declared.body(first, end, *arguments)
-
-    return compile_function(trace(unpack, (I64, I64, I64, "ptr"), target), target)
+    return compile_function(trace(functools.partial(enter, declared, dtypes), (I64, I64, I64, "ptr"), target), target)
 
 
 def blocks(size: int, block: int) -> int:

@@ -87,7 +87,7 @@ def bench(
         str | None,
         typer.Option(
             metavar="PART",
-            help="For serve: only one part: network, quality, adapters, cores, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
+            help="For serve: only one part: network, quality, adapters, cores, arm, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
             "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "

@@ -26,6 +26,7 @@ from dcnr.devtools.bench import (
 )
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, ratio
 from dcnr.devtools.bench.processes import compute
+from dcnr.devtools.bench.serve_arm import ARM, measure_arm
 from dcnr.devtools.bench.serve_engines import DcnrEngine, Engine, GatewayEngine, TransformersEngine, read_bandwidth
 from dcnr.devtools.bench.serve_models import PUBLISHED, BenchModel, model_folder, open_model
 from dcnr.errors import Unavailable, UsageError
@@ -88,13 +89,16 @@ def measure(
     if set(cases) <= serve_cases.CASES.keys():
         yield from serve_cases.measure(cases, rounds, baseline=baseline)
         return
+    if only == ARM:
+        yield from measure_arm()
+        return
     if only == ADAPTERS:
         yield from serve_adapters.measure(read_pretrained(model_folder(FOR_DOCUMENTS)), rounds, THREADS)
         return
     parts = (NETWORK, QUALITY, *MODELS)
     if only is not None and only not in parts:
         raise UsageError(
-            f"--only must be one of {', '.join(parts)}, {ADAPTERS}, {serve_cores.CASE}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
+            f"--only must be one of {', '.join(parts)}, {ADAPTERS}, {serve_cores.CASE}, {ARM}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
         )
     for part in parts[:-1] if only is None else (only,):
         if part == NETWORK:
