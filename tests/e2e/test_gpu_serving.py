@@ -241,7 +241,7 @@ async def test_a_gpu_serves_once_it_is_trusted_and_an_older_client_gets_exact_to
             assert not state.exclusive
             assert (await response(answers))[1] == f"{exact[1].partition('-')[0]}-{state.serving_class}"
             assert await response(answers, seed=1) == exact
-            words = "generate", "base", "--prompt", "Hello", "--max-tokens", "8", "--network", local.address
+            words = "generate", "base", "Hello", "--max-tokens", "8", "--network", local.address
             older = await asyncio.to_thread(old_command, python_path("f53f83f5"), *words)
             assert older.returncode == 0, older.stderr
             assert older.stdout == (await asyncio.to_thread(CliRunner().invoke, app, words)).stdout

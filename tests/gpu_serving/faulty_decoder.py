@@ -21,6 +21,13 @@ class Faulty(LlamaModel):
     def free_bytes(self):
         return TOTAL_BYTES // 100 if fault() == "game" else TOTAL_BYTES
 
+    def _allocate(self, kv_tokens):
+        self.kv_tokens = kv_tokens
+        super()._allocate(kv_tokens)
+
+    def allocated_bytes(self):
+        return self.kv_tokens * int(fault().partition("bytes per token: ")[2] or 0)
+
     def step(self, rows, wanted, adapters):
         if (now := fault()) == "crash":
             os._exit(3)
@@ -31,7 +38,7 @@ class Faulty(LlamaModel):
             return step._replace(logits=[b"\xff\xff\xff\x7f" + row[4:] for row in step.logits])
         if now == "wrong" or (now == "wrong in batches" and len(rows) == 2):
             return step._replace(logits=[row[4:] + row[:4] for row in step.logits])
-        return step._replace(seconds=0.004 if now == "slow" else 0.001)
+        return step._replace(seconds=1000.0 if now == "slow" else 0.0)
 
 
 if __name__ == "__main__":

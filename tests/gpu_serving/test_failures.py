@@ -1,7 +1,6 @@
 """A serving process and ``dcnr.LLM`` with a GPU that fails: the response goes on, and the reason is reported."""
 
 import json
-import math
 import threading
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -55,18 +54,21 @@ def fault(tmp_path, monkeypatch):
 class Process:
     """The main loop of a serving process in a thread, as its PNode sees it."""
 
-    def __init__(self, folder, grant=PLENTY, gguf_bytes_most=math.inf):
+    def __init__(self, folder, grant=PLENTY, disk_has_room=True, other_replicas=()):
         weights = tiny("llama 3")
         self.written, self.gpu, self.on_token = analyse(weights.definition), GpuState(preparing=True), lambda: None
         files = {vnode: object_of(arrays) for vnode, arrays in weights.arrays.items()}
         settings = settings_for(files, folder, "fp16") | {
             "gpu": True,
             "device": "emulated",
-            "gguf_bytes_most": gguf_bytes_most,
         }
+        self.disk_has_room, self.pids = disk_has_room, []
         self._frames, self._pipes = SimpleQueue(), frames.Pipes(inbox=SimpleQueue(), out=self)
         loop = EngineLoop(load(self.written, settings, find_backend("fp16", 1)), self._pipes, protobuf_codec())
         loop.use_gpu(self.written, settings)
+        self.engine = loop._gpu
+        for number in other_replicas:
+            self.engine.add_replica(number, settings)
         self._thread = threading.Thread(target=self._run, args=(loop,), daemon=True)
         self._thread.start()
         self.grant(grant)
@@ -87,6 +89,10 @@ class Process:
         self._frames.put((kind, number, data[frames.HEAD_BYTES :]))
         if kind == frames.DATA:
             self.on_token()
+        elif kind == frames.GPU and "pid" in (request := json.loads(data[frames.HEAD_BYTES :])):
+            self.pids.append(request["pid"])
+        elif kind == frames.GPU:
+            self._pipes.inbox.put((frames.GPU, 0, json.dumps({"fits": self.disk_has_room}).encode()))
 
     def flush(self):
         pass
@@ -177,20 +183,48 @@ def test_a_gpu_that_is_only_wrong_in_batches_is_not_admitted(fault, tmp_path):
     assert not list(tmp_path.glob(f"*{GGUF_COPY}"))
 
 
-def test_the_limits_of_the_disk_and_of_the_gpus_memory_hold(fault, tmp_path):
-    with Process(tmp_path, gguf_bytes_most=1000) as process:
+def test_the_limits_of_the_disk_and_of_the_gpus_memory_hold(fault, tmp_path, monkeypatch):
+    monkeypatch.setattr("dcnr.workers.serving.gpu_engine.LIMITS", replace(LIMITS, gpu_retry_s=1.0))
+    with Process(tmp_path, disk_has_room=False) as process:
         assert "--cache-limit or the disk limit has no room" in process.settled().status
-    assert not list(tmp_path.glob(f"*{GGUF_COPY}*"))
-    with Process(tmp_path) as process:
-        process.settled()
+        assert not list(tmp_path.glob(f"*{GGUF_COPY}*"))
+        process.disk_has_room = True
+        process.until(lambda gpu: gpu.serving_class)
+        assert process.pids == [child.pid for child in decoder_processes(tmp_path)]
         needs = gpu_memory(rewritten(process.written, SERVING), "fp16", LIMITS)
-        process.grant(GpuGrant(reason="the limit was lowered"))
-        process.until(lambda gpu: gpu.status == "the limit was lowered")
+        process.grant(GpuGrant(reason="the limit was lowered", lasting=True))
+        assert process.until(lambda gpu: gpu.status == "the limit was lowered").speedup == 1
         assert not decoder_processes(tmp_path)
         process.grant(GpuGrant(size_bytes=needs.fixed + needs.cache.bytes(64)))
         process.until(lambda gpu: gpu.serving_class)
         assert process.ask(replace(ASK, max_tokens=61))[1] == ("gpu", "gpu")
         assert process.ask(replace(ASK, max_tokens=200))[1] == ("cpu", "cpu")
+
+
+def test_the_kv_cache_shrinks_until_the_librarys_buffers_fit(fault, tmp_path, monkeypatch):
+    monkeypatch.setattr(admission, "LIMITS", replace(LIMITS, serving_positions_least=32))
+    fault(f"bytes per token: {PLENTY.size_bytes // (admission.PROBE_TOKENS + 100)}")
+    with Process(tmp_path) as process:
+        assert process.settled().serving_class
+        assert process.ask(replace(ASK, max_tokens=40))[1] == ("gpu", "gpu")
+        assert process.ask(replace(ASK, max_tokens=110))[1] == ("cpu", "cpu")
+    fault(f"bytes per token: {PLENTY.size_bytes}")
+    with Process(tmp_path) as process:
+        assert "the model takes" in process.settled().status
+
+
+def test_a_replica_that_disagrees_leaves_the_gpu_to_the_others(fault, tmp_path, monkeypatch):
+    admit = admission.GpuModel.admit
+
+    def admit_with_a_fault(model, number, settings):
+        fault("wrong" if number == -1 else "")
+        admit(model, number, settings)
+
+    monkeypatch.setattr(admission.GpuModel, "admit", admit_with_a_fault)
+    with Process(tmp_path, other_replicas=[-1]) as process:  # The lowest number is admitted first.
+        assert process.settled().serving_class
+        assert "differ from the CPU's" in process.engine.state(-1).status
+        assert process.ask()[1] == ("gpu", "gpu")
 
 
 def test_a_sequence_that_outgrows_the_gpu_moves_to_the_cpu(fault, tmp_path, monkeypatch):

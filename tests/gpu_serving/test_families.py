@@ -57,7 +57,7 @@ def with_adapter(written, files, lora):
 def admitted(process, written, settings):
     exact = load(written, settings, find_backend(settings["precision"], 1))
     model = GpuModel(written, exact, process, "emulated")
-    model.load(model_file(written, settings, math.inf), settings["precision"], math.inf)
+    model.load(model_file(written, settings), settings["precision"], math.inf)
     model.admit(0, settings)
     return exact, model
 
@@ -142,7 +142,7 @@ def test_gguf_weights_keep_their_blocks(name, tmp_path, monkeypatch):
     imported = dcnr.pretrained(original)
     settings = settings_for(dict(imported.weights()), tmp_path, "gguf")
     load(imported.network, settings, find_backend("gguf", 1))
-    written = gguf.GGUFReader(model_file(imported.network, settings, math.inf)).tensors
+    written = gguf.GGUFReader(model_file(imported.network, settings)).tensors
     expected = {one.name: one for one in gguf.GGUFReader(original).tensors}
     assert {one.name for one in written} == expected.keys()
     assert sum(one.tensor_type == gguf.GGMLQuantizationType.Q4_0 for one in written) > 10

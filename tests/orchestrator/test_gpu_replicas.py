@@ -9,7 +9,7 @@ from dcnr.completions.request import CompletionParams
 from dcnr.protocol import messages as m
 from tests.client.test_inference import PROMPT, QUICK, Network, replica
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import community
+from tests.transport.community import CHARTER, community
 
 CARD = m.ServingGpu(name="RTX 3070", memory_bytes=6 << 30, gflops=20000.0)
 SERVING = m.GpuState(serving_class="gpu123", tokens_per_s=70.0, prefill_per_s=2400.0, speedup=9.0)
@@ -40,6 +40,13 @@ def test_an_untrusted_pnode_gets_no_permission_and_its_claims_reach_no_client():
     bench.report(stranger, gpu=SERVING)
     assert [message.gpu for message in bench.asked[stranger].values()] == [False]
     assert [one.gpu for one in bench.told[1].replicas] == [None]
+
+
+def test_a_charter_that_validates_responses_forbids_the_gpu():
+    bench = Bench(community=community(replace(CHARTER, validate_responses=True)))
+    gamer = bench.join("gamer", operator="o", serving_gpu=CARD)
+    bench.follow()
+    assert [message.gpu for message in bench.asked[gamer].values()] == [False]
 
 
 async def asked(network, batch_job=0, **changes):

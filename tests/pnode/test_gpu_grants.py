@@ -106,7 +106,7 @@ def test_a_discrete_gpu_serves_during_training_and_divides_its_limit():
 
 def test_only_an_orchestrators_permission_turns_the_gpu_on_and_a_wrong_response_turns_it_off():
     lab = serving(CARD, model=replace(MODEL, gpu=False))
-    assert "no orchestrator has allowed it" in granted(lab).reason
+    assert "no orchestrator is new enough" in granted(lab).reason
     lab.deliver(MODEL)
     assert granted(lab).size_bytes
     lab.do(replace(READY, gpu=m.GpuState(status="its logits differ", faulty=True)))

@@ -38,6 +38,17 @@ def test_the_least_recently_used_objects_that_are_not_in_use_make_room(files: We
     assert files.reserve({}, (A,)) == ((A,), "")
 
 
+def test_a_further_file_evicts_unused_objects_unless_that_is_not_enough(files: WeightFiles) -> None:
+    files.limit_bytes = 3000
+    files.reserve({}, (A,))
+    assert not files.make_room(2001)
+    assert files.path(B).exists()
+    assert files.make_room(1000)
+    assert [files.path(sha256).exists() for sha256 in (A, B, C)] == [True, False, True]
+    files.limit_bytes = 1 << 60
+    assert not files.make_room(1 << 50), "the disk limit holds too"
+
+
 def test_packed_weights_count_and_are_evicted_like_objects(files: WeightFiles, tmp_path: Path) -> None:
     packed, abandoned = tmp_path / "cache" / f"{D}.packed", tmp_path / "cache" / ".b.packed.0123abcd"
     for file in (packed, abandoned):

@@ -49,6 +49,8 @@ class Completion:
     """Number of the prompt's tokens whose logprobs have arrived."""
     _scored_by_replica: int = 0
     """Number of prompt logprobs that the current replica has sent, duplicates included."""
+    _may_use_gpu: bool = False
+    """Whether the current replica has been allowed its GPU."""
     _gpu_class: str = ""
     """The class of the GPU that has computed some of the tokens. It stays in the fingerprint, because all later tokens depend on those."""
 
@@ -64,6 +66,7 @@ class Completion:
     def ask(self, replica: m.Replica) -> m.Ask:
         """Switches to a replica, and returns the request for it."""
         self.serving_class, self._scored_by_replica = replica.serving_class, 0
+        self._may_use_gpu = self.request.gpu and replica.gpu is not None and not replica.audited
         # The stages of a split model may differ in their classes.
         classes = [self._gpu_class] if self._gpu_class else replica.serving_class.split("+")
         fingerprint = "-".join(id[:FINGERPRINT_DIGITS] for id in (replica.serving, *classes))
@@ -81,7 +84,7 @@ class Completion:
             serving=replica.serving,
             token=replica.token,
             signed=replica.audited and SIGNED_TOKENS in replica.features,
-            gpu=self.request.gpu and replica.gpu is not None and not replica.audited,
+            gpu=self._may_use_gpu,
             prompt_logprobs=self.request.prompt_logprobs and self.scored < len(self.request.prompt) - 1,
         )
 
@@ -101,7 +104,7 @@ class Completion:
         """Records a replica's chunk, and returns it without the prompt logprobs that an earlier replica has sent."""
         if part.tokens or part.prompt_logprobs:
             self.attempts = 0
-        if part.gpu_class and part.gpu_class != self._gpu_class:
+        if self._may_use_gpu and part.gpu_class and part.gpu_class != self._gpu_class:
             self._gpu_class, weights = part.gpu_class, self.origin.fingerprint.partition("-")[0]
             self.origin = replace(self.origin, fingerprint=f"{weights}-{part.gpu_class[:FINGERPRINT_DIGITS]}")
         self.given += part.tokens

@@ -72,6 +72,13 @@ class GpuModel:
         slots = state_slots(kv_tokens) if exact.stateful else exact.slots
         sizes = slots + PROBE_SLOTS, kv_tokens + PROBE_TOKENS, GPU_STEP_TOKENS, exact.decoder.backend.threads
         self.layers: int = process.call("load", str(file.absolute()), *sizes, deadline_s=LIMITS.gpu_load_s)
+        least_tokens = needs.cache.tokens(needs.least)
+        while (allocated_bytes := process.call("allocated_bytes")) > most_bytes:  # Compute buffers differ by backend.
+            if kv_tokens <= least_tokens:
+                raise ComputeError(f"the model takes {mb(allocated_bytes)} on the GPU, and may have {mb(most_bytes)}")
+            kv_tokens = max(kv_tokens // 2, least_tokens)
+            process.call("resize", kv_tokens + PROBE_TOKENS, deadline_s=LIMITS.gpu_load_s)
+        self.allocated_bytes: int = allocated_bytes
         # Idle threads of the sampler's kernels would spin on the cores that the driver needs.
         self.decoder = GpuDecoder(process, replace(exact.decoder.backend, threads=1), exact.decoder.context)
         digest = hashlib.sha256(f"{self.device.name} {precision}".encode()).hexdigest()
@@ -84,6 +91,8 @@ class GpuModel:
             failures={},
         )
         self._warm_up()
+        self.usual_step_s = self.times.decode_s * (1 + needs.cache.bytes(kv_tokens) / needs.fixed)
+        """The duration of a decode step that also reads a full KV cache."""
 
     def _warm_up(self) -> None:
         for tokens in _TIMED_CHUNKS:
@@ -91,9 +100,6 @@ class GpuModel:
             self.times = time_steps(self.runner, min(tokens, self.runner.kv_tokens))
             if self.times.chunk_s >= _TIMED_LEAST_S:
                 break
-        self.decoder.step([(0, 0, 0)])
-        self.decoder.kv_cache.free(0)
-        self.usual_step_s = self.decoder.last_step_s
 
     def race(self, cpu: StepTimes) -> float:
         """Returns how many times as fast as the CPU the GPU answers a typical question. Raises an error if that is too little."""
@@ -117,7 +123,7 @@ class GpuModel:
 
     @property
     def summary(self) -> str:
-        layers = f" with all {self.layers} layers" if self.layers else ""
+        layers = f" with all {self.layers} layers in {mb(self.allocated_bytes)}" if self.layers else ""
         return f"{self.device.name}{layers}, whose logits differ from the CPU's by {self.error:.1%}"
 
     def _compare(self, traces: Sequence[Trace], settings: dict[str, Any], threads: int, reason_code: str) -> float:
@@ -130,7 +136,7 @@ class GpuModel:
         error, kind = max((error, kind) for kind, error in errors.items())
         if error > TOLERANCE:
             failure = ComputeError(
-                f"its logits in {kind} differ from the CPU's by {error:.0%}, and {TOLERANCE:.0%} are allowed"
+                f"its logits in {kind} differ from the CPU's by {error:.1%}, and {TOLERANCE:.1%} are allowed"
             )
             failure.reason_code = reason_code
             raise failure
@@ -143,10 +149,18 @@ class GpuModel:
     def limits(self) -> Limits:
         """The limits of an engine on this GPU, whose prefill chunks are larger than a CPU's."""
         decode_s, chunk_s, tokens = self.times
-        mixed = max(LIMITS.mixed_prefill_token_budget, int(_MIXED_STEPS * decode_s * tokens / chunk_s))
-        return replace(
-            LIMITS, prefill_token_budget=GPU_STEP_TOKENS, mixed_prefill_token_budget=min(mixed, GPU_STEP_TOKENS)
-        )
+
+        def tokens_in(seconds: float) -> int:
+            return min(max(int(seconds * tokens / chunk_s), LIMITS.mixed_prefill_token_budget), GPU_STEP_TOKENS)
+
+        alone, mixed = tokens_in(LIMITS.prefill_step_s), tokens_in(_MIXED_STEPS * decode_s)
+        return replace(LIMITS, prefill_token_budget=alone, mixed_prefill_token_budget=min(mixed, alone))
+
+
+def check_comparable(exact: ModelRunner) -> None:
+    """Raises :class:`ComputeError` if the CPU cannot stream a model's weights to check a GPU."""
+    if exact.decoder.backend.target is None:
+        raise ComputeError("the CPU needs its native kernels to check the GPU's logits, and computes with torch")
 
 
 def question_s(times: StepTimes) -> float:

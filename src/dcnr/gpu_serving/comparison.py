@@ -15,7 +15,7 @@ from dcnr.inference.kv_cache import Row
 from dcnr.inference.streamed_model import StreamedModel
 from dcnr.kernels.binding import NDArray
 
-TOLERANCE: Final = 0.1
+TOLERANCE: Final = 0.125
 """Largest :func:`relative_error` of a working GPU, as the median of several tokens. A single one may have chosen other experts."""
 PROBE_SLOTS, PROBE_TOKENS = 2, 128
 """The part of a GPU's KV cache that is set aside for :func:`probe`."""

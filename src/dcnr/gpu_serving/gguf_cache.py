@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -24,10 +24,12 @@ from dcnr.model.weight_formats import GGUF_COPY
 from dcnr.platform.durable import replacing
 
 
-def model_file(written: Network, settings: dict[str, Any], room_bytes: float) -> Path:
+def model_file(
+    written: Network, settings: dict[str, Any], make_room: Callable[[int], bool] = lambda size: True
+) -> Path:
     """Returns the GGUF file of a model, which lies beside its packed weights, and writes it if it is missing. int8 weights become Q8_0.
 
-    ``settings``: as for :func:`~dcnr.inference.model_runner.load`. ``room_bytes``: what the limits of cache and disk leave for the file.
+    ``settings``: as for :func:`~dcnr.inference.model_runner.load`. ``make_room`` returns whether the limits of cache and disk allow a size.
     Raises :class:`ComputeError`."""
     stored = StoredModel(written, settings)
     packed = stored.packed_file([info.node.id for info in served_vnodes(rewritten(written, SERVING), None)])
@@ -38,7 +40,7 @@ def model_file(written: Network, settings: dict[str, Any], room_bytes: float) ->
         path, size_bytes = packed.path.with_suffix(GGUF_COPY), packed.path.stat().st_size
         if path.exists():
             return path
-        if size_bytes > room_bytes:
+        if not make_room(size_bytes):
             raise ComputeError(f"--cache-limit or the disk limit has no room for a GGUF file of {mb(size_bytes)}")
         if shutil.disk_usage(path.parent).free < size_bytes + LIMITS.cache_spare_bytes:
             raise ComputeError(f"the disk is too full for a GGUF file of {mb(size_bytes)}")

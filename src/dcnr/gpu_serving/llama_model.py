@@ -19,6 +19,9 @@ Row = tuple[int, int, int]
 """One token of a batch: KV cache slot, position in the sequence, token id."""
 _LogCallback = ctypes.CFUNCTYPE(None, ctypes.c_int, ctypes.c_char_p, ctypes.c_void_p)
 _OFFLOADED: Final = re.compile(r"offloaded (\d+)/(\d+) layers")
+_BUFFER: Final = re.compile(r"(\S+) +(model|KV|RS|compute) buffer size = +([\d.]+) MiB")
+"""A line of the log about an allocation: the type of the buffer, its purpose, and its size."""
+_HOST_BUFFER: Final = re.compile(r"CPU\w*|\w+_Host")
 _ALL_LAYERS: Final = 999
 _BATCH_TOKENS: Final = 2048
 """Most rows of one call, which the library computes in microbatches."""
@@ -42,6 +45,8 @@ class LlamaModel:
         self._first_error = ""
         """The first error that the library has logged. Later ones only repeat that a call has failed."""
         self._offloaded = 0, 0
+        self._buffers: list[tuple[bool, str, int]] = []
+        """The allocations that the library has logged: whether each is on the GPU, its purpose, and its bytes."""
         self._adapters: dict[int, int] = {}
         self._active_adapter: int | None = None
         self._snapshots: dict[int, ctypes.Array[ctypes.c_char]] = {}
@@ -65,6 +70,10 @@ class LlamaModel:
     def free_bytes(self) -> int:
         return memory_of(self._library, self._device.handle)[0]
 
+    def allocated_bytes(self) -> int:
+        """The GPU's memory that weights, KV cache and compute buffers have, as far as the library's log says."""
+        return sum(size_bytes for on_gpu, _, size_bytes in self._buffers if on_gpu)
+
     def gflops(self) -> float:
         return measure_gflops(self._library, self._device)
 
@@ -74,6 +83,8 @@ class LlamaModel:
             self._first_error = self._first_error or line
         elif offloaded := _OFFLOADED.search(line):
             self._offloaded = int(offloaded[1]), int(offloaded[2])
+        elif buffer := _BUFFER.search(line):
+            self._buffers.append((not _HOST_BUFFER.fullmatch(buffer[1]), buffer[2], int(float(buffer[3]) * (1 << 20))))
 
     def _expect(self, result: Any, action: str) -> Any:
         if not result:
@@ -94,15 +105,27 @@ class LlamaModel:
         self._model = self._expect(library.llama_model_load_from_file(os.fsencode(file), options), "load the model")
         offloaded, layers = self._offloaded
         self._expect(self._is_emulated or offloaded == layers, f"offload more than {offloaded} of {layers} layers")
+        if self._buffers and not self._is_emulated:
+            self._expect(any(on_gpu for on_gpu, _, _ in self._buffers), "put any weights on the GPU")
         self._logits_bytes = _LOGIT_BYTES * library.llama_vocab_n_tokens(library.llama_model_get_vocab(self._model))
-        options = library.llama_context_default_params()
-        options.n_ctx, options.n_seq_max = kv_tokens, slots
-        options.n_batch, options.n_ubatch = _BATCH_TOKENS, microbatch_tokens
+        self._context_options = options = library.llama_context_default_params()
+        options.n_seq_max, options.n_batch, options.n_ubatch = slots, _BATCH_TOKENS, microbatch_tokens
         options.n_threads = options.n_threads_batch = threads if self._is_emulated else 1
         options.kv_unified = options.swa_full = True  # One pool for all slots, each of which can be cut anywhere.
+        self._allocate(kv_tokens)
+        return offloaded
+
+    def resize(self, kv_tokens: int) -> None:
+        """Replaces the KV cache, and the compute buffers that grow with it, before the first step."""
+        self._library.llama_free(self._context)
+        self._buffers = [buffer for buffer in self._buffers if buffer[1] == "model"]
+        self._allocate(kv_tokens)
+
+    def _allocate(self, kv_tokens: int) -> None:
+        library, options = self._library, self._context_options
+        options.n_ctx = kv_tokens
         self._context = self._expect(library.llama_init_from_model(self._model, options), "allocate the KV cache")
         self._memory = library.llama_get_memory(self._context)
-        return offloaded
 
     def add_adapter(self, number: int, file: str) -> None:
         adapter = self._library.llama_adapter_lora_init(self._model, os.fsencode(file))

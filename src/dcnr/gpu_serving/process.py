@@ -39,6 +39,7 @@ class GpuProcess:
         except OSError as error:
             raise ComputeError(f"its process could not be started: {error.strerror}") from error
         self._replies, self._lock = SimpleQueue[_Reply | None](), threading.Lock()
+        self.pid = self._child.pid
         self.failure = ""
         """Why the process has ended; '' = it runs."""
         threading.Thread(target=self._read, name="gpu replies", daemon=True).start()
@@ -59,15 +60,14 @@ class GpuProcess:
             with suppress(OSError, ValueError):  # The reader finds out how the process has ended.
                 self._child.stdin.write(json.dumps([method, *arguments]).encode() + b"\n")
                 self._child.stdin.flush()
-            reply = self._wait(deadline_s)
-        if reply is None:
-            if (code := self._child.poll()) is not None:
-                self.fail(f"its process has crashed ({processes.exit_reason(code)})")
-            self.fail(f"it did not answer within {deadline_s:.0f} s")
-        head, logits = reply
-        if "error" in head:  # Other machines see the reason, but not the volunteer's folders.
-            self.fail(_FOLDERS.sub("", head["error"])[:_REASON_CHARACTERS])
-        return head["result"], logits
+            if (reply := self._wait(deadline_s)) is None:
+                if (code := self._child.poll()) is not None:
+                    self.fail(f"its process has crashed ({processes.exit_reason(code)})")
+                self.fail(f"it did not answer within {deadline_s:.0f} s")
+            head, logits = reply
+            if "error" in head:  # Other machines see the reason, but not the volunteer's folders.
+                self.fail(_FOLDERS.sub("", head["error"])[:_REASON_CHARACTERS])
+            return head["result"], logits
 
     def fail(self, reason: str) -> NoReturn:
         self.close(reason)

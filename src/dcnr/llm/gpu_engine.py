@@ -11,7 +11,7 @@ from typing import Any
 
 from dcnr.data.text.tokenizer import Tokenizer
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.admission import GpuModel
+from dcnr.gpu_serving.admission import GpuModel, check_comparable
 from dcnr.gpu_serving.gguf_cache import model_file
 from dcnr.gpu_serving.handover import GpuRequest, suits_gpu
 from dcnr.gpu_serving.process import GpuProcess
@@ -22,11 +22,12 @@ from dcnr.inference_types import Answered, Ask
 from dcnr.llm.async_engine import AsyncEngine
 from dcnr.model.inference_memory import KV_PAGE
 from dcnr.model.network import Network
+from dcnr.platform.available_memory import available_bytes
 
 logger = logging.getLogger(__name__)
 
 
-class GpuEngine:
+class LocalGpuEngine:
     """A model that has been admitted to a GPU, beside its ``exact`` engine. Its process ends with this object."""
 
     def __init__(self, model: GpuModel, exact: AsyncEngine, tokenizer: Tokenizer) -> None:
@@ -59,10 +60,12 @@ def admit_model(written: Network, settings: dict[str, Any], exact: ModelRunner, 
     """Loads a model on the GPU ``device``; ``None`` = it may not serve there, for a reason that is logged."""
     process = None
     try:
+        check_comparable(exact)
         model = GpuModel(written, exact, process := GpuProcess(), device)
         if settings["packed_folder"]:
             StreamedModel(written, settings, exact.decoder.backend).pack()  # The CPU may have merged the adapter.
-        model.load(model_file(written, settings, math.inf), settings["precision"], math.inf)
+        file = model_file(written, settings)
+        model.load(file, settings["precision"], available_bytes() if model.device.unified else math.inf)
         model.race(time_steps(exact))
         model.admit(0, settings)
     except ComputeError as error:

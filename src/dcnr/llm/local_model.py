@@ -31,7 +31,7 @@ from dcnr.platform.available_memory import available_bytes
 from dcnr.platform.progress_bar import lazy_progress_bar
 
 if TYPE_CHECKING:
-    from dcnr.llm.gpu_engine import GpuEngine
+    from dcnr.llm.gpu_engine import LocalGpuEngine
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,7 +39,7 @@ class LocalModel(ChatModel):
     """A model in this process. Implements :class:`~dcnr.completions.ports.LanguageModel`, which describes the members."""
 
     engine: AsyncEngine
-    gpu: GpuEngine | None = None
+    gpu: LocalGpuEngine | None = None
 
     @property
     def context(self) -> int:
@@ -116,9 +116,9 @@ class ModelLoader:
 
     def _load_on_gpu(
         self, files: ModelFiles, exact: ModelRunner, engine: AsyncEngine, tokenizer: Tokenizer
-    ) -> GpuEngine | None:
+    ) -> LocalGpuEngine | None:
         """A GPU applies every adapter beside its base, so that one GGUF file serves all."""
-        from dcnr.llm.gpu_engine import GpuEngine, admit_model  # It needs the optional package gguf.
+        from dcnr.llm.gpu_engine import LocalGpuEngine, admit_model  # It needs the optional package gguf.
 
         with files.weight_files() as weights:
             settings = {
@@ -129,7 +129,7 @@ class ModelLoader:
                 "packed_folder": packed_folder(files.network.definition.name, files.base.paths, files.version),
             }
             model = admit_model(files.network, settings, exact, self._device)
-        return None if model is None else GpuEngine(model, engine, tokenizer)
+        return None if model is None else LocalGpuEngine(model, engine, tokenizer)
 
 
 def _rewrites(files: ModelFiles) -> tuple[str, ...]:

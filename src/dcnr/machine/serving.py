@@ -61,6 +61,8 @@ class GpuGrant:
     """With ``exclusive``, the time for which the CPU keeps the memory after a request that has needed it."""
     reason: str = ""
     """Why the CPU serves."""
+    lasting: bool = False
+    """Whether the reason holds for as long as the PNode's limits, so that placement must not expect the GPU's speed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -238,9 +238,8 @@ class PNodeProcess:
             kind = LyingServingProcesses
         settings = {"key_file": str(self.folder.key_file.absolute()), "misbehave": periods}
         settings["device"] = self.options.device
-        return kind(
-            self.folder, LIMITS, start, self.worker.yield_processor, signing, settings, self.pause.request_arrived
-        )
+        callbacks = self.pause.request_arrived, self.throttle.measure
+        return kind(self.folder, LIMITS, start, self.worker.yield_processor, signing, settings, *callbacks)
 
     def _serving_gpu(self) -> ServingGpu:
         options = self.options

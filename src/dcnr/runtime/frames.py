@@ -43,7 +43,7 @@ URGENT = 8
 BUSY = 9
 """Frame that tells a streaming auditor that its PNode works on a person's request."""
 GPU = 10
-"""Frame with a serving process's grant of GPU memory (JSON). Without data, it tells the main loop that a job for the GPU has ended."""
+"""Frame in either direction about a serving process's GPU: see :mod:`dcnr.workers.serving.gpu_link`."""
 
 
 def pack(kind: int, number: int, data: bytes = b"") -> bytes:

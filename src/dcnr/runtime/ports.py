@@ -125,8 +125,8 @@ class WeightFiles(Protocol):
     def install(self, sha256: Sha256) -> None:
         """Make the pieces of an object a whole object. Raises :class:`~dcnr.errors.CorruptObject` if they do not have its hash."""
 
-    def room_bytes(self) -> int:
-        """Returns how large a further file may be within the limits of the cache and of the home. It blocks."""
+    def make_room(self, size_bytes: int) -> bool:
+        """Returns whether a further file fits into the limits of the cache and of the home, and evicts unused files for it."""
 
     def spare_bytes(self) -> int:
         """Returns what a serving process may add to the cache within the disk limit. It does not block."""

@@ -38,6 +38,7 @@ class _Worker:
     process: psutil.Process
     pausable: Callable[[], bool]
     """Whether a pause of training applies to what the worker process computes at the moment."""
+    suspendable: bool = True
     times: tuple[float, float] = (0.0, 0.0)
     """User and system time of the worker process at the last measurement."""
     stopped: bool = False
@@ -46,7 +47,7 @@ class _Worker:
 
 
 class Throttle:
-    """Limits a PNode's processor time to :attr:`budget`. Call it on the event loop's thread, except for :meth:`track`."""
+    """Limits a PNode's processor time to :attr:`budget`. Call it on the event loop's thread, except for :meth:`track` and :meth:`measure`."""
 
     def __init__(self) -> None:
         self.gate = threading.Event()
@@ -68,6 +69,11 @@ class Throttle:
         with suppress(psutil.Error):  # It has ended already.
             self._started.put(_Worker(process=psutil.Process(child.pid), pausable=pausable))
         return child
+
+    def measure(self, pid: int) -> None:
+        """Counts the processor time of a worker's child, which need not be suspended because it only computes for that worker."""
+        with suppress(psutil.Error):
+            self._started.put(_Worker(process=psutil.Process(pid), pausable=lambda: False, suspendable=False))
 
     def limit(self, budget: float) -> None:
         self.budget = budget
@@ -142,7 +148,7 @@ class Throttle:
         (self.gate.clear if self._holds_thread or self.training_paused else self.gate.set)()
         for worker in self._workers:
             stop = self._holds_workers or (self.training_paused and worker.pausable())
-            if worker.stopped != stop:
+            if worker.suspendable and worker.stopped != stop:
                 with suppress(psutil.Error, OSError):  # It has ended.
                     worker.pipe = worker.pipe or processes.resume_at_exit(worker.process.pid)
                     (worker.process.suspend if stop else worker.process.resume)()

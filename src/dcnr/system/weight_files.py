@@ -97,10 +97,18 @@ class WeightFiles:
     def spare_bytes(self) -> int:
         return self._space.high_water_bytes - self._space.used_bytes
 
-    def room_bytes(self) -> int:
-        unused = set(self._unused())
-        used_bytes = sum(stat.st_size for file, stat in self._files() if file not in unused)
-        return min(self.limit_bytes - used_bytes, self.spare_bytes())
+    def make_room(self, size_bytes: int) -> bool:
+        with self._space.lock:
+            sizes, unused = {file: stat.st_size for file, stat in self._files()}, self._unused()
+            excess_bytes = sum(sizes.values()) + size_bytes - self.limit_bytes
+            if excess_bytes > sum(sizes.get(file, 0) for file in unused) or self._space.scan()[0] < size_bytes:
+                return False
+            for file in unused:
+                if excess_bytes > 0:
+                    with suppress(OSError):  # Windows keeps a file that is mapped.
+                        file.unlink()
+                        excess_bytes -= sizes.get(file, 0)
+            return excess_bytes <= 0 and self._space.make_room(size_bytes)
 
     def reserve(self, wanted: Mapping[Sha256, int], keep: Collection[Sha256]) -> tuple[tuple[Sha256, ...], str]:
         try:

@@ -76,7 +76,7 @@ def _admitted(device: str) -> dict[str, Any]:
         }
         exact = load(written, settings, serving_backend(written, INT8, physical_cores()))
         model = GpuModel(written, exact, process, device)
-        model.load(model_file(written, settings, math.inf), INT8, math.inf)
+        model.load(model_file(written, settings), INT8, math.inf)
         model.admit(0, settings)
         on_cpu = time_steps(exact)
     return {

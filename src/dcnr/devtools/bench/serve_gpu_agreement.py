@@ -50,7 +50,7 @@ def measure(name: str, threads: int, count: int = PROMPTS, first: int = 0) -> It
         settings |= {"vocabulary": 0, "positions": 2 * _PROMPT_TOKENS, "parts": [], "part": 0}
         warn("packing the weights, and writing the GGUF file")
         exact = load(files.network, settings, chosen_backend(INT8, threads))
-        file = model_file(files.network, settings, math.inf)
+        file = model_file(files.network, settings)
         honest = _errors(files.network, settings, exact, file, prompts)
         about = f"the tolerance is {TOLERANCE}; the median error is {statistics.median(honest):.3f}, and the largest {max(honest):.3f}"
         yield figure(

@@ -58,6 +58,11 @@ def validates_responses(effects: Effects) -> bool:
     return effects.community is not None and effects.community.charter.validate_responses
 
 
+def may_serve_on_gpu(effects: Effects, node: Node) -> bool:
+    """Whether a PNode has a GPU for serving, and may use it. Nobody can audit or validate a GPU's tokens."""
+    return node.capabilities.serving_gpu is not None and trusts(effects, node) and not validates_responses(effects)
+
+
 def check_limit(effects: Effects, name: str, count: int) -> None:
     """Raises :class:`Refused` if ``count`` is above this limit of the charter. See :data:`~dcnr.trust.charter.LIMITS`."""
     most = None if effects.community is None else effects.community.charter.limits.get(name)

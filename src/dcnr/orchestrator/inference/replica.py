@@ -9,7 +9,7 @@ from itertools import accumulate
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import may_serve_on_gpu, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.splitting import Split, states_of
@@ -72,7 +72,9 @@ class Replica:
 
     def gpu(self, effects: Effects) -> m.GpuState | None:
         """The state of the replica on its PNode's GPU, if it may use one."""
-        return self.state.gpu if self.state and not self.parts and self.trusted(effects) else None
+        if self.state is None or self.parts or not may_serve_on_gpu(effects, effects.nodes[self.peer]):
+            return None
+        return self.state.gpu
 
     def why_barred(self, node: Node, effects: Effects) -> str:
         """Why a PNode must not go on with its part of the replica, or ''."""
@@ -146,7 +148,7 @@ class Replica:
                 preemptible=preemptible,
                 audits=audits,
                 current=current,
-                gpu=effects.nodes[host].capabilities.serving_gpu is not None and self.trusted(effects),
+                gpu=may_serve_on_gpu(effects, effects.nodes[host]),
             )
             effects.send(host, message)
 

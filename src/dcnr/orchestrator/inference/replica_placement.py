@@ -12,7 +12,7 @@ from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory import mb
 from dcnr.model.weight_formats import FALLBACK_FORMAT, GGUF_FORMAT, PAGED_KV_CACHE, WeightFormat
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import may_serve_on_gpu, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.merging import serves_unmerged
 from dcnr.protocol.heartbeats import ServingState
@@ -128,13 +128,16 @@ def speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
 def answer_speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], float]:
     """Like :func:`speeds`, but for the questions of members, which a trusted PNode answers on its GPU."""
     on_cpu = speeds(need, effects)
-    return lambda node: on_cpu(node) * (_gpu_speedup(need, node) if trusts(effects, node) else 1.0)
+    return lambda node: on_cpu(node) * (_gpu_speedup(need, node, effects) if may_serve_on_gpu(effects, node) else 1.0)
 
 
-def _gpu_speedup(need: ReplicaNeeds, node: Node) -> float:
+def _gpu_speedup(need: ReplicaNeeds, node: Node, effects: Effects) -> float:
     """How many times as fast a PNode's GPU is as its CPU: as measured with the model, or else as estimated."""
+    speedup, measured_at = node.gpu_speedups.get(need.model, (0.0, 0.0))
+    if speedup > 1 or (speedup and effects.now - measured_at < effects.limits.gpu_retry_most_s):
+        return speedup  # A failure expires, because a PNode without the replica does not try its GPU again.
     offered = node.capabilities
-    return node.gpu_speedups.get(need.model) or expected_speedup(offered.serving_gpu, offered.gflops, need.size_bytes)
+    return expected_speedup(offered.serving_gpu, offered.gflops, need.size_bytes)
 
 
 def choose_pnode(

@@ -332,7 +332,7 @@ class ReplicaSet:
             if first.tokens_per_s > 0:
                 node.speeds[need.model] = first.tokens_per_s
             if first.gpu and first.gpu.speedup > 0:
-                node.gpu_speedups[need.model] = first.gpu.speedup
+                node.gpu_speedups[need.model] = first.gpu.speedup, effects.now
             if first.prefill_per_s > 0 and trusts(effects, node):
                 node.prefill_speeds[need.model] = max(first.prefill_per_s, node.prefill_speeds.get(need.model, 0.0))
         if replica.update(states, effects) and not self._leaves(peer):

@@ -17,7 +17,7 @@ from dcnr.pnode.inference.local_replica import LocalReplica, Reservation
 from dcnr.pnode.memory import PNodeMemory
 from dcnr.protocol import messages as m
 
-_NOT_PERMITTED = "no orchestrator has allowed it, which an older one never does"
+_NOT_PERMITTED = "the charter demands validated responses, or no orchestrator is new enough to allow it"
 
 
 class GpuGrants:
@@ -53,7 +53,7 @@ class GpuGrants:
             if memory.gpu_needs is None:
                 continue
             if self._fault:
-                grant = GpuGrant(reason=self._fault)
+                grant = GpuGrant(reason=self._fault, lasting=True)
             elif not any(model.gpu_permits & model.leases.keys() for model in models):
                 grant = GpuGrant(reason=_NOT_PERMITTED if trusted else self._untrusted)
             elif trains_on_gpu:
@@ -78,7 +78,8 @@ class GpuGrants:
         least_bytes = needs.fixed + needs.least
         if least_bytes > gpu_bytes:
             return GpuGrant(
-                reason=f"the model needs {mb(least_bytes)} on the GPU, and --gpu-memory leaves {mb(gpu_bytes)}"
+                reason=f"the model needs {mb(least_bytes)} on the GPU, and --gpu-memory leaves {mb(gpu_bytes)}",
+                lasting=least_bytes > self._gpu.memory_bytes,
             )
         rooms = {False: gpu_bytes}  # By whether the grant is exclusive.
         if self._gpu.unified:
@@ -102,7 +103,8 @@ class GpuGrants:
         enough = memory_option(
             self._memory.limit_bytes + least_bytes - rooms[True] - (memory.caches or NO_CACHES).parser_bytes
         )
-        return GpuGrant(reason=f"the GPU's memory is that of the machine, and the model needs {enough} for it")
+        reason = f"the GPU's memory is that of the machine, and the model needs {enough} for it"
+        return GpuGrant(reason=reason, lasting=True)
 
     def _cpu_bytes(self, memory: Reservation) -> int:
         """The memory that a serving process frees by unloading its weights and KV cache."""

@@ -10,6 +10,7 @@ import math
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +18,7 @@ from typing import Any, Final
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.admission import DISAGREES, FAULTY, GpuModel
+from dcnr.gpu_serving.admission import DISAGREES, FAULTY, GpuModel, check_comparable
 from dcnr.gpu_serving.contention import ContentionWatch
 from dcnr.gpu_serving.gguf_cache import model_file
 from dcnr.gpu_serving.handover import GpuRequest, suits_gpu
@@ -32,9 +33,11 @@ from dcnr.inference_types import Ask, GpuState
 from dcnr.machine import GpuGrant
 from dcnr.model.network import Network
 from dcnr.platform.durable import remove
+from dcnr.runtime.frames import Pipes
+from dcnr.workers.serving.gpu_link import GpuLink
 
-_RETRY_MOST_S: Final = 2 * 3600.0
-"""Longest pause after a failure. After the GPU has served for as long, the pauses begin anew."""
+_RETURN_FACTOR_MOST: Final = 32
+"""Largest multiple of ``return_s`` for which the CPU keeps the only copy's memory. It doubles while only exact requests arrive."""
 _PREPARING: Final = GpuState(status="it is being prepared", preparing=True)
 _EXACT_REQUESTS: Final = "a ballot, an evaluation or a seed needs the CPU's weights, and the memory holds only one copy"
 
@@ -57,14 +60,15 @@ class _Loaded:
     watch: ContentionWatch
     admitted: set[int] = field(default_factory=set)
     """The numbers of the replicas whose logits have agreed with the CPU's."""
+    refused: dict[int, ComputeError] = field(default_factory=dict)
+    """Why other replicas have not been admitted."""
     started_at: float = field(default_factory=time.monotonic)
 
 
 class GpuEngine:
     """The GPU's side of a serving process, for the model ``written``. Only the main loop calls it.
 
-    ``settings``: those of the process. ``exact`` and ``exact_runner``: the CPU's side, with its ``cpu_times``. ``wake`` has the main loop
-    call :meth:`advance`."""
+    ``settings``: those of the process. ``exact`` and ``exact_runner``: the CPU's side, with its ``cpu_times``."""
 
     def __init__(
         self,
@@ -73,9 +77,9 @@ class GpuEngine:
         exact: Engine,
         exact_runner: ModelRunner,
         cpu_times: StepTimes,
-        wake: Callable[[], None],
+        pipes: Pipes,
     ) -> None:
-        self._written, self._settings, self._wake = written, settings, wake
+        self._written, self._settings, self._link = written, settings, GpuLink(pipes)
         self._exact, self._exact_runner, self._cpu_times = exact, exact_runner, cpu_times
         self._replicas: dict[int, dict[str, Any]] = {}
         """The settings of each replica, by its number."""
@@ -90,28 +94,37 @@ class GpuEngine:
         self._spot_check = SpotCheck()
         self._off = _PREPARING
         """The state of the replicas that the GPU does not serve."""
-        self._paused_until = self._pause_s = self._speedup = 0.0
+        self._paused_until = self._pause_s = self._return_s = self._speedup = 0.0
+        self._return_factor = 1
 
     # --- the PNode's orders --------------------------------------------------------------------------------------
 
-    def grant(self, grant: GpuGrant) -> None:
-        if grant != self._grant:
+    def receive(self, data: bytes) -> None:
+        grant = self._link.receive(data)
+        if grant is not None and grant != self._grant:
             self._grant = grant
             self._stop()
 
     def add_replica(self, number: int, settings: dict[str, Any]) -> None:
         self._replicas[number] = settings
+        if self._paused_until == math.inf and not self._off.faulty:
+            self._paused_until = 0.0  # Only the adapters of other replicas may have disagreed.
 
     def remove_replica(self, number: int) -> None:
         self._replicas.pop(number, None)
-        if (loaded := self._loaded) is not None and number in loaded.admitted:
-            loaded.admitted.remove(number)
+        if (loaded := self._loaded) is not None and number in loaded.admitted | loaded.refused.keys():
+            loaded.admitted.discard(number)
+            loaded.refused.pop(number, None)
             self._guarded(partial(loaded.model.decoder.remove_adapter, number))
 
     def state(self, number: int) -> GpuState:
         loaded = self._loaded
+        if self._grant.reason and not self._off.faulty:
+            return GpuState(status=self._grant.reason, speedup=1.0 if self._grant.lasting else 0.0)
+        if loaded is not None and number in loaded.refused:
+            return GpuState(status=str(loaded.refused[number]))
         if loaded is None or number not in loaded.admitted:
-            return GpuState(status=self._grant.reason) if self._grant.reason and not self._off.faulty else self._off
+            return self._off
         return GpuState(
             status=f"{loaded.model.summary}, {self._speedup:.2g} times as fast as the CPU",
             serving_class=loaded.model.runner.serving_class,
@@ -132,6 +145,10 @@ class GpuEngine:
         """Whether :meth:`step` may be called."""
         return self.engine is not None and self.engine.ready
 
+    def waiting(self) -> list[int]:
+        """The replica of each request that is in neither engine."""
+        return [request.replica for request in self._requests.values() if request.waits]
+
     def take(self, id: int, ask: Ask, matcher: GrammarMatcher | None, replica: int) -> bool:
         """Returns whether the GPU takes a request. Otherwise the CPU is now free to."""
         loaded, exclusive = self._loaded, self._grant.exclusive
@@ -139,6 +156,7 @@ class GpuEngine:
             if exclusive:
                 self._yield_to_cpu()
             return False
+        self._return_factor = 1
         is_admitted = loaded is not None and replica in loaded.admitted
         if not (is_admitted or (exclusive and self._process is not None)):
             return False
@@ -219,21 +237,22 @@ class GpuEngine:
             (future, then, process), self._job = self._job, None
             if process is self._process:
                 then(future.result())
+        if self._loaded is not None and self._loaded.model.decoder.is_warm:
+            self._loaded.watch.check(time.monotonic())
         if self._job is not None:
             return
         if self._loaded is None:
             self._start()
         else:
-            self._loaded.watch.check(time.monotonic())
             self._compare(self._loaded)
 
     def _start(self) -> None:
         if not (self._grant.size_bytes and self._replicas) or time.monotonic() < self._paused_until:
             return
+        check_comparable(self._exact_runner)
         if self._file is None or not self._file.exists():
             self._off = replace(_PREPARING, status="its GGUF file is being written")
-            room_bytes = self._settings["gguf_bytes_most"]
-            self._submit(partial(model_file, self._written, self._settings, room_bytes), self._has_file)
+            self._submit(partial(model_file, self._written, self._settings, self._link.make_room), self._has_file)
             return
         if self._grant.exclusive:
             if self._exact.requests:
@@ -244,11 +263,12 @@ class GpuEngine:
             decoder.unload()
         self._off = replace(_PREPARING, status="it is loading the model")
         self._process = GpuProcess()
+        self._link.announce_process(self._process.pid)
         self._submit(partial(self._load, self._process, self._file, self._grant), self._has_loaded)
 
     def _submit(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         self._job = self._thread.submit(job), then, self._process
-        self._job[0].add_done_callback(lambda _: self._wake())
+        self._job[0].add_done_callback(lambda _: self._link.wake())
 
     def _has_file(self, file: Path) -> None:
         self._file = file
@@ -273,44 +293,58 @@ class GpuEngine:
 
     def _compare(self, loaded: _Loaded) -> None:
         """Starts the admission of a new replica, or else the comparison of a recent response."""
-        if new := self._replicas.keys() - loaded.admitted:
+        if new := self._replicas.keys() - loaded.admitted - loaded.refused.keys():
             number = min(new)
             self._off = replace(_PREPARING, status="its logits are being compared with the CPU's")
-            self._submit(
-                partial(loaded.model.admit, number, self._replicas[number]), lambda _: self._admit(loaded, number)
-            )
+            self._submit(partial(_refusal, loaded.model, number, self._replicas[number]), partial(self._admit, number))
         elif (taken := self._spot_check.take()) and (settings := self._replicas.get(taken[1])):
             self._submit(partial(loaded.model.check_response, taken[0], settings), lambda _: None)
+        elif loaded.refused and not loaded.admitted:
+            raise loaded.refused[min(loaded.refused)]
 
-    def _admit(self, loaded: _Loaded, number: int) -> None:
-        loaded.admitted.add(number)
+    def _admit(self, number: int, refusal: ComputeError | None) -> None:
+        assert self._loaded is not None
+        if refusal is None:
+            self._loaded.admitted.add(number)
+        else:
+            self._loaded.refused[number] = refusal
         self._off = _PREPARING
+        self._start_requests()
         if number not in self._replicas:
             self.remove_replica(number)
-        self._start_requests()
 
     def _guarded(self, work: Callable[[], Any]) -> Any:
-        """Does some work on the GPU. After a failure, the CPU serves: for a while, or for good if the logits were wrong."""
+        """Does some work on the GPU; ``None`` = it has failed."""
         try:
             return work()
         except ComputeError as error:
-            now, loaded = time.monotonic(), self._loaded
-            if loaded is not None and now - loaded.started_at >= _RETRY_MOST_S:
-                self._pause_s = 0.0
-            self._pause_s = min(max(2 * self._pause_s, LIMITS.gpu_retry_s), _RETRY_MOST_S)
-            self._paused_until = now + self._pause_s
-            self._stop()
-            self._off = GpuState(status=f"{error}. It is tried again after {self._pause_s / 60:.0f} min", speedup=1.0)
-            if error.reason_code in (DISAGREES, FAULTY):
-                self._paused_until = math.inf
-                self._off = GpuState(status=str(error), speedup=1.0, faulty=error.reason_code == FAULTY)
-                if self._file is not None:
-                    remove(self._file)  # It may be damaged.
+            self._pause(error)
             return None
+
+    def _pause(self, error: ComputeError) -> None:
+        """Lets the CPU serve after a failure: for a while, or for good if the logits were wrong."""
+        now, loaded = time.monotonic(), self._loaded
+        if loaded is not None and now - loaded.started_at >= LIMITS.gpu_retry_most_s:
+            self._pause_s = 0.0
+        self._pause_s = min(max(2 * self._pause_s, LIMITS.gpu_retry_s), LIMITS.gpu_retry_most_s)
+        if self._grant.exclusive and self._process is not None and not (loaded and loaded.admitted):
+            self._pause_s = LIMITS.gpu_retry_most_s  # Questions wait during each try.
+        self._paused_until = now + self._pause_s
+        self._stop()
+        self._off = GpuState(status=f"{error}. It is tried again after {self._pause_s / 60:.0f} min", speedup=1.0)
+        if error.reason_code in (DISAGREES, FAULTY):
+            self._paused_until = math.inf
+            self._off = GpuState(status=str(error), speedup=1.0, faulty=error.reason_code == FAULTY)
+            if self._file is not None:
+                with suppress(OSError):
+                    remove(self._file)  # It may be damaged.
 
     def _yield_to_cpu(self, reason: str = _EXACT_REQUESTS) -> None:
         """Leaves the memory to the CPU, until no request has needed that for a while."""
-        until = time.monotonic() + self._grant.return_s
+        if self._process is not None:
+            self._return_s = self._return_factor * self._grant.return_s
+            self._return_factor = min(2 * self._return_factor, _RETURN_FACTOR_MOST)
+        until = time.monotonic() + max(self._return_s, self._grant.return_s)
         if until > self._paused_until:
             self._paused_until, self._off = until, GpuState(status=reason)
         self._stop()
@@ -322,3 +356,14 @@ class GpuEngine:
         self._process = self._loaded = None
         for id in list(self._requests):
             self._hand_over(id)
+
+
+def _refusal(model: GpuModel, number: int, settings: dict[str, Any]) -> ComputeError | None:
+    """Admits a replica, or returns why not. An error that has ended the GPU's process concerns all replicas, and is raised."""
+    try:
+        model.admit(number, settings)
+    except ComputeError as error:
+        if model.process.failure:
+            raise
+        return error
+    return None

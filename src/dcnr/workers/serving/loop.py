@@ -36,7 +36,6 @@ from dcnr.inference.constraints.matcher import Grammar, GrammarMatcher, Vocabula
 from dcnr.inference.engine import Engine, Outputs
 from dcnr.inference.model_runner import ModelRunner, StoredModel
 from dcnr.inference_types import LENGTH, Answered, Ask
-from dcnr.machine import GpuGrant
 from dcnr.runtime import frames
 from dcnr.runtime.frames import Pipes
 from dcnr.trust.responses import ResponseReceipt
@@ -159,8 +158,7 @@ class EngineLoop:
         """Lets the PNode grant its GPU to this process, which has the whole model ``written`` with these ``settings``."""
         from dcnr.workers.serving.gpu_engine import GpuEngine  # It needs the optional package gguf.
 
-        wake = partial(self._pipes.inbox.put, (frames.GPU, 0, b""))
-        self._gpu = GpuEngine(written, settings, self._engine, self._runner, self._times, wake)
+        self._gpu = GpuEngine(written, settings, self._engine, self._runner, self._times, self._pipes)
         for number in self._replicas:
             self._gpu.add_replica(number, settings)
 
@@ -217,8 +215,8 @@ class EngineLoop:
             )
             self._pipes.out.flush()
         elif kind == frames.GPU:
-            if self._gpu and data:
-                self._gpu.grant(GpuGrant(**json.loads(data)))
+            if self._gpu:
+                self._gpu.receive(data)
         elif kind == frames.STATE:
             self._read_replica(id, json.loads(data))
         elif kind == frames.COMPILED and id in self._joining:
@@ -429,6 +427,8 @@ class EngineLoop:
             counts.update((request.replica, seq in scheduler.running) for seq, request in engine.requests.items())
             backlog += scheduler.backlog()
         self._places = places
+        if self._gpu:
+            counts.update((replica, False) for replica in self._gpu.waiting())
         for number, replica in self._replicas.items():
             load, gpu = (counts[number, True], counts[number, False], backlog), self._gpu and self._gpu.state(number)
             if load != replica.load or (gpu and gpu.status != replica.gpu_status):

@@ -130,14 +130,15 @@ class ServingProcesses:
         sign: Callable[[str, bytes], Signed] | None = None,
         settings: Mapping[str, Any] | None = None,
         request_arrived: Callable[[], None] = lambda: None,
+        child_started: Callable[[int], None] = lambda pid: None,
     ) -> None:
         """``start`` starts a process of :data:`PROGRAM`. ``yield_processor`` is called when the first one starts and the last one has
         ended. ``sign`` signs a receipt for a purpose; ``None`` = responses are not signed. ``settings``: further ones for each
         process, such as the ``key_file`` with which a pipeline stage signs. ``request_arrived`` is called when :meth:`is_answering`
-        may have become true."""
+        may have become true, and ``child_started`` with the id of each process for the GPU."""
         self._home, self._limits, self._start = home, limits, start
         self._yield_processor, self._request_arrived = yield_processor, request_arrived
-        self._sign, self._settings = sign, settings or {}
+        self._sign, self._settings, self._child_started = sign, settings or {}, child_started
         self._running: dict[str, _Replica] = {}
         self._shared = WeakValueDictionary[str, ServingProcess]()
         """The newest process of each base."""
@@ -262,8 +263,6 @@ class ServingProcesses:
             "packed_folder": next((str(Path(path).parent) for path in files.values()), ""),
             "packed_bytes_most": self._home.weights.spare_bytes(),
         }
-        if effect.gpu:
-            settings["gguf_bytes_most"] = await asyncio.to_thread(self._home.weights.room_bytes)
         process.load(replica.number, settings)
         return await asyncio.shield(process.ended)
 
@@ -275,11 +274,21 @@ class ServingProcesses:
                 break
             await asyncio.wait([process.ended])
         else:
-            process = ServingProcess(self._start, self._limits, Watchdog(self._limits, self._backoff), sizes)
+            # A process that waits for a GPU is idle, and ends a step that hangs there by itself.
+            limits = replace(self._limits, worker_idle_s=self._limits.engine_step_s) if effect.gpu else self._limits
+            process = ServingProcess(self._start, self._limits, Watchdog(limits, self._backoff), sizes, self._help_gpu)
             if effect.base:
                 self._shared[effect.base] = process
         replica.process, process.replicas[replica.number] = process, replica
         return process
+
+    async def _help_gpu(self, process: ServingProcess, request: dict[str, int]) -> None:
+        """Takes a frame of :class:`~dcnr.workers.serving.gpu_link.GpuLink`."""
+        if "pid" in request:
+            self._child_started(request["pid"])
+        else:
+            fits = await asyncio.to_thread(self._home.weights.make_room, request["file_bytes"])
+            process.send(frames.GPU, 0, json.dumps({"fits": fits}).encode())
 
     async def _fetch_weights(self, replica: _Replica) -> dict[str, str]:
         """Returns the path of each VNode's weights file, after downloading those that the home lacks."""

@@ -34,8 +34,9 @@ class ServingProcess:
         limits: Limits,
         watchdog: Watchdog,
         sizes: tuple[int, int],
+        help_gpu: Callable[[ServingProcess, dict[str, int]], Awaitable[None]],
     ) -> None:
-        self._limits, self.watchdog, self.sizes = limits, watchdog, sizes
+        self._limits, self.watchdog, self.sizes, self._help_gpu = limits, watchdog, sizes, help_gpu
         self.replicas: dict[int, Receiver] = {}
         """The replicas by their numbers, which is 0 in a process that is not shared."""
         self.grammar_slots = asyncio.Semaphore(2 * limits.max_num_seqs)
@@ -118,6 +119,8 @@ class ServingProcess:
                     self._report(number, state)
                 elif kind == frames.ALIVE:
                     self._finish_pending()
+                elif kind == frames.GPU:
+                    await self._help_gpu(self, json.loads(data))
                 else:
                     for replica in self.replicas.values():
                         replica.receive(kind, number, data)
