@@ -84,7 +84,7 @@ class Calibrations:
         try:
             async with self._turn:
                 self._thresholds[weights] = await _measure(model, weights)
-            await asyncio.to_thread(self._store, weights)
+            await asyncio.to_thread(self.store, weights, self._thresholds[weights])
         except (DCNRError, OSError) as error:
             logger.info("no threshold is stored for the gate of the weights %s: %s", weights, error)
         finally:
@@ -108,10 +108,10 @@ class Calibrations:
                     self._thresholds[weights] = Threshold(stored["threshold"], bool(stored["simple"]))
         return weights in self._thresholds
 
-    def _store(self, weights: str) -> None:
+    def store(self, weights: str, threshold: Threshold | None) -> None:
+        """Writes the result for these weights into their file."""
         if self._folder:
             self._folder.mkdir(parents=True, exist_ok=True)
-            threshold = self._thresholds[weights]
             stored = {"threshold": threshold.score, "simple": threshold.is_simple} if threshold else {"threshold": None}
             replace_whole(self._folder / (weights + self._suffix), json.dumps(stored).encode())
 

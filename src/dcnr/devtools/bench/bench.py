@@ -164,7 +164,7 @@ def bench(
             raise UsageError(
                 f"--{option.replace('_', '-')} applies to the benchmark {' or '.join(takers)}, not to {name}"
             )
-    if folder and name != "documents":
+    if folder and name != "documents" and (name, only, gguf) != ("serve", "gpu-question", None):
         raise UsageError(f"a folder applies to the benchmark documents, not to {name}")
     chosen |= {"folder": folder} if folder else {}
     if gguf and (requests or baseline):

@@ -19,6 +19,7 @@ from dcnr.devtools.bench import (
     serve_adapters,
     serve_cases,
     serve_cores,
+    serve_gpu,
     serve_latency,
     serve_llama_cpp,
     serve_load,
@@ -71,7 +72,11 @@ active, and of Qwen3.5-2B."""
 
 
 def measure(
-    rounds: int, requests: int | None = None, only: str | None = None, baseline: Path | None = None
+    rounds: int,
+    requests: int | None = None,
+    only: str | None = None,
+    baseline: Path | None = None,
+    folder: Path | None = None,
 ) -> Iterator[Figure]:
     """Yield each figure, and a line for each engine that is not installed. ``only``: one of :data:`MODELS`, :data:`NETWORK`, :data:`ADAPTERS` or
     :data:`QUALITY`, or some of :data:`.serve_cases.CASES`. ``requests``: instead, send that many requests to a small model, and then
@@ -92,13 +97,16 @@ def measure(
     if only == ARM:
         yield from measure_arm()
         return
+    if only in serve_gpu.CASES:
+        yield from serve_gpu.measure(only, rounds, folder)
+        return
     if only == ADAPTERS:
         yield from serve_adapters.measure(read_pretrained(model_folder(FOR_DOCUMENTS)), rounds, THREADS)
         return
     parts = (NETWORK, QUALITY, *MODELS)
     if only is not None and only not in parts:
         raise UsageError(
-            f"--only must be one of {', '.join(parts)}, {ADAPTERS}, {serve_cores.CASE}, {ARM}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
+            f"--only must be one of {', '.join((*parts, *serve_gpu.CASES))}, {ADAPTERS}, {serve_cores.CASE}, {ARM}, or some of {', '.join(serve_cases.CASES)}, found {only!r}"
         )
     for part in parts[:-1] if only is None else (only,):
         if part == NETWORK:

@@ -51,7 +51,7 @@ class LlamaCppEngine:
         with tempfile.TemporaryDirectory(prefix="dcnr-bench-", ignore_cleanup_errors=True) as folder:
             options.model.path = str(model.file or Path(folder) / "model.gguf")
             if model.file is None:
-                _write_model(Path(options.model.path), model)
+                write_model(Path(options.model.path), model)
             self._server = library.Server(options)
 
     def _ask(self, text: list[int], on_token: Callable[[Any], None] | None, **more: Any) -> Any:
@@ -146,7 +146,7 @@ class LookupEngine:
         return seconds
 
 
-def _write_model(path: Path, model: BenchModel) -> None:
+def write_model(path: Path, model: BenchModel) -> None:
     from dcnr.huggingface.gguf.file import GgufModel
 
     def parameters(vnode: str) -> dict[str, Any]:

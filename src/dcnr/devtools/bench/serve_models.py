@@ -75,10 +75,10 @@ class BenchModel:
         return StoredWeights(rewritten(analyse(self.pretrained.definition), TRAINING), dict(self.pretrained.weights()))
 
 
-def random_model(config: Mapping[str, Any], tokenizer: bytes = b"") -> BenchModel:
+def random_model(config: Mapping[str, Any], tokenizer: bytes = b"", context: int = 1024) -> BenchModel:
     family = family_of(config)
     spec = family.read(family.fields(config))
-    definition = analyse(build(spec, "benchmark", min(spec.positions, 1024)).definition()).definition
+    definition = analyse(build(spec, "benchmark", min(spec.positions, context)).definition()).definition
     return BenchModel(config, RandomModel(definition=definition, tokenizer=tokenizer))
 
 
