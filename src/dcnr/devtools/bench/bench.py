@@ -57,7 +57,10 @@ WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
     folder: Annotated[
-        Path | None, typer.Argument(help="For documents: question sets, such as examples/clubs, or XQuAD.")
+        Path | None,
+        typer.Argument(
+            help="For documents and serve --only gpu-question: question sets, such as examples/clubs, or XQuAD."
+        ),
     ] = None,
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
     full: Annotated[
@@ -87,7 +90,8 @@ def bench(
         str | None,
         typer.Option(
             metavar="PART",
-            help="For serve: only one part: network, quality, adapters, cores, arm, gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
+            help="For serve: only one part: network, quality, adapters, cores, arm, llama-server, sampling, gpu-question, agreement, "
+            "gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
             "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "

@@ -95,4 +95,4 @@ def _start_server(bed: Testbed, model: BenchModel) -> str:
             return f"{host}:{port}"
         with suppress(subprocess.TimeoutExpired):
             server.wait(POLL_S)
-    raise ComputeError(f"{_BASELINE} has ended: {log.read_text(errors='replace').splitlines()[-1:]}")
+    raise ComputeError(f"{_BASELINE} has ended: {log.read_text('utf-8', 'replace').splitlines()[-1:]}")
