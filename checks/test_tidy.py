@@ -23,12 +23,23 @@ BROAD = {
 """Process boundaries: where ``except Exception`` may stand, and how often. Each logs the error with its context."""
 COMMANDS = ("dcnr.cli", "dcnr.devtools.bench", "dcnr.devtools.faults")
 EXITS = ("sys.exit", "exit", "quit", "os._exit", "logging.basicConfig", "structlog.configure", "os.getenv")
-PROCESS_OWNERS = (*COMMANDS, "dcnr.roles", "dcnr.system.logs", "dcnr.compute", "dcnr.workers", "dcnr.platform")
+PROCESS_OWNERS = (
+    *COMMANDS,
+    "dcnr.roles",
+    "dcnr.system.logs",
+    "dcnr.compute",
+    "dcnr.workers",
+    "dcnr.platform",
+    "dcnr.gpu_serving.decoder_process",
+)
 READS_ENVIRONMENT = {
     "dcnr.runtime.supervisor": "it hands its own environment on to its children",
     "dcnr.data.remote.opening": "the variables of S3 are those of all its clients",
     "dcnr.llm.cache": "variables say where a user's caches are",
     "dcnr.huggingface.sources": "OLLAMA_MODELS says where Ollama has its models",
+    "dcnr.gpu_serving.llama_model": "variables say where llama.cpp is installed",
+    "dcnr.gpu_serving.process": "a benchmark names its simulated decoder to the PNodes that it starts",
+    "dcnr.gpu_serving.admission": "a software device may be excused from the race in the PNodes that a test starts",
 }
 LATER = re.compile("TO" + "DO|FIX" + "ME|X" + "XX")
 STARTED_BY_NAME = {

@@ -6,6 +6,7 @@ import pytest
 
 from dcnr.devtools.bench import serve_llama_server, serve_simulated_gpu
 from dcnr.devtools.bench.documents_questions import question_sets
+from dcnr.devtools.bench.serve_gpu_agreement import measure_agreement
 from dcnr.devtools.bench.serve_models import BenchModel
 from dcnr.devtools.bench.serve_simulated_gpu import SMALL, constant_model
 from dcnr.gpu_serving.admission import RACE_VARIABLE
@@ -34,3 +35,10 @@ def test_cases_run_on_real_pnodes(tmp_path, monkeypatch):
     assert before["gate"] == "on"
     assert before["answers_of_gpu"] == 0
     assert after["answers_of_gpu"] == len(after["samples"]["seconds"])
+
+
+@pytest.mark.trial
+def test_a_working_device_agrees_and_a_planted_layer_is_found(tmp_path, monkeypatch):
+    use_llama_cpp(monkeypatch)
+    false_alarms, found = measure_agreement(str(small_qwen3.write(tmp_path / "model")), 3)
+    assert (false_alarms["value"], found["value"]) == (0, 1)

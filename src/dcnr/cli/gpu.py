@@ -49,7 +49,10 @@ def await_gpu(address: str, keep_loaded: Callable[[], object] = lambda: None) ->
 
     shown, idle_s = "", 0.0
     with suppress(DCNRError), connect(address) as net:
-        while idle_s < _IDLE_MOST_S and (nodes := net.nodes()) and (gpu := nodes[0].capabilities.serving_gpu):
+        while idle_s < _IDLE_MOST_S:
+            nodes = net.nodes()
+            if not nodes or not (gpu := nodes[0].capabilities.serving_gpu):
+                return
             if gpu.failure:
                 warn(printable(failure_advice(gpu)))
                 return

@@ -1,4 +1,4 @@
-"""Runs the cases of ``dcnr bench serve`` that need an installed llama.cpp, and measure DCNR's share in the time of a GPU."""
+"""Runs the cases of ``dcnr bench serve`` that need an installed llama.cpp."""
 
 from __future__ import annotations
 
@@ -9,13 +9,15 @@ from typing import Final
 from dcnr.devtools.bench.documents_questions import question_sets
 from dcnr.devtools.bench.harness import Figure, require
 from dcnr.devtools.bench.serve_cases import MODEL
+from dcnr.devtools.bench.serve_gpu_agreement import measure_agreement
 from dcnr.devtools.bench.serve_llama_server import against_llama_server
 from dcnr.devtools.bench.serve_models import RANDOM, BenchModel, model_folder, open_model
 from dcnr.devtools.bench.serve_simulated_gpu import SMALL, constant_model, first_token, sampling
 from dcnr.errors import UsageError
 from dcnr.huggingface import read_pretrained
 
-CASES: Final = ("llama-server", "sampling", "gpu-question")
+CASES: Final = ("llama-server", "sampling", "gpu-question", "agreement")
+_COMPARED_MODEL: Final = "HuggingFaceTB/SmolLM3-3B"
 
 
 def measure(case: str, rounds: int, folder: Path | None) -> Iterator[Figure]:
@@ -23,6 +25,8 @@ def measure(case: str, rounds: int, folder: Path | None) -> Iterator[Figure]:
     require("gguf")
     if case == "llama-server":
         yield from against_llama_server(BenchModel({}, read_pretrained(model_folder(MODEL))), rounds)
+    elif case == "agreement":
+        yield from measure_agreement(_COMPARED_MODEL)
     elif case == "sampling":
         yield from sampling(constant_model(open_model("smollm2-135m"), SMALL), rounds)
     elif clubs := folder and question_sets(folder):

@@ -38,18 +38,18 @@ _STEPS: Final = 5
 _WRONG_PROMPTS: Final = 5
 
 
-def measure(name: str, threads: int, count: int = PROMPTS, first: int = 0) -> Iterator[Figure]:
-    """Compares ``count`` responses of the model ``name``. ``first``: the token of the text at which the first prompt begins."""
+def measure_agreement(name: str, count: int = PROMPTS) -> Iterator[Figure]:
+    """Compares ``count`` responses of the model ``name``."""
     files, _ = open_model(name, "")
     text = "".join(importlib.import_module("pydoc_data.topics").topics.values())
     tokens = load_tokenizer(files.tokenizer).encode(text)
-    starts = range(first, len(tokens) - _PROMPT_TOKENS, len(tokens) // count)
+    starts = range(0, len(tokens) - _PROMPT_TOKENS, len(tokens) // count)
     prompts = [list(tokens[start : start + _PROMPT_TOKENS]) for start in starts[:count]]
     with Testbed() as bed, files.weight_files() as weights:
         settings = {"files": weights, "rewrites": TRAINING, "precision": INT8, "packed_folder": str(bed.folder)}
         settings |= {"vocabulary": 0, "positions": 2 * _PROMPT_TOKENS, "parts": [], "part": 0}
         warn("packing the weights, and writing the GGUF file")
-        exact = load(files.network, settings, chosen_backend(INT8, threads))
+        exact = load(files.network, settings, chosen_backend(INT8, 1))
         file = model_file(files.network, settings)
         honest = _errors(files.network, settings, exact, file, prompts)
         about = f"the tolerance is {TOLERANCE}; the median error is {statistics.median(honest):.3f}, and the largest {max(honest):.3f}"

@@ -297,8 +297,10 @@ class GpuEngine:
             number = min(new)
             self._off = replace(_PREPARING, status="its logits are being compared with the CPU's")
             self._submit(partial(_refusal, loaded.model, number, self._replicas[number]), partial(self._admit, number))
-        elif (taken := self._spot_check.take()) and (settings := self._replicas.get(taken[1])):
-            self._submit(partial(loaded.model.check_response, taken[0], settings), lambda _: None)
+        elif taken := self._spot_check.take():
+            trace, number = taken
+            if number in self._replicas:
+                self._submit(partial(loaded.model.check_response, trace, self._replicas[number]), lambda _: None)
         elif loaded.refused and not loaded.admitted:
             raise loaded.refused[min(loaded.refused)]
 
