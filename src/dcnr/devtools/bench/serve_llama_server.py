@@ -27,11 +27,11 @@ from dcnr.gpu_serving.installation import find_installation
 
 GOAL: Final = 0.95
 WORKLOADS: Final[Mapping[str, tuple[int, int, int]]] = {
-    "prefill": (1, 256, 1),
-    "1_sequence": (1, 2, 32),
-    "8_sequences": (8, 2, 16),
+    "prefill": (1, 64, 1),
+    "1_sequence": (1, 1, 16),
+    "8_sequences": (8, 1, 4),
 }
-"""The number of concurrent requests, and the tokens of each one's prompt and completion."""
+"""The number of concurrent requests, and the tokens of each one's prompt and completion. A build without AVX computes a few tokens per second."""
 _SLOTS, _SLOT_TOKENS = 8, 512
 _SAMPLING: Final = {"temperature": 2.0, "top_k": 40, "top_p": 1.0, "min_p": 0.0, "ignore_eos": True}
 """The high temperature avoids repetitions, which DCNR would draft."""
