@@ -227,7 +227,7 @@ def test_contract_defaults_and_built_values_pass(options: list[str]) -> None:
         (["pnode", "--memory", "0"], "a PNode without memory cannot host anything"),
         (["pnode", "--upload-limit", "0"], "a PNode must be able to upload its states"),
         (["pnode", "--bootstrap", "127.0.0.1:50050,garbage"], "--bootstrap takes HOST:PORT"),
-        (["pnode", "--device", "toaster"], "auto, cpu, cuda:N or mps"),
+        (["pnode", "--device", "toaster"], "auto, cpu, cuda:N, mps or vulkan:N"),
         (["up", "--device", "emulated:foo"], "found 'foo'"),
         (["pnode", "--gpu-memory", "0"], "--device cpu"),
         (["pnode", "--listen", "127.0.0.1:99999"], "port up to 65535"),

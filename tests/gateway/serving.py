@@ -54,6 +54,7 @@ def tokenizer() -> Any:
 @dataclass(frozen=True, kw_only=True)
 class Piece(Answered):
     fingerprint: str = "weights-class"
+    peer: str = ""
     untrusted_peer: str = ""
     later_stages: tuple[str, ...] = ()
     check: Check | None = None
@@ -77,6 +78,7 @@ class Model:
     chat_template: str = ""
     generation: Mapping[str, Any] = field(default_factory=dict)
     serving: ServingState = field(default_factory=ServingState)
+    peer: str = ""
     untrusted_peer: str = ""
     check: Check | None = None
     validations: list[str] = field(default_factory=list)
