@@ -153,7 +153,7 @@ def test_the_cpu_continues_a_response(kind, reason, fault, tmp_path, monkeypatch
 
 def test_a_gpu_that_has_become_slow_is_left_to_a_game_and_tried_again(fault, tmp_path, monkeypatch):
     monkeypatch.setenv(admission.RACE_VARIABLE, "1")
-    monkeypatch.setattr(admission, "_LEAST_SPEEDUP", 0.0)
+    monkeypatch.setattr(admission, "LEAST_SPEEDUP", 0.0)
     monkeypatch.setattr("dcnr.workers.serving.gpu_engine.LIMITS", replace(LIMITS, gpu_retry_s=1.0))
     monkeypatch.setattr("dcnr.gpu_serving.spot_check._PROMPT_TOKENS_MOST", 0)
     with Process(tmp_path) as process:

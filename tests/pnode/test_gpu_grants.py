@@ -86,7 +86,7 @@ def test_with_more_memory_both_copies_fit_and_the_budget_shows_the_gpus():
     grant = granted(lab)
     assert not grant.exclusive
     budget = lab.heartbeat().budget
-    assert budget[-1].name == "tiny on the GPU"
+    assert budget[-1].name == "tiny, whenever it is on the GPU"
     assert budget[-1].least_bytes > grant.size_bytes > 0
     assert sum(one.least_bytes + one.cache_bytes for one in budget) <= 9 * GIB
     lab.do(MemoryOffered(memory_bytes=6 * GIB))  # The volunteer lowers the limit.

@@ -111,8 +111,9 @@ def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[t
             from dcnr.roles.client import connect
 
             with connect(address) as net:
-                if advice := restart_advice(net.nodes()):
-                    warn(printable(f"warning: {advice}"))
+                advice = restart_advice(net.nodes())
+            unchanged = "note: the network runs already, and `dcnr explain MODEL` says whether its GPU serves"
+            warn(printable(f"warning: {advice}") if advice else unchanged)
         yield address, False
         return
     from dcnr.platform.available_memory import available_bytes

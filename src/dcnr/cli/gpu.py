@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 GpuOption = Annotated[
     bool,
     typer.Option(
-        "--gpu", help="Serve on the GPU, through an installed llama.cpp. Responses with a seed stay on the CPU."
+        "--gpu",
+        help="If a network is started, it serves on the GPU, through an installed llama.cpp. Responses with a seed stay on the CPU.",
     ),
 ]
 _POLL_S = 0.25

@@ -30,7 +30,7 @@ DISAGREES, FAULTY = "gpu_disagrees", "gpu_faulty"
 """Reason codes of the errors for logits that differ too much: at a model's admission, and later in a response."""
 FREE_SHARE: Final = 0.1
 """Share of a discrete GPU's memory that is left to the desktop and other programs."""
-_LEAST_SPEEDUP: Final = 1.25
+LEAST_SPEEDUP: Final = 1.25
 """Speedup that is worth inexact responses. The CPU's prefill is timed with a short chunk, which understates it."""
 _PROMPT_TOKENS, _COMPLETION_TOKENS = 500, 100
 """A typical question with documents, by which the devices race."""
@@ -104,8 +104,8 @@ class GpuModel:
     def race(self, cpu: StepTimes) -> float:
         """Returns how many times as fast as the CPU the GPU answers a typical question. Raises an error if that is too little."""
         speedup = question_s(cpu) / question_s(self.times)
-        if self.races and speedup < _LEAST_SPEEDUP:
-            raise ComputeError(f"it has {speedup:.2g} times the CPU's speed, and would need {_LEAST_SPEEDUP}")
+        if self.races and speedup < LEAST_SPEEDUP:
+            raise ComputeError(f"it has {speedup:.2g} times the CPU's speed, and would need {LEAST_SPEEDUP}")
         return speedup
 
     def admit(self, number: int, settings: dict[str, Any]) -> None:
@@ -124,7 +124,7 @@ class GpuModel:
     @property
     def summary(self) -> str:
         layers = f" with all {self.layers} layers in {mb(self.allocated_bytes)}" if self.layers else ""
-        return f"{self.device.name}{layers}, whose logits differ from the CPU's by {self.error:.1%}"
+        return f"{self.device.name}{layers}, whose logits differ from the CPU's by {self.error:.1%} ({TOLERANCE:.1%} are allowed)"
 
     def _compare(self, traces: Sequence[Trace], settings: dict[str, Any], threads: int, reason_code: str) -> float:
         """Returns the relative error of the logits in ``traces`` for the replica with these ``settings``, unless it is too large."""

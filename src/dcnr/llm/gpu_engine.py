@@ -73,4 +73,5 @@ def admit_model(written: Network, settings: dict[str, Any], exact: ModelRunner, 
         if process is not None:
             process.close()
         return None
+    logger.info("the GPU computes: %s", model.summary)
     return model

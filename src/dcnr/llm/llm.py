@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import random
+import re
 import threading
 import weakref
 from collections.abc import Generator, Iterable, Mapping, Sequence
@@ -35,6 +36,7 @@ Params = SamplingParams | Sequence[SamplingParams] | None
 Adapter = LoRARequest | ModelName | None
 _WEIGHT_FORMATS = {"auto": "", "int8": "int8", "fp16": "fp16", "float16": "fp16", "half": "fp16", "float32": "float32"}
 """The weight format for each ``dtype``."""
+_DEVICE = re.compile(r"|auto|cpu|mps|emulated|(cuda|vulkan)(:\d+)?", re.IGNORECASE)
 _CLOSED = "this LLM is closed: create another one"
 _SEED_BITS = 31
 _OWN = ""
@@ -287,7 +289,7 @@ class LLM:
 
 def _device(gpu: bool | str, seed: int | None) -> str:
     """The value of ``--device`` that the arguments of :class:`LLM` mean. Raises :class:`UsageError`."""
-    if not isinstance(gpu, bool | str):
+    if not (isinstance(gpu, bool) or (isinstance(gpu, str) and _DEVICE.fullmatch(gpu.strip()))):
         raise UsageError(f"gpu: found {gpu!r}, expected True, False or a device such as 'cuda:1'", argument="gpu")
     if gpu and seed is not None:
         logger.warning("the GPU is not used, because only the CPU's tokens follow from a seed")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from itertools import pairwise, zip_longest
 from typing import Any
@@ -45,19 +45,18 @@ def explain_model(net: Client, name: str) -> dict[str, Any] | None:
     fit = net.memory_fit(model=name)
     comparison = next((each for each in net.status().splits if name in each.names), None)
     explanation: dict[str, Any] = {"model": name if comparison is None else comparison.names[0]}
+    if comparison is None and not fit.least_bytes:
+        return None
+    nodes = net.nodes()
     if fit.least_bytes:
         obstacle = fit.refusal or fit.unaudited or fit.turns
         explanation |= {"least_memory": fit.least_bytes, "does_not_fit": obstacle}
-        if not obstacle and any(node.colour == "green" for node in net.nodes()):
+        if not obstacle and any(node.colour == "green" for node in nodes):
             explanation["fits"] = True
     if comparison is None:
-        return explanation if fit.least_bytes else None
-    for node in net.nodes():
-        for state in node.servings:
-            if state.gpu is not None and state.name in comparison.names:
-                explanation.setdefault("devices", []).append(
-                    {"pnode": node.descriptor.peer, **asdict(state.gpu), "sentence": state.gpu.sentence}
-                )
+        return explanation
+    if devices := _devices(nodes, comparison.names):
+        explanation["devices"] = devices
     return explanation | {
         "split_for_speed": not comparison.reason,
         "why_not": comparison.reason,
@@ -67,6 +66,23 @@ def explain_model(net: Client, name: str) -> dict[str, Any] | None:
         },
         **dict(zip_longest(("whole", "split"), map(asdict, comparison.forecasts))),
     }
+
+
+def _devices(nodes: Sequence[NodeInfo], names: Sequence[str]) -> list[dict[str, Any]]:
+    """Says for each PNode with ``--gpu`` on which device it serves the model with these names, or why it has no replica."""
+    devices = []
+    for node in nodes:
+        if (gpu := node.capabilities.serving_gpu) is None or node.colour != "green":
+            continue
+        states = [state.gpu for state in node.servings if state.gpu and state.name in names]
+        described = [{**asdict(state), "sentence": state.sentence} for state in states]
+        if not states:
+            reason = (
+                gpu.failure or "it would get a replica if it were trusted, had room, and promised to be much faster"
+            )
+            described = [{"sentence": f"does not serve it on its GPU: {reason}"}]
+        devices += [{"pnode": node.descriptor.peer, **one} for one in described]
+    return devices
 
 
 def _expected(

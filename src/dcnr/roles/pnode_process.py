@@ -247,7 +247,8 @@ class PNodeProcess:
         tell = options.tell or partial(logger.warning, "GPU: %s")
         if not gpu.failure:
             tell(
-                f"{gpu.name} serves the models that fit into {mb(gpu.memory_bytes)}, agree with the CPU, and are faster there"
+                f"if this PNode is trusted, {gpu.name} serves the models that fit into {mb(gpu.memory_bytes)}, agree with the CPU, "
+                "and are faster there"
             )
         else:
             tell(failure_advice(gpu))

@@ -10,7 +10,7 @@ from typing import Final
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.installation import find_installation, own_prefix
+from dcnr.gpu_serving.installation import FOLDER_VARIABLE, find_installation, own_prefix
 from dcnr.gpu_serving.process import GpuProcess
 from dcnr.platform.shell import quote
 from dcnr.protocol.registration import ServingGpu
@@ -34,9 +34,7 @@ def find_serving_gpu(device: str, limit_bytes: int) -> ServingGpu:
 
 def failure_advice(gpu: ServingGpu) -> str:
     """Tells the volunteer why there is no GPU for serving, and what to do."""
-    advice = (
-        "`dcnr doctor --device` says more" if has_llama_cpp() else f"Install it, and start again: {install_advice()}"
-    )
+    advice = "`dcnr doctor --device` says more" if has_llama_cpp() else f"Do this, and start again: {install_advice()}"
     return f"the CPU serves, because {gpu.failure}. {advice}"
 
 
@@ -50,6 +48,8 @@ def has_llama_cpp() -> bool:
 
 def install_advice() -> str:
     """The one command that installs llama.cpp's library on this system, where DCNR finds it."""
+    if folder := os.environ.get(FOLDER_VARIABLE):
+        return f"unset {FOLDER_VARIABLE}, or install llama.cpp's library and headers in {quote(folder)}"
     if sys.platform == "darwin":
         return "brew install llama.cpp"
     program = next(filter(shutil.which, _CONDA_PROGRAMS), "")

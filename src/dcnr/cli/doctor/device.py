@@ -38,6 +38,7 @@ def device_report(device: str) -> dict[str, Any]:
         passed.append(not result.failure)
     return {
         "passed": bool(passed) and all(passed),
+        "about": "the fields outside `serving` are about training",
         **asdict(result),
         "advice": mend,
         "serving": serving,

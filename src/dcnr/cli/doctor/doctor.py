@@ -262,9 +262,11 @@ def check_gpu(home: Path | None = None) -> Iterator[Check]:
 def check_gpu_serving() -> Iterator[Check]:
     """Says what a machine with a GPU needs to serve on it."""
     from dcnr.cli.doctor.present_gpu import present_gpu
+    from dcnr.gpu_serving.installation import FOLDER_VARIABLE
     from dcnr.roles.serving_gpu import has_llama_cpp, install_advice
 
-    if not (name := printable(present_gpu())):
+    name = printable(present_gpu()) or ("a GPU" if os.environ.get(FOLDER_VARIABLE) and not has_llama_cpp() else "")
+    if not name:
         return
     if has_llama_cpp():
         yield Check(

@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.admission import GpuModel, question_s
+from dcnr.gpu_serving.admission import LEAST_SPEEDUP, GpuModel, question_s
 from dcnr.gpu_serving.comparison import TOLERANCE
 from dcnr.gpu_serving.gguf_cache import model_file
 from dcnr.gpu_serving.process import GpuProcess
@@ -55,7 +55,10 @@ def serving_report(device: str) -> dict[str, Any]:
         except ComputeError as error:
             failure = str(error)
     advice = "check --device, and update the GPU's driver and llama.cpp" if has_llama_cpp() else install_advice()
-    return {"passed": not failure, **report, "failure": failure, "advice": failure and advice}
+    if not failure:
+        is_slow = report["test_model"]["speedup"] < LEAST_SPEEDUP
+        advice = f"it only serves a model with a speedup of at least {LEAST_SPEEDUP}" if is_slow else ""
+    return {"passed": not failure, **report, "failure": failure, "advice": advice}
 
 
 def _admitted(device: str) -> dict[str, Any]:

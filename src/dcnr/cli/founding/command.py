@@ -6,7 +6,7 @@ import getpass
 import os
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -25,7 +25,7 @@ from dcnr.cli.gpu import restart_advice
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.output import printable, say, warn
 from dcnr.cli.up import is_free
-from dcnr.errors import AddressInUse, Refused, Unavailable, UsageError
+from dcnr.errors import AddressInUse, DCNRError, Refused, Unavailable, UsageError
 from dcnr.platform import files
 from dcnr.platform.durable import open_file
 from dcnr.roles.state import joined_home, state_folder
@@ -170,9 +170,11 @@ def init(
                 )
             if record.finished or RESTORED in record.answers:
                 record.answers |= {option: given[option] for option in _PLACE_OPTIONS if option in given}
-                _start_services(founded, record, context.find_root(), accept_terms)
-                if gpu:
-                    _advise_gpu()
+                try:
+                    _start_services(founded, record, context.find_root(), accept_terms)
+                finally:  # A PNode that runs in a terminal keeps its service from starting.
+                    if gpu is not None:
+                        _advise_gpu(gpu)
                 return
             warn(f"Continuing to found {founded} with the earlier answers. Options replace them.")
         else:
@@ -251,8 +253,11 @@ def _start_services(name: str, record: Record, root: Any, accept_terms: bool) ->
                 warn("\nThe restore is not complete. To continue:  dcnr init")
 
 
-def _advise_gpu() -> None:
-    with open_client(ORCHESTRATOR) as net:
+def _advise_gpu(gpu: bool) -> None:
+    if not gpu:
+        say("For --no-gpu: run `dcnr service install join --no-gpu` on each machine whose PNode has --gpu.")
+        return
+    with suppress(DCNRError), open_client(ORCHESTRATOR) as net:
         say(printable(f"For --gpu: {restart_advice(net.nodes()) or 'a trusted PNode has that flag already'}."))
 
 

@@ -46,7 +46,12 @@ def measure_agreement(name: str, count: int = PROMPTS) -> Iterator[Figure]:
     starts = range(0, len(tokens) - _PROMPT_TOKENS, len(tokens) // count)
     prompts = [list(tokens[start : start + _PROMPT_TOKENS]) for start in starts[:count]]
     with Testbed() as bed, files.weight_files() as weights:
-        settings: dict[str, Any] = {"files": weights, "rewrites": TRAINING, "precision": INT8, "packed_folder": str(bed.folder)}
+        settings: dict[str, Any] = {
+            "files": weights,
+            "rewrites": TRAINING,
+            "precision": INT8,
+            "packed_folder": str(bed.folder),
+        }
         settings |= {"vocabulary": 0, "positions": 2 * _PROMPT_TOKENS, "parts": [], "part": 0}
         warn("packing the weights, and writing the GGUF file")
         exact = load(files.network, settings, chosen_backend(INT8, 1))

@@ -43,7 +43,10 @@ def gpu_network(bed: Testbed, pnodes: int, environment: Mapping[str, str]) -> Lo
     """Starts a network with a gateway, whose first PNode serves with llama.cpp's CPU backend, unless ``environment`` names a decoder."""
     find_installation(os.environ)
     bed.enter_context(patch.dict(os.environ, environment))
-    options = {"gateway": ("--listen", "127.0.0.1:0"), "pnode_arguments": ("--serving-threads", str(THREADS))}
+    options: dict[str, Any] = {
+        "gateway": ("--listen", "127.0.0.1:0"),
+        "pnode_arguments": ("--serving-threads", str(THREADS)),
+    }
     return bed.network(pnodes, THREADS, gpu=True, device=EMULATED, memory_bytes=_MEMORY_BYTES, **options)
 
 

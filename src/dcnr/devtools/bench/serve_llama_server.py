@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from dcnr.devtools.bench.harness import Figure, Testbed, figure, paired_ratio, progress
 from dcnr.devtools.bench.serve_gpu_network import POLL_S, THREADS, Reply, accepted_drafts, ask, await_gpu, gpu_network
@@ -33,7 +33,7 @@ WORKLOADS: Final[Mapping[str, tuple[int, int, int]]] = {
 }
 """The number of concurrent requests, and the tokens of each one's prompt and completion. A build without AVX computes a few tokens per second."""
 _SLOTS, _SLOT_TOKENS = 8, 512
-_SAMPLING: Final = {"temperature": 2.0, "top_k": 40, "top_p": 1.0, "min_p": 0.0, "ignore_eos": True}
+_SAMPLING: Final[dict[str, Any]] = {"temperature": 2.0, "top_k": 40, "top_p": 1.0, "min_p": 0.0, "ignore_eos": True}
 """The high temperature avoids repetitions, which DCNR would draft."""
 _OWN, _BASELINE = "dcnr", "llama-server"
 

@@ -63,7 +63,7 @@ class GpuGrants:
             memory.gpu_grant, gpu_bytes = grant, gpu_bytes - grant.size_bytes
             if grant.size_bytes and self._gpu.unified:
                 freed_bytes = self._cpu_bytes(memory) if grant.exclusive else 0
-                self._memory.lent[f"{memory.message.name} on the GPU"] = (
+                self._memory.lent[f"{memory.message.name}, whenever it is on the GPU"] = (
                     grant.size_bytes + memory.block_bytes - freed_bytes
                 )
             for model in models:

@@ -106,7 +106,8 @@ class _Replica:
 
     def _log_gpu(self, gpu: GpuState) -> None:
         if self.status.gpu is None or gpu.status != self.status.gpu.status:
-            logger.warning("GPU: %s is served %s", self.model.name or self.model.serving[:12], gpu.sentence)
+            level = logging.INFO if gpu.preparing or gpu.serving_class else logging.WARNING
+            logger.log(level, "GPU: %s is served %s", self.model.name or self.model.serving[:12], gpu.sentence)
 
     def receive(self, kind: int, number: int, data: bytes) -> None:
         if kind == frames.PART:
