@@ -16,7 +16,8 @@ from dcnr.gpu_serving.installation import FOLDER_VARIABLE
 
 @pytest.fixture
 def without_library(tmp_path, monkeypatch):
-    monkeypatch.setenv(FOLDER_VARIABLE, str(tmp_path))
+    monkeypatch.delenv(FOLDER_VARIABLE, raising=False)
+    monkeypatch.setattr("dcnr.gpu_serving.installation._prefixes", lambda environment: [])
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
 
@@ -30,6 +31,8 @@ def test_doctor_prints_one_command_if_there_is_a_gpu_and_no_library(without_libr
     (check,) = check_gpu_serving()
     assert check.found.startswith("an AMD GPU")
     assert f"create --yes --prefix {tmp_path}/dcnr/llama.cpp --channel conda-forge llama.cpp" in check.fix
+    monkeypatch.setenv(FOLDER_VARIABLE, str(tmp_path))
+    assert next(check_gpu_serving()).fix.startswith(f"unset {FOLDER_VARIABLE}")
 
 
 def test_init_asks_about_a_gpu_that_may_be_there(without_library, monkeypatch, capsys):
