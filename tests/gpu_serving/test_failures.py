@@ -12,6 +12,7 @@ import dcnr
 from dcnr.config import LIMITS
 from dcnr.gpu_serving import admission, contention, decoder
 from dcnr.gpu_serving.process import PROGRAM_VARIABLE
+from dcnr.inference.calibration import StepTimes
 from dcnr.inference.model_runner import load
 from dcnr.inference.serving_class import find_backend
 from dcnr.inference_types import Ask, GpuState, Sampling
@@ -225,6 +226,21 @@ def test_a_replica_that_disagrees_leaves_the_gpu_to_the_others(fault, tmp_path, 
         assert process.settled().serving_class
         assert "differ from the CPU's" in process.engine.state(-1).status
         assert process.ask()[1] == ("gpu", "gpu")
+
+
+def test_a_slow_device_prefills_in_chunks_that_reach_its_matrix_kernels(fault, tmp_path, monkeypatch):
+    sizes, step = [], decoder.GpuDecoder.step
+    monkeypatch.setattr(admission, "time_steps", lambda runner, tokens: StepTimes(1.0, 10.0, 16))
+    monkeypatch.setattr(
+        decoder.GpuDecoder,
+        "step",
+        lambda self, rows, *more, **named: (sizes.append(len(rows)), step(self, rows, *more, **named))[1],
+    )
+    with Process(tmp_path) as process:
+        process.settled()
+        sizes.clear()
+        process.ask(replace(ASK, prompt=tuple(range(100)), max_tokens=1))
+    assert sizes == [64, 36]
 
 
 def test_a_sequence_that_outgrows_the_gpu_moves_to_the_cpu(fault, tmp_path, monkeypatch):

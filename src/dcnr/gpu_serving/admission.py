@@ -37,6 +37,8 @@ _PROMPT_TOKENS, _COMPLETION_TOKENS = 500, 100
 _TIMED_CHUNKS: Final = (16, 128, GPU_STEP_TOKENS)
 _TIMED_LEAST_S: Final = 0.25
 """Duration of a prefill chunk from which no longer one is timed."""
+LEAST_CHUNK_TOKENS: Final = 64
+"""Smallest prefill chunk. llama.cpp has slower kernels for small batches, whose measured speed would keep the chunks small."""
 _MIXED_STEPS: Final = 8
 """Number of decode steps for whose duration a GPU prefills between two tokens of other requests."""
 _CLASS_DIGITS: Final = 9
@@ -153,7 +155,8 @@ class GpuModel:
         def tokens_in(seconds: float) -> int:
             return min(max(int(seconds * tokens / chunk_s), LIMITS.mixed_prefill_token_budget), GPU_STEP_TOKENS)
 
-        alone, mixed = tokens_in(LIMITS.prefill_step_s), tokens_in(_MIXED_STEPS * decode_s)
+        alone = max(tokens_in(LIMITS.prefill_step_s), LEAST_CHUNK_TOKENS)
+        mixed = tokens_in(_MIXED_STEPS * decode_s)
         return replace(LIMITS, prefill_token_budget=alone, mixed_prefill_token_budget=min(mixed, alone))
 
 

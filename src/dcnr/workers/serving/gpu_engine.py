@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from dcnr.config import LIMITS
 from dcnr.errors import ComputeError
-from dcnr.gpu_serving.admission import DISAGREES, FAULTY, GpuModel, check_comparable
+from dcnr.gpu_serving.admission import DISAGREES, FAULTY, LEAST_CHUNK_TOKENS, GpuModel, check_comparable
 from dcnr.gpu_serving.contention import ContentionWatch
 from dcnr.gpu_serving.gguf_cache import model_file
 from dcnr.gpu_serving.handover import GpuRequest, suits_gpu
@@ -38,8 +38,6 @@ from dcnr.workers.serving.gpu_link import GpuLink
 
 _RETURN_FACTOR_MOST: Final = 32
 """Largest multiple of ``return_s`` for which the CPU keeps the only copy's memory. It doubles while only exact requests arrive."""
-_LEAST_CHUNK_TOKENS: Final = 64
-"""Smallest prefill chunk. llama.cpp has slower kernels for small batches, whose measured speed would keep the chunks small."""
 _PREPARING: Final = GpuState(status="it is being prepared", preparing=True)
 _EXACT_REQUESTS: Final = "a ballot, an evaluation or a seed needs the CPU's weights, and the memory holds only one copy"
 
@@ -192,7 +190,7 @@ class GpuEngine:
         loaded = self._loaded
         assert loaded is not None
         engine, runner = loaded.engine, loaded.model.runner
-        batch = engine.schedule(max(engine.speeds.chunk_tokens(engine.scheduler.backlog()), _LEAST_CHUNK_TOKENS))
+        batch = engine.schedule(max(engine.speeds.chunk_tokens(engine.scheduler.backlog()), LEAST_CHUNK_TOKENS))
         assert batch is not None
         logits = runner.forward(batch)
         loaded.watch.record_step(len(batch.rows), loaded.model.decoder.last_step_s)
