@@ -70,9 +70,9 @@ def test_torch_has_a_class_for_each_cpu():
 
 @pytest.mark.trial
 def test_cached_machine_code_gives_the_known_answer_and_a_damaged_file_is_replaced(monkeypatch, tmp_path):
-    optimized, optimize = [], target._optimize
+    optimized, optimize = [], target.optimize
     monkeypatch.setattr(target, "_cache_folder", tmp_path / "kernels")
-    monkeypatch.setattr(target, "_optimize", lambda *arguments: optimized.append(optimize(*arguments)))
+    monkeypatch.setattr(target, "optimize", lambda *arguments: optimized.append(optimize(*arguments)))
 
     def compiled_by_a_new_process():
         optimized.clear()
