@@ -140,7 +140,9 @@ class Router:
     def _prefix(self, replica: m.Replica, ask: m.Ask) -> tuple[int, bool]:
         """The number of a prompt's tokens that a replica has cached, and whether they are most of an earlier prompt, as in a conversation."""
         on_gpu = ask.gpu and replica.gpu is not None  # Each device has its own KV cache.
-        shared = ((one.shared_tokens(ask), len(one.ask.prompt)) for one in self._to(replica) if one.ask.gpu == on_gpu)
+        shared = (
+            (sent.shared_tokens(ask), len(sent.ask.prompt)) for sent in self._to(replica) if sent.ask.gpu == on_gpu
+        )
         return max(((tokens, 2 * tokens > length) for tokens, length in shared), default=(0, False))
 
     def _loads(self, replicas: list[m.Replica], now: float, reported_at: float) -> dict[PeerId, _Load]:

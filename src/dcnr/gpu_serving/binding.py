@@ -50,7 +50,9 @@ class Library:
             raise _lacks(f"the function {name}")
         result, parameters = declared.groups()
         function.restype = self._type(result)
-        function.argtypes = [self._variable(one)[1] for one in parameters.split(",") if one.strip() not in ("", "void")]
+        function.argtypes = [
+            self._variable(parameter)[1] for parameter in parameters.split(",") if parameter.strip() not in ("", "void")
+        ]
         setattr(self, name, function)
         return function
 

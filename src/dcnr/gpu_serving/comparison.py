@@ -81,7 +81,7 @@ def median_errors(
     rows: list[Row] = []
     observed: dict[int, Observed] = {}
     for slot, trace in enumerate(traces):
-        observed |= {len(rows) + one.position: one for one in trace.observed}
+        observed |= {len(rows) + step.position: step for step in trace.observed}
         tokens = trace.tokens[: trace.observed[-1].position + 1]
         rows += ((slot, position, token) for position, token in enumerate(tokens))
     model.pack()

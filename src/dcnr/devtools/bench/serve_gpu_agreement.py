@@ -90,6 +90,8 @@ def _plant_wrong_layer(file: Path) -> None:
     """Gives the middle block of a GGUF file the last matrix of the block before it, as a driver that reads a wrong buffer would."""
     import gguf
 
-    matrices = [one.data for one in gguf.GGUFReader(file, "r+").tensors if one.name.endswith("ffn_down.weight")]
+    matrices = [
+        tensor.data for tensor in gguf.GGUFReader(file, "r+").tensors if tensor.name.endswith("ffn_down.weight")
+    ]
     middle = len(matrices) // 2
     np.copyto(matrices[middle], matrices[middle - 1])

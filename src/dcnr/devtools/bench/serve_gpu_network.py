@@ -61,7 +61,8 @@ def ask(address: str, path: str = "/v1/completions", **fields: Any) -> Reply:
             if line.startswith((b"{", b"data: {")):
                 members |= json.loads(line.removeprefix(b"data: "))
                 has_text = any(
-                    one.get("text") or one.get("delta", {}).get("content") for one in members.get("choices", ())
+                    choice.get("text") or choice.get("delta", {}).get("content")
+                    for choice in members.get("choices", ())
                 )
                 if has_text and not first_token_s:
                     first_token_s = time.perf_counter() - started_at
