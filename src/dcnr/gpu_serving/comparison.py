@@ -86,8 +86,8 @@ def median_errors(
         rows += ((slot, position, token) for position, token in enumerate(tokens))
     model.pack()
     errors = defaultdict[str, list[float]](list)
-    for one, exact in zip(observed.values(), model.logits(rows, observed, between_steps), strict=True):
-        errors[one.kind].append(relative_error(one.logits[: model.vocabulary], exact[: model.vocabulary]))
+    for step, exact in zip(observed.values(), model.logits(rows, observed, between_steps), strict=True):
+        errors[step.kind].append(relative_error(step.logits[: model.vocabulary], exact[: model.vocabulary]))
     return {kind: statistics.median(values) for kind, values in errors.items()}
 
 

@@ -215,7 +215,7 @@ def _multiply_bytes(
         results = byte_dots.multiply(levels(group), rows, group * kind.group)
         if kind.subscales:
             subscales = block.subscales(group)
-            results = [products[line].load(column, block.width) + each * subscales for line, each in enumerate(results)]
+            results = [products[line].load(column, block.width) + dot * subscales for line, dot in enumerate(results)]
         for line, result in enumerate(results):
             products[line].store(column, result)
 

@@ -159,9 +159,8 @@ def _worker(target: Target) -> Callable[..., None]:
     def work(pointer: Value, units: Value, words: Value, yield_cpu: Value, threads: Value, thread: Value) -> None:
         table, counters = Array(pointer, I64, (units, _COLUMNS)), Array(words, I64, (1 + threads, _COUNTER_WORDS))
         done, index = counters[0].address(0), Variable(constant(0))
-        behind = Variable(
-            constant(0, "i1")
-        )  # Whether this thread has computed less than its part of the last divided call.
+        # Whether this thread has computed less than its part of the last divided call.
+        behind = Variable(constant(0, "i1"))
         with repeat(lambda: _read(done) < units):
             call = table[index.get()]
             first, end, share = (call.load(column) for column in (_FIRST, _END, _SHARE))

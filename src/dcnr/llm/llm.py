@@ -252,7 +252,7 @@ class LLM:
             raise UsageError("lora_request: this LLM has enable_lora=False", argument="lora_request")
         fields = request_fields(bodies, params)
         if self._seeds is not None:
-            fields = [one.with_defaults(seed=self._seeds.getrandbits(_SEED_BITS)) for one in fields]
+            fields = [request.with_defaults(seed=self._seeds.getrandbits(_SEED_BITS)) for request in fields]
         model = self._model(adapter.lora_path if isinstance(adapter, LoRARequest) else adapter)
         requests = []
         for number, one in enumerate(fields):

@@ -85,9 +85,8 @@ def _replica(layout: ModelLayout, need_bytes: int, pnodes: Sequence[Candidate]) 
             return largest[: len(ends)], ends
     if not whole:
         return [], []
-    return [max(whole, key=lambda one: (one.trusted, _decoded_bytes_per_s(one) * _speedup(one, need_bytes)))], [
-        len(layout.vnodes)
-    ]
+    best = max(whole, key=lambda pnode: (pnode.trusted, _decoded_bytes_per_s(pnode) * _speedup(pnode, need_bytes)))
+    return [best], [len(layout.vnodes)]
 
 
 def fine_tuning_forecast(written: Network, candidates: Sequence[Candidate], size: DataSize = DATA) -> dict[str, Any]:

@@ -23,10 +23,8 @@ def device_report(device: str) -> dict[str, Any]:
     if device == "cpu":
         raise UsageError("--device cpu names no GPU: `dcnr doctor --compute` tests the CPU")
     if not has_torch():
-        result, mend = (
-            gpu.GpuReport(device=device, failure="torch is not installed"),
-            f"only for training: {torch_command()}",
-        )
+        result = gpu.GpuReport(device=device, failure="torch is not installed")
+        mend = f"only for training: {torch_command()}"
     elif device.startswith("vulkan"):
         result, mend = gpu.GpuReport(device=device, failure="torch does not train on Vulkan"), ""
     else:

@@ -84,10 +84,8 @@ def run(
     share = paired_ratio(speeds["unequal"], summed)
     yield figure(f"{name}_unequal_cores", share, "ratio", against, speeds, at_least=UNEQUAL_GOAL)
     if baseline:
-        share, gain = (
-            paired_ratio(speeds["baseline unequal"], summed),
-            paired_ratio(speeds["equal"], speeds["baseline equal"]),
-        )
+        share = paired_ratio(speeds["baseline unequal"], summed)
+        gain = paired_ratio(speeds["equal"], speeds["baseline equal"])
         yield figure(f"{name}_unequal_cores_of_baseline", share, "ratio", against, None)
         yield figure(
             f"{name}_equal_cores", gain, "ratio", "the baseline's tokens per second", None, at_least=EQUAL_GOAL

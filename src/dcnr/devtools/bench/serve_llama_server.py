@@ -60,9 +60,8 @@ def against_llama_server(model: BenchModel, rounds: int) -> Iterator[Figure]:
                         raise ComputeError("DCNR's own kernels have answered, expected llama.cpp's")
                     tokens = sum(reply.members["usage"]["completion_tokens"] for reply in replies)
                     tokens = prompt_tokens if max_tokens == 1 else tokens - (accepted_drafts(local) - accepted)
-                    if (
-                        number
-                    ):  # The first round includes page faults, and the comparison of a response with the CPU's logits.
+                    # The first round includes page faults, and the comparison of a response with the CPU's logits.
+                    if number:
                         speeds[side].append(round(tokens / seconds, 2))
             against = f"tokens per second of llama-server with {THREADS} threads, over HTTP"
             value = paired_ratio(speeds[_OWN], speeds[_BASELINE])

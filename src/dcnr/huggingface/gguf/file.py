@@ -98,7 +98,9 @@ class GgufModel:
     def write_weights(self, file: BinaryIO, weights: Mapping[str, Parameter]) -> None:
         """Like :meth:`write`, but without a tokenizer, and from ``weights`` by ``<node id>.<name>``, of which only some rows are in memory
         at a time. Matrices with a GGUF type keep their bytes."""
-        shares = {tensor.name: [one for one in self._mappings if one.name == tensor.name] for tensor in self._tensors}
+        shares: dict[str, list[TensorMap]] = {}
+        for mapping in self._mappings:
+            shares.setdefault(mapping.name, []).append(mapping)
         tensors = []
         for tensor in self._tensors:
             matrix = next(iter(self._parameters(shares[tensor.name][0], weights).values()), None)
@@ -131,13 +133,10 @@ class GgufModel:
             for share in shares:
                 yield from self._chunks(tensor, [share], weights)
             return
-        stored = [
-            {
-                name: one.stored if isinstance(one, Typed) else one
-                for name, one in self._parameters(share, weights).items()
-            }
-            for share in shares
-        ]
+        stored = []
+        for share in shares:
+            named = self._parameters(share, weights).items()
+            stored.append({name: value.stored if isinstance(value, Typed) else value for name, value in named})
         if self._is_matrix(source) and not (
             source.rows or source.columns or source.transposed or ".attn_q" in tensor.name
         ):

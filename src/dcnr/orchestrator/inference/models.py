@@ -378,7 +378,10 @@ class ServedModels:
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         validate = validates_responses(self._effects)
         coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted, validate
-        loads = tuple((one.open, one.prefill_tokens, one.tokens_per_s, one.prefill_per_s, one.gpu) for one in replicas)
+        loads = tuple(
+            (replica.open, replica.prefill_tokens, replica.tokens_per_s, replica.prefill_per_s, replica.gpu)
+            for replica in replicas
+        )
         for request, sent in subscription.followers.items():
             routes = len(replicas) > 1 and not (
                 request in subscription.batch_jobs or request in subscription.preemptible
