@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import os
 import subprocess
 import sys
 
@@ -46,6 +47,19 @@ async def throttled():
         await asyncio.to_thread(child.wait)
         await asyncio.to_thread(worker.stop, 10)
     throttle.processor_time()  # It closes the files of ended processes.
+
+
+def test_a_workers_child_is_measured_but_never_suspended():
+    throttle = Throttle()
+    with subprocess.Popen(SPIN) as child:
+        try:
+            throttle.measure(child.pid)
+            until(lambda: throttle.processor_time()[0] > os.times().user + 0.05)
+            throttle._hold(True, True)
+            used_s = psutil.Process(child.pid).cpu_times().user
+            until(lambda: psutil.Process(child.pid).cpu_times().user > used_s + 0.05)
+        finally:
+            child.kill()
 
 
 def test_a_pause_stops_only_training_and_outlasts_a_budget():

@@ -49,6 +49,18 @@ def test_a_further_file_evicts_unused_objects_unless_that_is_not_enough(files: W
     assert not files.make_room(1 << 50), "the disk limit holds too"
 
 
+@pytest.mark.parametrize("limit", ["cache", "disk"])
+def test_a_gpus_copy_makes_room_for_other_work_but_not_for_another_copy(limit: str, tmp_path: Path) -> None:
+    space, copy_bytes = HomeSpace(tmp_path), 1 << 20
+    files = WeightFiles(tmp_path / "serving", space)
+    files.keep(A, OBJECTS[A])
+    (tmp_path / "serving" / f"{D}.packed").write_text(f"{A}.safetensors\n")
+    (copy := tmp_path / "serving" / f"{D}.gguf").write_bytes(bytes(copy_bytes))
+    (files if limit == "cache" else space).limit_bytes = 3 * copy_bytes // 2
+    assert (files.reserve({}, (A,)), files.make_room(copy_bytes), copy.exists()) == (((A,), ""), False, True)
+    assert (files.reserve({B: copy_bytes}, (A,)), copy.exists()) == (((A,), ""), False)
+
+
 def test_packed_weights_count_and_are_evicted_like_objects(files: WeightFiles, tmp_path: Path) -> None:
     packed, abandoned = tmp_path / "cache" / f"{D}.packed", tmp_path / "cache" / ".b.packed.0123abcd"
     for file in (packed, abandoned):

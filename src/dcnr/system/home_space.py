@@ -53,6 +53,8 @@ class HomeSpace:
         """The volunteer's disk limit; ``None`` = the default. It may be set at any time: the next write or scan obeys it."""
         self.unused_weights: Callable[[], list[Path]] = list
         """Returns the files of the weight cache that are not in use, the least recently used first."""
+        self.gpu_copies: Callable[[], list[Path]] = list
+        """Returns the GGUF files of the weights that are in use. Without them, the CPU serves."""
         self.lock = threading.RLock()
         """Lock under which files are measured and evicted."""
         self.refused = False
@@ -154,6 +156,7 @@ class HomeSpace:
         with suppress(OSError), os.scandir(self._home / "tables") as entries:
             shards = sorted((entry.stat().st_mtime_ns, entry.path) for entry in entries if is_sha256(entry.name))
         yield from (Path(path) for _, path in shards)
+        yield from self.gpu_copies()
 
     # --- measuring ------------------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 ``<sha256>.safetensors`` is a complete object, whose hash is checked before every use. ``<sha256>.part`` collects the pieces of one.
 ``<hash>.packed`` has a model's weights as serving processes map them, after a line with the names of the files that it was made from.
-``<hash>.gguf`` beside it has the same for a GPU, and lives no longer.
+``<hash>.gguf`` beside it has the same for a GPU, lives no longer, and makes room for any other work.
 :mod:`dcnr.pnode.weight_cache` decides what is downloaded and what is in use.
 """
 
@@ -40,7 +40,7 @@ class WeightFiles:
 
     def __init__(self, folder: Path, space: HomeSpace) -> None:
         self._folder, self._space = folder, space
-        space.unused_weights = self._unused
+        space.unused_weights, space.gpu_copies = self._unused, self._gpu_copies
         self._in_use: set[Sha256] = set()
         """The objects that the newest :meth:`reserve` has named, and those that were used since. They are never evicted."""
         self.limit_bytes = LIMITS.weight_cache_bytes
@@ -101,7 +101,9 @@ class WeightFiles:
         with self._space.lock:
             sizes, unused = {file: stat.st_size for file, stat in self._files()}, self._unused()
             excess_bytes = sum(sizes.values()) + size_bytes - self.limit_bytes
-            if excess_bytes > sum(sizes.get(file, 0) for file in unused) or self._space.scan()[0] < size_bytes:
+            # Two models must not evict each other's GGUF files in turn.
+            room_bytes = self._space.scan()[0] - sum(on_disk(sizes.get(file, 0)) for file in self._gpu_copies())
+            if excess_bytes > sum(sizes.get(file, 0) for file in unused) or room_bytes < size_bytes:
                 return False
             for file in unused:
                 if excess_bytes > 0:
@@ -141,7 +143,7 @@ class WeightFiles:
                 growth -= stat.st_size
             elif file.stem not in keep or self.path(Sha256(file.stem)).exists():
                 remove(file)
-        for file in self._unused():
+        for file in (*self._unused(), *self._gpu_copies()):
             if total <= self.limit_bytes and (not needed or self._free_bytes() >= needed + LIMITS.cache_spare_bytes):
                 break
             with suppress(FileNotFoundError, PermissionError):  # Windows keeps a file that is mapped.
@@ -164,6 +166,10 @@ class WeightFiles:
         return [
             file for file in complete if not (_made_from(file) if file.suffix in _DERIVED else {file.name}) <= names
         ]
+
+    def _gpu_copies(self) -> list[Path]:
+        unused = self._unused()
+        return [file for file, _ in self._files() if file.suffix == GGUF_COPY and file not in unused]
 
     def drop_orphans(self) -> None:
         """Deletes packed weights if a file that they were made from is gone, or if their serving process ended while it wrote them."""
