@@ -2,6 +2,7 @@
 
 import json
 import sys
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -12,6 +13,8 @@ from dcnr.cli.founding import gpu_choice, questions
 from dcnr.cli.founding.questions import Interview
 from dcnr.cli.main import app
 from dcnr.gpu_serving.installation import FOLDER_VARIABLE
+from dcnr.planning.explanations import _devices
+from dcnr.protocol import messages as m
 
 
 @pytest.fixture
@@ -56,12 +59,32 @@ def test_contradicting_options_are_refused(words, message, tmp_path):
     assert message in str(done.exception) + done.output
 
 
+@pytest.mark.parametrize(
+    ("failure", "servings", "sentence"),
+    [
+        ("no library", (), "does not serve it on its GPU: no library"),
+        ("", (), "it would get a replica if"),
+        ("", (m.ServingState(serving="a", name="it", state="loading"),), "no whole replica that is ready"),
+        ("", (m.ServingState(serving="a", name="it", state="ready", gpu=m.GpuState(status="a game")),), "GPU: a game"),
+    ],
+)
+def test_explain_says_why_a_gpu_does_not_serve_a_model(failure, servings, sentence):
+    node = SimpleNamespace(
+        capabilities=SimpleNamespace(serving_gpu=m.ServingGpu(failure=failure)),
+        colour="green",
+        descriptor=SimpleNamespace(peer="gamer"),
+        servings=servings,
+    )
+    (device,) = _devices([node], ["it"])
+    assert sentence in device["sentence"]
+
+
 @pytest.mark.trial
 def test_suggest_counts_a_gpu_for_the_models_that_fit_it(tmp_path):
     def speeds(gpu):
         (tmp_path / "pnodes.yaml").write_text(f"- {{name: a, memory: 30GiB, gflops: 100, threads: 4{gpu}}}")
         done = CliRunner().invoke(app, ["model", "suggest", "--pnodes", str(tmp_path / "pnodes.yaml"), "--json"])
-        return [one["serving"] for one in json.loads(done.stdout)["models"] if one["serving"]["placement"]]
+        return [model["serving"] for model in json.loads(done.stdout)["models"] if model["serving"]["placement"]]
 
     pairs = list(zip(speeds(""), speeds(", gpu_gflops: 20000, gpu_memory: 4GiB"), strict=True))
     assert {with_gpu["gpu"] for _, with_gpu in pairs} == {True, False}

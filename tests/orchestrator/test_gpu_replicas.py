@@ -1,11 +1,13 @@
 """Placement and routing with a GPU: it gets the members' questions, unless they must be exact or its PNode is untrusted."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dcnr.client.inference import Answers
 from dcnr.completions.request import CompletionParams
+from dcnr.orchestrator.inference.replica_placement import _gpu_speedup
 from dcnr.protocol import messages as m
 from tests.client.test_inference import PROMPT, QUICK, Network, replica
 from tests.orchestrator.test_replicas import LIMITS, Bench
@@ -24,7 +26,7 @@ def test_a_trusted_gpu_is_tried_beside_a_faster_cpu_and_kept_by_its_measured_spe
     bench.wait(LIMITS.rebalance_every_s)
     assert [message.gpu for peer in (desktop, gamer) for message in bench.asked[peer].values()] == [False, True]
     bench.report(gamer, tokens_per_s=5.0, gpu=SERVING)
-    assert {one.peer: one.gpu for one in bench.told[1].replicas} == {desktop: None, gamer: SERVING}
+    assert {told.peer: told.gpu for told in bench.told[1].replicas} == {desktop: None, gamer: SERVING}
     bench.join("server", 60.0, operator="o")
     bench.wait(2 * LIMITS.rebalance_every_s)
     assert bench.serving() == [desktop, gamer], "three times the desktop's speed is slower than the GPU"
@@ -33,13 +35,38 @@ def test_a_trusted_gpu_is_tried_beside_a_faster_cpu_and_kept_by_its_measured_spe
     assert "server" in bench.serving()
 
 
+@pytest.mark.parametrize("faulty", [False, True])
+def test_a_gpus_failure_expires_unless_its_logits_were_wrong(faulty):
+    bench = Bench(community=community())
+    gamer = bench.join("gamer", 10.0, operator="o", serving_gpu=CARD)
+    bench.follow()
+    bench.report(gamer, tokens_per_s=5.0, gpu=m.GpuState(speedup=1.0, faulty=faulty))
+    node = bench.effects.nodes[gamer]
+    (model,) = node.gpu_speedups
+    need = SimpleNamespace(model=model, size_bytes=1)
+    node.servings = ()
+    assert _gpu_speedup(need, node, bench.effects) == 1
+    later = SimpleNamespace(now=bench.effects.now + LIMITS.gpu_retry_most_s)
+    assert (_gpu_speedup(need, node, later) == 1) == faulty
+
+
+def test_a_gpu_that_has_the_only_copy_of_one_model_promises_nothing_for_another():
+    bench = Bench(community=community())
+    mac = bench.join("mac", 10.0, operator="o", serving_gpu=replace(CARD, unified=True))
+    bench.follow()
+    other = SimpleNamespace(model="another", size_bytes=1)
+    for exclusive in (False, True):
+        bench.report(mac, gpu=replace(SERVING, exclusive=exclusive))
+        assert (_gpu_speedup(other, bench.effects.nodes[mac], bench.effects) == 1) == exclusive
+
+
 def test_an_untrusted_pnode_gets_no_permission_and_its_claims_reach_no_client():
     bench = Bench(community=community())
     stranger = bench.join("stranger", serving_gpu=CARD)
     bench.follow()
     bench.report(stranger, gpu=SERVING)
     assert [message.gpu for message in bench.asked[stranger].values()] == [False]
-    assert [one.gpu for one in bench.told[1].replicas] == [None]
+    assert [told.gpu for told in bench.told[1].replicas] == [None]
 
 
 def test_a_charter_that_validates_responses_forbids_the_gpu():

@@ -81,7 +81,7 @@ class Node:
     prefill_speeds: dict[str, float] = field(default_factory=dict)
     """Best measured prefill speed in tokens/s, by model and precision. After a slow prompt, the PNode may get none that corrects it."""
     gpu_speedups: dict[str, tuple[float, float]] = field(default_factory=dict)
-    """The newest :attr:`~dcnr.inference_types.GpuState.speedup` that the PNode has reported and its time, by model and precision."""
+    """The newest :attr:`~dcnr.inference_types.GpuState.speedup` that the PNode has reported and its expiry, by model and precision."""
     trains: bool = False
     """Whether the PNode's newest heartbeat reports work for a session of any orchestrator."""
     sessions: frozenset[SessionId] = frozenset()

@@ -74,14 +74,18 @@ def _devices(nodes: Sequence[NodeInfo], names: Sequence[str]) -> list[dict[str, 
     for node in nodes:
         if (gpu := node.capabilities.serving_gpu) is None or node.colour != "green":
             continue
-        states = [state.gpu for state in node.servings if state.gpu and state.name in names]
-        described = [{**asdict(state), "sentence": state.sentence} for state in states]
-        if not states:
-            reason = (
-                gpu.failure or "it would get a replica if it were trusted, had room, and promised to be much faster"
-            )
-            described = [{"sentence": f"does not serve it on its GPU: {reason}"}]
-        devices += [{"pnode": node.descriptor.peer, **one} for one in described]
+        pnode = {"pnode": node.descriptor.peer}
+        servings = [state for state in node.servings if state.name in names and not state.is_auditor]
+        if states := [serving.gpu for serving in servings if serving.gpu]:
+            devices += [{**pnode, **asdict(state), "sentence": state.sentence} for state in states]
+            continue
+        if gpu.failure:
+            reason = gpu.failure
+        elif servings:
+            reason = "it has no whole replica that is ready"
+        else:
+            reason = "it would get a replica if the charter and its trust allowed the GPU, it had room, and promised to be much faster"
+        devices.append({**pnode, "sentence": f"does not serve it on its GPU: {reason}"})
     return devices
 
 

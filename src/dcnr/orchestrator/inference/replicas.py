@@ -332,7 +332,10 @@ class ReplicaSet:
             if first.tokens_per_s > 0:
                 node.speeds[need.model] = first.tokens_per_s
             if first.gpu and first.gpu.speedup > 0:
-                node.gpu_speedups[need.model] = first.gpu.speedup, effects.now
+                # A PNode without the replica does not try its GPU again, so most failures must expire here.
+                has_expiry = first.gpu.speedup <= 1 and not first.gpu.faulty
+                expires_at = effects.now + effects.limits.gpu_retry_most_s if has_expiry else math.inf
+                node.gpu_speedups[need.model] = first.gpu.speedup, expires_at
             if first.prefill_per_s > 0 and trusts(effects, node):
                 node.prefill_speeds[need.model] = max(first.prefill_per_s, node.prefill_speeds.get(need.model, 0.0))
         if replica.update(states, effects) and not self._leaves(peer):
