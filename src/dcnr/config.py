@@ -79,7 +79,7 @@ class Limits:
     gpu_retry_s: float = 300.0
     """Time after which a GPU that has crashed, hung, or was needed by another program, is tried again for serving. It doubles each time."""
     gpu_retry_most_s: float = 2 * 3600.0
-    """Longest pause after a GPU's failure. After the GPU has served for as long, the pauses begin anew."""
+    """Longest pause after a GPU's failure. After as long without one, the pauses begin anew."""
     gpu_comparison_s: float = 1800.0
     """Least interval at which a response of a GPU is compared with the CPU's logits. That takes one core up to two minutes."""
     gpu_patience_s: float = 20.0

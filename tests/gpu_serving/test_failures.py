@@ -10,8 +10,10 @@ import pytest
 
 import dcnr
 from dcnr.config import LIMITS
+from dcnr.errors import UsageError
 from dcnr.gpu_serving import admission, contention, decoder
 from dcnr.gpu_serving.process import PROGRAM_VARIABLE
+from dcnr.gpu_serving.turns import CpuTurn
 from dcnr.inference.calibration import StepTimes
 from dcnr.inference.model_runner import load
 from dcnr.inference.serving_class import find_backend
@@ -101,7 +103,7 @@ class Process:
     def grant(self, grant):
         self._pipes.inbox.put((frames.GPU, 0, json.dumps(asdict(grant)).encode()))
 
-    def _next(self):
+    def next_frame(self):
         kind, _, data = self._frames.get()
         if kind == frames.STATE and "gpu" in (state := json.loads(data)):
             self.gpu = GpuState(**state["gpu"])
@@ -109,7 +111,7 @@ class Process:
 
     def until(self, condition):
         while not condition(self.gpu):
-            self._next()
+            self.next_frame()
         return self.gpu
 
     def settled(self):
@@ -119,7 +121,7 @@ class Process:
         """Returns the tokens, and the devices that have computed the first and the last chunk."""
         self._pipes.inbox.put((frames.DATA, 1, to_proto(ask).SerializeToString()))
         chunks = []
-        while (frame := self._next())[0] != frames.END:
+        while (frame := self.next_frame())[0] != frames.END:
             if frame[0] == frames.DATA and (chunk := from_proto(Answered.FromString(frame[1]))).tokens:
                 chunks.append(chunk)
         devices = tuple("gpu" if chunk.gpu_class else "cpu" for chunk in (chunks[0], chunks[-1]))
@@ -259,10 +261,43 @@ def test_an_exact_request_takes_the_only_copys_memory_back_for_a_while(fault, tm
             process.until(lambda gpu: gpu.status == "it is loading the model")
             assert process.ask() == (expected, ("gpu", "gpu")), "it has waited, because neither device had the weights"
             assert process.ask(replace(ASK, gpu=False)) == (expected, ("cpu", "cpu"))
-            assert (
-                "a ballot, an evaluation or a seed"
-                in process.until(lambda gpu: not (gpu.serving_class or gpu.preparing)).status
-            )
+            assert "an exact request" in process.until(lambda gpu: not (gpu.serving_class or gpu.preparing)).status
+
+
+def test_a_response_that_keeps_the_cpu_busy_moves_to_the_gpu(fault, tmp_path):
+    longer = replace(ASK, max_tokens=24)
+    with Process(tmp_path, replace(PLENTY, exclusive=True)) as process:
+        assert process.settled().serving_class
+        process.grant(GpuGrant(reason="training"))
+        expected, devices = process.ask(longer)
+        assert devices == ("cpu", "cpu")
+        process.on_token = lambda: process.grant(replace(PLENTY, exclusive=True))
+        assert process.ask(longer) == (expected, ("cpu", "gpu"))
+
+
+def test_a_conversation_that_is_too_long_for_the_gpu_keeps_the_cpus_turn(fault, tmp_path, monkeypatch):
+    needs = gpu_memory(rewritten(analyse(tiny("llama 3").definition), SERVING), "fp16", LIMITS)
+    grant = GpuGrant(size_bytes=needs.fixed + needs.cache.bytes(64), exclusive=True, return_s=3600.0)
+    shortened = []
+    monkeypatch.setattr(CpuTurn, "shorten", lambda turn: shortened.append(turn))
+    with Process(tmp_path, grant) as process:
+        assert process.settled().serving_class
+        for _ in range(2):
+            assert process.ask(replace(ASK, prompt=tuple(range(100))))[1] == ("cpu", "cpu")
+            assert "a long conversation" in process.until(lambda gpu: not gpu.serving_class).status
+    assert not shortened
+
+
+def test_the_first_report_has_the_gpu_and_an_evicted_file_stops_it(fault, tmp_path):
+    with Process(tmp_path) as process:
+        kind, data = process.next_frame()
+        assert (kind, json.loads(data)["gpu"]["preparing"]) == (frames.STATE, True)
+        assert process.settled().serving_class
+        (file,) = tmp_path.glob(f"*{GGUF_COPY}")
+        file.unlink()
+        assert process.ask()[1] == ("cpu", "cpu")
+        assert "evicted" in process.until(lambda gpu: not gpu.serving_class).status
+        assert not decoder_processes(tmp_path)
 
 
 def test_an_llm_uses_the_gpu_without_a_seed_and_survives_its_crash(fault, tmp_path, monkeypatch, caplog):
@@ -277,6 +312,8 @@ def test_an_llm_uses_the_gpu_without_a_seed_and_survives_its_crash(fault, tmp_pa
         assert len(output.token_ids) == 8
         return sum(scores[token].logprob for token, scores in zip(output.token_ids, output.logprobs, strict=True))
 
+    with pytest.raises(UsageError, match="gpu: found 'cdua'"):
+        dcnr.LLM(folder, gpu="cdua")
     with dcnr.LLM(folder, dtype="fp16") as llm:
         exact = logprob(llm)
     assert not decoder_processes(tmp_path)

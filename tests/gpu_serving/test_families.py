@@ -50,7 +50,7 @@ def with_adapter(written, files, lora):
     trained, draw = rewritten(written, [lora.rewrite]), np.random.default_rng(1)
     for vnode in trained.adapter_vnodes:
         specs = trained.vnodes[vnode].parameters
-        files = files | {vnode: object_of({one.name: draw.normal(0, 0.1, one.shape).astype("f4") for one in specs})}
+        files = files | {vnode: object_of({spec.name: draw.normal(0, 0.1, spec.shape).astype("f4") for spec in specs})}
     return files, as_unmerged([lora.rewrite])
 
 
@@ -143,12 +143,12 @@ def test_gguf_weights_keep_their_blocks(name, tmp_path, monkeypatch):
     settings = settings_for(dict(imported.weights()), tmp_path, "gguf")
     load(imported.network, settings, find_backend("gguf", 1))
     written = gguf.GGUFReader(model_file(imported.network, settings)).tensors
-    expected = {one.name: one for one in gguf.GGUFReader(original).tensors}
-    assert {one.name for one in written} == expected.keys()
-    assert sum(one.tensor_type == gguf.GGMLQuantizationType.Q4_0 for one in written) > 10
-    for one in written:
-        assert one.tensor_type == expected[one.name].tensor_type
-        np.testing.assert_allclose(one.data.ravel(), expected[one.name].data.ravel(), rtol=1e-5)
+    expected = {tensor.name: tensor for tensor in gguf.GGUFReader(original).tensors}
+    assert {tensor.name for tensor in written} == expected.keys()
+    assert sum(tensor.tensor_type == gguf.GGMLQuantizationType.Q4_0 for tensor in written) > 10
+    for tensor in written:
+        assert tensor.tensor_type == expected[tensor.name].tensor_type
+        np.testing.assert_allclose(tensor.data.ravel(), expected[tensor.name].data.ravel(), rtol=1e-5)
     if name != "qwen3.5-moe":  # With 64 features, llama.cpp's 8-bit activations choose other experts for most tokens.
         with closing(GpuProcess()) as process:
             admitted(process, imported.network, settings)

@@ -36,12 +36,12 @@ def serving(gpu, memory_bytes=5120 * MIB, model=MODEL, **options):
 
 def start(lab, model):
     lab.deliver(model)
-    assert not [one for one in lab.out if isinstance(one, GrantGpu) and one.serving == model.serving]
+    assert not [effect for effect in lab.out if isinstance(effect, GrantGpu) and effect.serving == model.serving]
     lab.do(replace(READY, serving=model.serving))
 
 
 def granted(lab, serving="one"):
-    return [one.grant for one in lab.take(GrantGpu) if one.serving == serving][-1]
+    return [effect.grant for effect in lab.take(GrantGpu) if effect.serving == serving][-1]
 
 
 @pytest.mark.parametrize("gpu", [None, m.ServingGpu(failure="no library")])
@@ -66,7 +66,7 @@ def test_on_unified_memory_the_cpu_serves_during_training_and_the_gpu_returns():
     assert "training, a vote" in grant.reason
     lab.deliver(m.Withdraw(session=ticket.session, epoch=ticket.epoch, before=Instance(100)))
     lab.wait(LIMITS.gpu_return_s - 5)
-    assert not any(one.grant.size_bytes for one in lab.take(GrantGpu))
+    assert not any(effect.grant.size_bytes for effect in lab.take(GrantGpu))
     lab.wait(10)
     assert granted(lab).exclusive
 
@@ -88,7 +88,7 @@ def test_with_more_memory_both_copies_fit_and_the_budget_shows_the_gpus():
     budget = lab.heartbeat().budget
     assert budget[-1].name == "tiny, whenever it is on the GPU"
     assert budget[-1].least_bytes > grant.size_bytes > 0
-    assert sum(one.least_bytes + one.cache_bytes for one in budget) <= 9 * GIB
+    assert sum(grant.least_bytes + grant.cache_bytes for grant in budget) <= 9 * GIB
     lab.do(MemoryOffered(memory_bytes=6 * GIB))  # The volunteer lowers the limit.
     assert granted(lab).exclusive
 

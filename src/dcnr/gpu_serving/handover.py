@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -11,7 +12,7 @@ _LEAST_ROOM: Final = 256
 """Tokens of a completion for which a GPU must have room. Otherwise the CPU would soon have to compute the prompt again."""
 
 
-def suits_gpu(ask: Ask, max_model_len: int) -> bool:
+def suits_gpu(ask: Ask, max_model_len: float) -> bool:
     """Whether a GPU with room for sequences of this length takes a request. Scoring a text is an evaluation, and signed tokens are audited."""
     fits = len(ask.prompt) + min(ask.max_tokens - ask.given, _LEAST_ROOM) <= max_model_len
     return ask.gpu and fits and ask.max_tokens > ask.given and not (ask.prompt_logprobs or ask.signed)
@@ -20,8 +21,8 @@ def suits_gpu(ask: Ask, max_model_len: int) -> bool:
 class GpuRequest:
     """A request and its tokens so far."""
 
-    def __init__(self, ask: Ask) -> None:
-        self.ask, self._tokens = ask, list[int]()
+    def __init__(self, ask: Ask, tokens: Iterable[int] = ()) -> None:
+        self.ask, self._tokens = ask, list(tokens)
         self.outgrown = False
         """Whether the sequence has filled the GPU's room, but is not finished."""
 

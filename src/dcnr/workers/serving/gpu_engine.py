@@ -24,6 +24,7 @@ from dcnr.gpu_serving.gguf_cache import model_file
 from dcnr.gpu_serving.handover import GpuRequest, suits_gpu
 from dcnr.gpu_serving.process import GpuProcess
 from dcnr.gpu_serving.spot_check import SpotCheck
+from dcnr.gpu_serving.turns import CpuTurn
 from dcnr.inference.calibration import StepTimes
 from dcnr.inference.constraints.matcher import GrammarMatcher
 from dcnr.inference.engine import Engine, Outputs
@@ -36,10 +37,13 @@ from dcnr.platform.durable import remove
 from dcnr.runtime.frames import Pipes
 from dcnr.workers.serving.gpu_link import GpuLink
 
-_RETURN_FACTOR_MOST: Final = 32
-"""Largest multiple of ``return_s`` for which the CPU keeps the only copy's memory. It doubles while only exact requests arrive."""
 _PREPARING: Final = GpuState(status="it is being prepared", preparing=True)
-_EXACT_REQUESTS: Final = "a ballot, an evaluation or a seed needs the CPU's weights, and the memory holds only one copy"
+_EXACT_REQUESTS: Final = (
+    "an exact request, such as a ballot or one with a seed, needs the CPU's weights, and the memory holds only one copy"
+)
+_LONG_REQUESTS: Final = (
+    "a long conversation needs the CPU's KV cache, and the memory holds only one copy of the weights"
+)
 
 
 @dataclass(slots=True)
@@ -62,7 +66,6 @@ class _Loaded:
     """The numbers of the replicas whose logits have agreed with the CPU's."""
     refused: dict[int, ComputeError] = field(default_factory=dict)
     """Why other replicas have not been admitted."""
-    started_at: float = field(default_factory=time.monotonic)
 
 
 class GpuEngine:
@@ -94,15 +97,17 @@ class GpuEngine:
         self._spot_check = SpotCheck()
         self._off = _PREPARING
         """The state of the replicas that the GPU does not serve."""
-        self._paused_until = self._pause_s = self._return_s = self._speedup = 0.0
-        self._return_factor = 1
+        self._paused_until = self._pause_s = self._speedup = 0.0
+        self._cpu_turn = CpuTurn()
+        self._max_model_len = exact.max_model_len
+        """The longest sequence for which the GPU has had room with its present grant."""
 
     # --- the PNode's orders --------------------------------------------------------------------------------------
 
     def receive(self, data: bytes) -> None:
         grant = self._link.receive(data)
         if grant is not None and grant != self._grant:
-            self._grant = grant
+            self._grant, self._max_model_len = grant, self._exact.max_model_len
             self._stop()
 
     def add_replica(self, number: int, settings: dict[str, Any]) -> None:
@@ -152,11 +157,11 @@ class GpuEngine:
     def take(self, id: int, ask: Ask, matcher: GrammarMatcher | None, replica: int) -> bool:
         """Returns whether the GPU takes a request. Otherwise the CPU is now free to."""
         loaded, exclusive = self._loaded, self._grant.exclusive
-        if not suits_gpu(ask, self._exact.max_model_len):
+        if not suits_gpu(ask, self._max_model_len):
             if exclusive:
-                self._yield_to_cpu()
+                self._yield_to_cpu(_LONG_REQUESTS if suits_gpu(ask, math.inf) else _EXACT_REQUESTS)
             return False
-        self._return_factor = 1
+        self._cpu_turn.shorten()
         is_admitted = loaded is not None and replica in loaded.admitted
         if not (is_admitted or (exclusive and self._process is not None)):
             return False
@@ -215,9 +220,7 @@ class GpuEngine:
     def _hand_over_long(self, id: int) -> None:
         """Gives the CPU a request for which the GPU's KV cache is too small."""
         if self._grant.exclusive:
-            self._yield_to_cpu(
-                "a long conversation needs the CPU's KV cache, and the memory holds only one copy of the weights"
-            )
+            self._yield_to_cpu(_LONG_REQUESTS)
         else:
             self._hand_over(id)
 
@@ -239,6 +242,8 @@ class GpuEngine:
                 then(future.result())
         if self._loaded is not None and self._loaded.model.decoder.is_warm:
             self._loaded.watch.check(time.monotonic())
+            if self._file is not None and not self._file.exists():  # Its space is only free once nothing maps it.
+                raise ComputeError("its GGUF file has been evicted from the disk")
         if self._job is not None:
             return
         if self._loaded is None:
@@ -254,17 +259,36 @@ class GpuEngine:
             self._off = replace(_PREPARING, status="its GGUF file is being written")
             self._submit(partial(model_file, self._written, self._settings, self._link.make_room), self._has_file)
             return
-        if self._grant.exclusive:
-            if self._exact.requests:
-                return
-            decoder = self._exact_runner.decoder
-            assert isinstance(decoder, UnloadableDecoder)
-            self._exact.reset_prefix_cache()
-            decoder.unload()
+        if self._grant.exclusive and not self._take_cpu_memory():
+            return
         self._off = replace(_PREPARING, status="it is loading the model")
         self._process = GpuProcess()
         self._link.announce_process(self._process.pid)
         self._submit(partial(self._load, self._process, self._file, self._grant), self._has_loaded)
+
+    def _take_cpu_memory(self) -> bool:
+        """Unloads the CPU's weights if its turn is over, and returns whether it is. The CPU's last requests then wait for the GPU."""
+        now, turn, return_s = time.monotonic(), self._cpu_turn, self._grant.return_s
+        running = {}
+        for seq, request in self._exact.requests.items():
+            progress = GpuRequest(request.ask, seq.token_ids[len(request.ask.prompt) :])
+            if not suits_gpu(progress.remaining(), self._max_model_len):
+                turn.extend(now)
+                return False
+            running[request.id] = _Request(GpuRequest(progress.remaining()), request.matcher, request.replica)
+        if turn.lasts(now, return_s):
+            return False
+        if running and turn.may_drain(now, return_s):
+            self._off = replace(_PREPARING, status="the CPU is finishing its responses")
+            return False
+        for id in running:
+            self._exact.abort_request(id)
+        self._requests |= running
+        decoder = self._exact_runner.decoder
+        assert isinstance(decoder, UnloadableDecoder)
+        self._exact.reset_prefix_cache()
+        decoder.unload()
+        return True
 
     def _submit(self, job: Callable[[], Any], then: Callable[[Any], None]) -> None:
         self._job = self._thread.submit(job), then, self._process
@@ -289,6 +313,7 @@ class GpuEngine:
             stateful=runner.stateful,
         )
         engine.speeds.calibrate(*model.times)
+        self._max_model_len = min(engine.max_model_len, self._exact.max_model_len)
         self._loaded = _Loaded(model, engine, ContentionWatch(model))
 
     def _compare(self, loaded: _Loaded) -> None:
@@ -325,12 +350,10 @@ class GpuEngine:
 
     def _pause(self, error: ComputeError) -> None:
         """Lets the CPU serve after a failure: for a while, or for good if the logits were wrong."""
-        now, loaded = time.monotonic(), self._loaded
-        if loaded is not None and now - loaded.started_at >= LIMITS.gpu_retry_most_s:
+        now = time.monotonic()
+        if now - self._paused_until >= LIMITS.gpu_retry_most_s:
             self._pause_s = 0.0
         self._pause_s = min(max(2 * self._pause_s, LIMITS.gpu_retry_s), LIMITS.gpu_retry_most_s)
-        if self._grant.exclusive and self._process is not None and not (loaded and loaded.admitted):
-            self._pause_s = LIMITS.gpu_retry_most_s  # Questions wait during each try.
         self._paused_until = now + self._pause_s
         self._stop()
         self._off = GpuState(status=f"{error}. It is tried again after {self._pause_s / 60:.0f} min", speedup=1.0)
@@ -341,14 +364,14 @@ class GpuEngine:
                 with suppress(OSError):
                     remove(self._file)  # It may be damaged.
 
-    def _yield_to_cpu(self, reason: str = _EXACT_REQUESTS) -> None:
+    def _yield_to_cpu(self, reason: str) -> None:
         """Leaves the memory to the CPU, until no request has needed that for a while."""
+        now = time.monotonic()
+        self._cpu_turn.extend(now)
         if self._process is not None:
-            self._return_s = self._return_factor * self._grant.return_s
-            self._return_factor = min(2 * self._return_factor, _RETURN_FACTOR_MOST)
-        until = time.monotonic() + max(self._return_s, self._grant.return_s)
-        if until > self._paused_until:
-            self._paused_until, self._off = until, GpuState(status=reason)
+            self._cpu_turn.count_interruption()
+        if now >= self._paused_until:
+            self._off = GpuState(status=reason)
         self._stop()
 
     def _stop(self) -> None:
@@ -356,6 +379,7 @@ class GpuEngine:
         if self._process is not None:
             self._process.close()
         self._process = self._loaded = None
+        self._cpu_turn.begin()
         for id in list(self._requests):
             self._hand_over(id)
 

@@ -379,7 +379,10 @@ class EngineLoop:
     def _report_ready(self, number: int) -> None:
         sizes = {"context": self._engine.max_model_len, "vocabulary": self._runner.prompt_vocabulary}
         sizes["slots"] = min(LIMITS.max_num_seqs, self._engine.max_num_seqs)
-        self._pipes.report(_ready_state(self._runner) | sizes | self._measurements(), number)
+        state = _ready_state(self._runner) | sizes | self._measurements()
+        if self._gpu:  # Otherwise the client that waits for this replica would send an exact request.
+            state["gpu"] = asdict(self._gpu.state(number))
+        self._pipes.report(state, number)
 
     # --- speed, load and liveness ------------------------------------------------------------------------------
 
