@@ -30,7 +30,7 @@ class CpuTurn:
 
     def lasts(self, now: float, return_s: float) -> bool:
         doublings = min(max(self._interruptions - 1, 0), _DOUBLINGS_MOST)
-        return now < self._needed_at + return_s * 2**doublings
+        return now < self._needed_at + return_s * (1 << doublings)
 
     def may_drain(self, now: float, return_s: float) -> bool:
         """Whether the CPU may go on with responses that suit the GPU, after its turn. With overlapping ones, it would never end."""
