@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -49,6 +50,7 @@ def test_a_further_file_evicts_unused_objects_unless_that_is_not_enough(files: W
     assert not files.make_room(1 << 50), "the disk limit holds too"
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="mapped files stay")
 @pytest.mark.parametrize("limit", ["cache", "disk"])
 def test_a_gpus_copy_makes_room_for_other_work_but_not_for_another_copy(limit: str, tmp_path: Path) -> None:
     space, copy_bytes = HomeSpace(tmp_path), 1 << 20
@@ -58,6 +60,10 @@ def test_a_gpus_copy_makes_room_for_other_work_but_not_for_another_copy(limit: s
     (copy := tmp_path / "serving" / f"{D}.gguf").write_bytes(bytes(copy_bytes))
     (files if limit == "cache" else space).limit_bytes = 3 * copy_bytes // 2
     assert (files.reserve({}, (A,)), files.make_room(copy_bytes), copy.exists()) == (((A,), ""), False, True)
+    if limit == "disk":
+        assert "has no room" in files.reserve({B: 2 * copy_bytes}, (A,))[1]
+    assert "too full" in files.reserve({B: 1 << 60}, (A,))[1]
+    assert copy.exists(), "it stays if that would not help"
     assert (files.reserve({B: copy_bytes}, (A,)), copy.exists()) == (((A,), ""), False)
 
 

@@ -139,7 +139,7 @@ class HomeSpace:
         def fits() -> bool:
             return self.used_bytes + size_bytes <= self.high_water_bytes
 
-        for file in () if fits() else self._evictable():
+        for file in () if fits() else self._evictable(size_bytes):
             with suppress(OSError):
                 if freed := _file_bytes(file):
                     file.unlink()
@@ -148,15 +148,18 @@ class HomeSpace:
                 break
         return fits()
 
-    def _evictable(self) -> Iterator[Path]:
-        """Yields the files that no work needs or that can be fetched again, in the order of their eviction."""
+    def _evictable(self, size_bytes: int = 0) -> Iterator[Path]:
+        """Yields the files that no work needs or that can be fetched again, in the order of their eviction for ``size_bytes`` more."""
         yield from self.unused_weights()
         yield from (self._home / name for name in ROTATED_LOGS)
         shards = []
         with suppress(OSError), os.scandir(self._home / "tables") as entries:
             shards = sorted((entry.stat().st_mtime_ns, entry.path) for entry in entries if is_sha256(entry.name))
         yield from (Path(path) for _, path in shards)
-        yield from self.gpu_copies()
+        copies = self.gpu_copies()
+        # They take minutes to write again, so they stay if the write is refused anyway.
+        if not size_bytes or self.used_bytes + size_bytes - sum(map(_file_bytes, copies)) <= self.high_water_bytes:
+            yield from copies
 
     # --- measuring ------------------------------------------------------------------------------------------
 

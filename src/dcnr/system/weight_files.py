@@ -12,6 +12,7 @@ import errno
 import hashlib
 import os
 import shutil
+import sys
 import time
 from collections.abc import Collection, Mapping
 from contextlib import nullcontext, suppress
@@ -143,11 +144,14 @@ class WeightFiles:
                 growth -= stat.st_size
             elif file.stem not in keep or self.path(Sha256(file.stem)).exists():
                 remove(file)
-        for file in (*self._unused(), *self._gpu_copies()):
+        copies = self._gpu_copies()
+        for file in (*self._unused(), *copies):
             if total <= self.limit_bytes and (not needed or self._free_bytes() >= needed + LIMITS.cache_spare_bytes):
                 break
             with suppress(FileNotFoundError, PermissionError):  # Windows keeps a file that is mapped.
                 size_bytes = file.stat().st_size
+                if file in copies and self._free_bytes() + size_bytes < needed + LIMITS.home_free_least_bytes:
+                    break  # The model is refused anyway.
                 file.unlink()
                 total -= size_bytes
         if needed and (free := self._free_bytes()) < needed + LIMITS.home_free_least_bytes:
@@ -168,6 +172,9 @@ class WeightFiles:
         ]
 
     def _gpu_copies(self) -> list[Path]:
+        """Lists the GGUF files of the weights in use, except on Windows, which does not delete them while they are mapped."""
+        if sys.platform == "win32":
+            return []
         unused = self._unused()
         return [file for file, _ in self._files() if file.suffix == GGUF_COPY and file not in unused]
 
