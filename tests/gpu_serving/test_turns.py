@@ -6,20 +6,20 @@ MINUTE_S = 60.0
 
 
 def minutes(turn, began_at=0.0):
-    return next(count for count in range(100) if not turn.lasts(began_at + count * MINUTE_S, MINUTE_S))
+    return next(count for count in range(100) if not turn.lasts(began_at + count * MINUTE_S + 1, MINUTE_S))
 
 
 def test_the_turn_doubles_while_only_exact_requests_arrive_and_a_question_shortens_it_at_once():
     turn, lengths = CpuTurn(), []
     assert minutes(turn) == 0
     for _ in range(7):
-        turn.extend(0.0)
+        turn.extend(0.0, "a ballot")
         turn.count_interruption()
         lengths.append(minutes(turn))
     assert lengths == [1, 2, 4, 8, 16, 32, 32]
     turn.shorten()
     assert minutes(turn) == 1
-    turn.extend(30.0)
+    turn.extend(30.0, "a ballot")
     assert minutes(turn, 30.0) == 1
 
 

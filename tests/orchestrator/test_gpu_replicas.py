@@ -1,5 +1,6 @@
 """Placement and routing with a GPU: it gets the members' questions, unless they must be exact or its PNode is untrusted."""
 
+import math
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -43,7 +44,7 @@ def test_a_gpus_failure_expires_unless_its_logits_were_wrong(faulty):
     bench.report(gamer, tokens_per_s=5.0, gpu=m.GpuState(speedup=1.0, faulty=faulty))
     node = bench.effects.nodes[gamer]
     (model,) = node.gpu_speedups
-    need = SimpleNamespace(model=model, size_bytes=1)
+    need = SimpleNamespace(model=model, serving="it", size_bytes=1)
     node.servings = ()
     assert _gpu_speedup(need, node, bench.effects) == 1
     later = SimpleNamespace(now=bench.effects.now + LIMITS.gpu_retry_most_s)
@@ -54,7 +55,8 @@ def test_a_gpu_that_has_the_only_copy_of_one_model_promises_nothing_for_another(
     bench = Bench(community=community())
     mac = bench.join("mac", 10.0, operator="o", serving_gpu=replace(CARD, unified=True))
     bench.follow()
-    other = SimpleNamespace(model="another", size_bytes=1)
+    other = SimpleNamespace(model="another", serving="other", size_bytes=1)
+    bench.effects.nodes[mac].gpu_speedups["another"] = 3.0, math.inf
     for exclusive in (False, True):
         bench.report(mac, gpu=replace(SERVING, exclusive=exclusive))
         assert (_gpu_speedup(other, bench.effects.nodes[mac], bench.effects) == 1) == exclusive

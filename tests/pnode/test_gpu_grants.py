@@ -111,4 +111,5 @@ def test_only_an_orchestrators_permission_turns_the_gpu_on_and_a_wrong_response_
     assert granted(lab).size_bytes
     lab.do(replace(READY, gpu=m.GpuState(status="its logits differ", faulty=True)))
     start(lab, replace(TINY, serving="two", gpu=True))
-    assert granted(lab, "two").reason == "its logits differ"
+    grant = granted(lab, "two")
+    assert (grant.reason, grant.faulty) == ("its logits differ", True)

@@ -63,6 +63,8 @@ class GpuGrant:
     """Why the CPU serves."""
     lasting: bool = False
     """Whether the reason holds for as long as the PNode's limits, so that placement must not expect the GPU's speed."""
+    faulty: bool = False
+    """Whether the reason is a wrong response, which holds until the PNode is restarted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

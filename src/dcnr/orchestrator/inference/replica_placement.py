@@ -133,11 +133,11 @@ def answer_speeds(need: ReplicaNeeds, effects: Effects) -> Callable[[Node], floa
 
 def _gpu_speedup(need: ReplicaNeeds, node: Node, effects: Effects) -> float:
     """How many times as fast a PNode's GPU is as its CPU: as measured with the model, or else as estimated."""
+    if any(state.gpu and state.gpu.exclusive and state.serving != need.serving for state in node.servings):
+        return 1.0  # A second model would take the memory of the GPU's only copy.
     speedup, expires_at = node.gpu_speedups.get(need.model, (0.0, 0.0))
     if speedup and effects.now < expires_at:
         return speedup
-    if any(state.gpu and state.gpu.exclusive for state in node.servings):
-        return 1.0  # Another model would take the memory of the GPU's only copy.
     offered = node.capabilities
     return expected_speedup(offered.serving_gpu, offered.gflops, need.size_bytes)
 

@@ -53,7 +53,7 @@ class GpuGrants:
             if memory.gpu_needs is None:
                 continue
             if self._fault:
-                grant = GpuGrant(reason=self._fault, lasting=True)
+                grant = GpuGrant(reason=self._fault, lasting=True, faulty=True)
             elif not any(model.gpu_permits & model.leases.keys() for model in models):
                 grant = GpuGrant(reason=_NOT_PERMITTED if trusted else self._untrusted)
             elif trains_on_gpu:

@@ -123,9 +123,9 @@ class GpuEngine:
             self._guarded(partial(loaded.model.decoder.remove_adapter, number))
 
     def state(self, number: int) -> GpuState:
-        loaded = self._loaded
-        if self._grant.reason and not self._off.faulty:
-            return GpuState(status=self._grant.reason, speedup=1.0 if self._grant.lasting else 0.0)
+        loaded, grant = self._loaded, self._grant
+        if grant.reason and not self._off.faulty:
+            return GpuState(status=grant.reason, speedup=1.0 if grant.lasting else 0.0, faulty=grant.faulty)
         if loaded is not None and number in loaded.refused:
             return GpuState(status=str(loaded.refused[number]))
         if loaded is None or number not in loaded.admitted:
@@ -136,7 +136,7 @@ class GpuEngine:
             tokens_per_s=loaded.engine.speeds.decode_per_s,
             prefill_per_s=loaded.engine.speeds.prefill_per_s,
             speedup=self._speedup,
-            exclusive=self._grant.exclusive,
+            exclusive=grant.exclusive,
         )
 
     # --- requests ------------------------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class GpuEngine:
         loaded, exclusive = self._loaded, self._grant.exclusive
         if not suits_gpu(ask, self._max_model_len):
             if exclusive:
-                self._yield_to_cpu(_LONG_REQUESTS if suits_gpu(ask, math.inf) else _EXACT_REQUESTS)
+                self._yield_to_cpu(_why_cpu(ask))
             return False
         self._cpu_turn.shorten()
         is_admitted = loaded is not None and replica in loaded.admitted
@@ -273,10 +273,10 @@ class GpuEngine:
         for seq, request in self._exact.requests.items():
             progress = GpuRequest(request.ask, seq.token_ids[len(request.ask.prompt) :])
             if not suits_gpu(progress.remaining(), self._max_model_len):
-                turn.extend(now)
-                return False
+                turn.extend(now, _why_cpu(request.ask))
             running[request.id] = _Request(GpuRequest(progress.remaining()), request.matcher, request.replica)
         if turn.lasts(now, return_s):
+            self._off = GpuState(status=turn.reason)
             return False
         if running and turn.may_drain(now, return_s):
             self._off = replace(_PREPARING, status="the CPU is finishing its responses")
@@ -367,7 +367,7 @@ class GpuEngine:
     def _yield_to_cpu(self, reason: str) -> None:
         """Leaves the memory to the CPU, until no request has needed that for a while."""
         now = time.monotonic()
-        self._cpu_turn.extend(now)
+        self._cpu_turn.extend(now, reason)
         if self._process is not None:
             self._cpu_turn.count_interruption()
         if now >= self._paused_until:
@@ -382,6 +382,10 @@ class GpuEngine:
         self._cpu_turn.begin()
         for id in list(self._requests):
             self._hand_over(id)
+
+
+def _why_cpu(ask: Ask) -> str:
+    return _LONG_REQUESTS if suits_gpu(ask, math.inf) else _EXACT_REQUESTS
 
 
 def _refusal(model: GpuModel, number: int, settings: dict[str, Any]) -> ComputeError | None:

@@ -80,6 +80,7 @@ def _joined(chunks: list[Answered]) -> Answered:
     """Joins consecutive chunks after a response's first token, which have no prompt logprobs and no count of cached tokens."""
     return replace(
         chunks[-1],
+        cached=0,  # A device that has taken the response over reports its own.
         tokens=tuple(token for chunk in chunks for token in chunk.tokens),
         logprobs=tuple(scores for chunk in chunks for scores in chunk.logprobs),
         newly_drafted=sum(chunk.newly_drafted for chunk in chunks),
