@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
+import grpc
 import numpy as np
 import pytest
 
@@ -24,6 +25,7 @@ from dcnr.transport.grpc.client import OrchestratorClient
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.server import serve
+from dcnr.transport.grpc.status import from_rpc_error
 from dcnr.trust.charter import id_of
 from tests.portable import second_loopback
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, PRODUCER, STRANGER, Member, community
@@ -274,6 +276,20 @@ async def test_a_caller_without_encryption_is_told_how_to_address_a_community(tm
     ):
         with pytest.raises(Unreachable, match="use its address as dcnr://COMMUNITY@HOST:PORT"):
             await client.call(GetStatus())
+
+
+@pytest.mark.parametrize(
+    "closed",
+    [
+        "Socket closed",
+        "recvmsg:Connection reset by peer (104)",
+        "Delayed close due to in-progress write (sendmsg: Broken pipe (32))",
+    ],
+)
+def test_the_advice_on_a_communitys_address_follows_any_closed_connection(closed) -> None:
+    details = f"failed to connect to all addresses; last error: UNAVAILABLE: ipv4:10.0.0.2:1: {closed}"
+    error = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, grpc.aio.Metadata(), grpc.aio.Metadata(), details)
+    assert "use its address as dcnr://COMMUNITY@HOST:PORT" in str(from_rpc_error(error, "10.0.0.2:1"))
 
 
 async def test_calls_that_any_member_may_make_are_made_as_the_pnode_of_the_same_machine(tmp_path: Path) -> None:

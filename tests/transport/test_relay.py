@@ -23,7 +23,7 @@ from dcnr.ids import PeerId
 from dcnr.membership.reachability import near_address, relayed_address
 from dcnr.protocol.messages import PartData
 from dcnr.runtime.keys import PrivateKey
-from dcnr.transport.grpc import transport, tunnels
+from dcnr.transport.grpc import status, transport, tunnels
 from dcnr.transport.grpc.generated import relay_pb2
 from dcnr.transport.grpc.relay import Relay
 from tests.coroutines import run
@@ -114,7 +114,8 @@ async def test_a_failed_connection_names_the_step_that_failed() -> None:
         gone = relayed_address("127.0.0.1:1", b.id)
         assert "relay 127.0.0.1:1 does not answer" in await reason(a, b.id, gone)
         async with attached(b, relay, server="127.0.0.1:1"):  # Its own server does not answer it.
-            assert "Socket closed" in await reason(a, b.id, address)
+            closed = await reason(a, b.id, address)
+            assert any(text in closed for text in status.CLOSED_BY_PEER), closed
         async with attached(b, relay), Peer("d") as d:
             wrong = await reason(a, d.id, address)
             assert f"this is pnode {b.id}" in wrong

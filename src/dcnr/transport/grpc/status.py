@@ -25,6 +25,8 @@ _DETAILS_CHARACTERS = 500
 
 OTHER_CERTIFICATE = "CERTIFICATE_VERIFY_FAILED"
 """The TLS library's code for a server whose certificate is not the pinned one. What follows it differs between versions of gRPC."""
+CLOSED_BY_PEER = ("Socket closed", "Connection reset by peer", "End of TCP stream", "Broken pipe")
+"""gRPC's texts for a connection that the other end closed. Which one appears depends on whether gRPC was reading or writing."""
 
 _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
     (errors.NotFound, grpc.StatusCode.NOT_FOUND),
@@ -105,7 +107,7 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
         case grpc.StatusCode.UNAVAILABLE | grpc.StatusCode.DEADLINE_EXCEEDED | grpc.StatusCode.CANCELLED:
             reason = with_privacy_advice(_last_reason(" ".join((error.details() or "").split())))
             # A server that expects TLS closes a connection without it.
-            closed = reason.endswith(("Socket closed", "Connection reset by peer", "End of TCP stream"))
+            closed = any(text in reason for text in CLOSED_BY_PEER)
             community = (
                 ". If it belongs to a community, use its address as dcnr://COMMUNITY@HOST:PORT" if closed else ""
             )

@@ -158,7 +158,8 @@ class Tunnels:
     async def _listen(self, address: str) -> _Socket:
         def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             # If this callback were a coroutine, asyncio would report its cancellation as an error.
-            self._tasks.spawn(self._connected(address, reader, writer))
+            tunnel = self._tasks.spawn(self._connected(address, reader, writer))
+            tunnel.add_done_callback(lambda _: writer.close())  # Also if the task is canceled before it starts.
 
         size = self._limits.relay_piece_bytes
         self._made += 1
@@ -193,7 +194,6 @@ class Tunnels:
         except DCNRError as error:
             logger.info("%s", error)
         finally:
-            writer.close()
             local.open -= 1
             local.used_at = asyncio.get_running_loop().time()
 
