@@ -26,7 +26,7 @@ EXCEPTIONS = {
     "data/chat/examples.py": ('"system"',),
     "data/tables/numpy_files.py": ("pickle",),
     "transport/grpc/group.py": ("CERTIFICATE_VERIFY_FAILED",),
-    "transport/grpc/status.py": ("No route to host", "CLOSED_BY_PEER"),
+    "transport/grpc/status.py": ("No route to host",),
     "transport/grpc/transport.py": ("OTHER_CERTIFICATE",),
     "workers/gpu/offload.py": ("out of memory",),
     # An explanation of a placement, and the order of a list of messages.

@@ -23,7 +23,7 @@ from dcnr.ids import PeerId
 from dcnr.membership.reachability import near_address, relayed_address
 from dcnr.protocol.messages import PartData
 from dcnr.runtime.keys import PrivateKey
-from dcnr.transport.grpc import status, transport, tunnels
+from dcnr.transport.grpc import transport, tunnels
 from dcnr.transport.grpc.generated import relay_pb2
 from dcnr.transport.grpc.relay import Relay
 from tests.coroutines import run
@@ -114,11 +114,31 @@ async def test_a_failed_connection_names_the_step_that_failed() -> None:
         gone = relayed_address("127.0.0.1:1", b.id)
         assert "relay 127.0.0.1:1 does not answer" in await reason(a, b.id, gone)
         async with attached(b, relay, server="127.0.0.1:1"):  # Its own server does not answer it.
-            closed = await reason(a, b.id, address)
-            assert any(text in closed for text in status.CLOSED_BY_PEER), closed
+            assert "Socket closed" in await reason(a, b.id, address)
         async with attached(b, relay), Peer("d") as d:
             wrong = await reason(a, d.id, address)
             assert f"this is pnode {b.id}" in wrong
+
+
+async def test_a_tunnel_that_is_canceled_before_it_starts_closes_its_socket(monkeypatch) -> None:
+    async with Peer("a") as a, Peer("b") as b, Peer("c", relay=True) as relay, attached(b, relay) as address:
+        target = await a.hub.tunnels.target(address)
+        tasks, canceled = a.hub.tunnels._tasks, []
+
+        def spawn_and_cancel(work):
+            canceled.append(tasks.own(asyncio.create_task(work)))
+            canceled[-1].cancel()
+            return canceled[-1]
+
+        monkeypatch.setattr(tasks, "spawn", spawn_and_cancel)
+        if target.startswith("unix:"):
+            reader, writer = await asyncio.open_unix_connection(target.removeprefix("unix:"))
+        else:
+            reader, writer = await asyncio.open_connection(*target.split(":"))
+        with contextlib.closing(writer):
+            async with asyncio.timeout(DEADLINE_S):
+                assert await reader.read() == b""
+        assert len(canceled) == 1
 
 
 @pytest.mark.trial

@@ -25,7 +25,7 @@ from dcnr.membership.rate_limit import TokenBucket
 from dcnr.membership.reachability import parse_relayed
 from dcnr.protocol.messages import Descriptor, Heartbeat, LineSpeed, Message
 from dcnr.runtime.ports import LinkEvents, TensorTable
-from dcnr.transport.grpc import transport
+from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
 from dcnr.transport.grpc.dial_back import DialBack
 from dcnr.transport.grpc.generated import link_pb2
@@ -479,4 +479,4 @@ async def _handshake_error(call: Any) -> DCNRError:
         case grpc.StatusCode.INVALID_ARGUMENT:
             return WireError(details)
         case _:
-            return Unreachable(details)
+            return Unreachable(status.normalize_closed(details or ""))

@@ -25,7 +25,8 @@ _DETAILS_CHARACTERS = 500
 
 OTHER_CERTIFICATE = "CERTIFICATE_VERIFY_FAILED"
 """The TLS library's code for a server whose certificate is not the pinned one. What follows it differs between versions of gRPC."""
-CLOSED_BY_PEER = ("Socket closed", "Connection reset by peer", "End of TCP stream", "Broken pipe")
+_SOCKET_CLOSED = "Socket closed"
+_CLOSED_BY_PEER = (_SOCKET_CLOSED, "Connection reset by peer", "End of TCP stream", "Broken pipe")
 """gRPC's texts for a connection that the other end closed. Which one appears depends on whether gRPC was reading or writing."""
 
 _CODES: tuple[tuple[type[DCNRError], grpc.StatusCode], ...] = (
@@ -88,6 +89,11 @@ def _last_reason(details: str) -> str:
     return details.removesuffix(": OK").rpartition(": ")[2]
 
 
+def normalize_closed(details: str) -> str:
+    """Replace any of gRPC's texts for a connection that the other end closed with one text. Other details stay as they are."""
+    return _SOCKET_CLOSED if any(text in details for text in _CLOSED_BY_PEER) else details
+
+
 def with_privacy_advice(reason: str) -> str:
     """Add the likely cause to the reason for a failed connection, if macOS may have denied it."""
     denied = sys.platform == "darwin" and "No route to host" in reason
@@ -105,9 +111,9 @@ def from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> DCNRError:
         return make_error(str(kind), text, str(metadata.get(_REASON_CODE) or ""))
     match error.code():
         case grpc.StatusCode.UNAVAILABLE | grpc.StatusCode.DEADLINE_EXCEEDED | grpc.StatusCode.CANCELLED:
-            reason = with_privacy_advice(_last_reason(" ".join((error.details() or "").split())))
+            reason = with_privacy_advice(normalize_closed(_last_reason(" ".join((error.details() or "").split()))))
             # A server that expects TLS closes a connection without it.
-            closed = any(text in reason for text in CLOSED_BY_PEER)
+            closed = reason == _SOCKET_CLOSED
             community = (
                 ". If it belongs to a community, use its address as dcnr://COMMUNITY@HOST:PORT" if closed else ""
             )
