@@ -26,13 +26,14 @@ def _value(node):
     return node.value
 
 
-def _catalog():
+def _part(name):
     """Without its comments, the script's object is also an expression of Python."""
-    source = (STATIC / "catalog.js").read_text("utf-8").partition("CATALOG = ")[2]
+    source = (STATIC / "catalog" / f"{name}.js").read_text("utf-8").partition("export default ")[2]
     return _value(ast.parse(re.sub(r"(?m)^ *//.*", "", source)).body[0].value)
 
 
-CATALOG = _catalog()
+PARTS = {name: _part(name) for name in re.findall(r"\.\.\.(\w+)", (STATIC / "catalog.js").read_text("utf-8"))}
+CATALOG = {key: texts for part in PARTS.values() for key, texts in part.items()}
 
 
 @cache

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from dcnr.gateway.static_files import STATIC
-from tests.dashboard.catalog import CATALOG, JARGON, LANGUAGES, server_reasons
+from tests.dashboard.catalog import CATALOG, JARGON, LANGUAGES, PARTS, server_reasons
 
 OPERATORS_ONLY = {
     *("chart", "condition", "datasets", "events", "exchanges", "machines", "model"),
@@ -14,7 +14,7 @@ OPERATORS_ONLY = {
 SCRIPTS = {
     path: path.read_text("utf-8")
     for path in STATIC.rglob("*.js")
-    if path.parent.name != "vendor" and path.stem != "catalog"
+    if path.parent.name not in ("vendor", "catalog") and path.stem != "catalog"
 }
 NO_TEXTS = re.compile(r"DCNR|dot hollow|Enter|Escape|Bearer |Content-Type|noopener .*|p br hr .*|pre > code, table")
 """Matches the strings that only look like texts."""
@@ -81,6 +81,11 @@ def test_each_text_has_every_language_with_the_same_placeholders_and_no_jargon()
             assert placeholders(general) == expected, key
             assert all(placeholders(form) ^ expected <= {"{count}"} for form in singular), key
             assert all(form and not JARGON.search(form.replace("{", "")) for form in forms(text)), key
+
+
+def test_the_catalog_has_every_part_and_no_key_twice():
+    assert set(PARTS) == {path.stem for path in (STATIC / "catalog").iterdir()}
+    assert sum(map(len, PARTS.values())) == len(CATALOG)
 
 
 @pytest.mark.trial
