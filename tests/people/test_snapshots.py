@@ -12,7 +12,7 @@ import pytest
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, moderation
+from dcnr.people import joining, moderation, organizers
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submissions import Submission, Submissions, Version, authored
@@ -27,14 +27,15 @@ def about_people(state, rng):
     name, key = rng.choice(NAMES), key_sha256(str(rng.random()))
     secret = str(state.position // 20)
     digest = key_sha256(secret)
-    return rng.choice(
+    entry = rng.choice(
         [
             lambda: state.add(name, key, rng.random()),
             lambda: joining.create(state, digest, 3, 1, 0),
             *[lambda: joining.join(state, secret, name, key, rng.random())] * 3,
             lambda: joining.confirm(state, name),
             lambda: joining.revoke(state, joining.find(state, digest[:8]).id, people=rng.random() < 0.5),
-            lambda: state.renew(name, key),
+            lambda: state.renew(name, key, rng.randrange(2)),
+            lambda: organizers.appoint(state, name, organizer=rng.random() < 0.7),
             lambda: state.remove(state.find(name).id),
             lambda: state.tie(name, key),
             lambda: state.consent(state.by_name(name) or state.owner, rng.random() < 0.5),
@@ -42,6 +43,8 @@ def about_people(state, rng):
             lambda: state.announce_server(name, key),
         ]
     )()
+    actor = organizers.Actor(organizer=rng.choice(["", *state.people]), is_producer=True)
+    return organizers.attributed(state, entry, actor, rng.random()) if rng.random() < 0.5 else entry
 
 
 def about_submissions(state, rng):
@@ -147,6 +150,8 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         Submissions._change_details,
         Details.after,
         Directory._add,
+        Directory._remove,
+        Directory._record,
         Person.to_entry,
     ]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
@@ -154,4 +159,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         field.name for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot) for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (6, "1932afc5560b")
+    assert (SNAPSHOT_FORMAT, digest) == (7, "986be5249848")

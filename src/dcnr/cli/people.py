@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Annotated
-from urllib.parse import urlencode
 
 import typer
 
@@ -16,8 +15,10 @@ from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
+from dcnr.errors import NotInThisVersion
 from dcnr.people.directory import PEOPLE_MOST, key_sha256
 from dcnr.people.joining import DAYS, DAYS_MOST, USES, link_id
+from dcnr.people.links import JOIN, join_links, personal_links
 
 _BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcnr people block NAME"
 
@@ -33,7 +34,6 @@ UrlOption = Annotated[
         "--url", metavar="URL", help="The gateway's address in the link. Default: the one that it has announced."
     ),
 ]
-_JOIN = "#join="
 _DEFAULT_URL = "http://127.0.0.1:8000"
 
 
@@ -55,10 +55,7 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
         servers = net.server_urls()  # The key is shown only once, so nothing that can fail comes after it.
         new = net.add_person(name, renew=renew)
         base = url or new.url or _DEFAULT_URL
-        standbys = [standby for standby in (*servers, *new.standby_urls) if standby != base]
-        # The key comes first, where the pages of older gateways expect it.
-        link = f"{base}/#{urlencode([('key', new.key), *(('standby', each) for each in standbys)], safe=':/')}"
-        others = [f"{standby}/#key={new.key}" for standby in standbys]
+        link, *others = personal_links(new.key, base, (*servers, *new.standby_urls))
         if json:
             fields = {"name": new.name, "link": link, "key": new.key, "base_url": f"{base}/v1"}
             print_json(fields | {"standby_links": others})
@@ -90,13 +87,13 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
     if json:
         for one in people:
             fields = {name: getattr(one, name) for name in ("name", "added_unix_s", "named", "machines", "flops")}
-            print_json(fields | {"confirmed": not one.unconfirmed, "link": one.link})
+            print_json(fields | {"confirmed": not one.unconfirmed, "link": one.link, "organizer": one.organizer})
     elif people:
         print_table(
             ("name", "added", "confirmed", "link", "named in provenance", "machines", "validated FLOP"),
             (
                 (
-                    one.name,
+                    f"{one.name} (organizer)" if one.organizer else one.name,
                     moment(one.added_unix_s).split()[0],  # With the time, a row would not fit a terminal.
                     "no" if one.unconfirmed else "yes",
                     one.link or "-",
@@ -124,6 +121,25 @@ def confirm(
             confirmed = net.confirm_person(name)
             line = f"{confirmed} is confirmed, and can review, and take part in the votes that are opened from now on"
             print_result(json, {"confirmed": confirmed}, line)
+        tell_mirrored(net, "people")
+
+
+@app.command("organizer")
+def organizer(
+    name: NameArgument,
+    end: Annotated[bool, typer.Option("--end", help="Make the organizer an ordinary member again.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Make a person an organizer, who runs the community from a browser.
+
+    The person's own link then opens the page "Organize": people, documents, training, votes and health. The charter and the trust in machines
+    stay with their keys. Only a producer appoints, renews or removes an organizer.
+    """
+    with open_client(network) as net:
+        name = net.set_organizer(name, not end)
+        line = f"{name} is no organizer" if end else f'{name} is an organizer, and finds "Organize" in the page\'s menu'
+        print_result(json, {"name": name, "organizer": not end}, line)
         tell_mirrored(net, "people")
 
 
@@ -160,8 +176,7 @@ def create_link(
     url = url and parse_url(url, "--url")
     with open_client(network) as net:
         new = net.create_join_link(uses, days)
-        bases = dict.fromkeys((url or new.url or _DEFAULT_URL, *net.server_urls()))
-        link, *others = (f"{base}/{_JOIN}{new.secret}" for base in bases)
+        link, *others = join_links(new.secret, url or new.url or _DEFAULT_URL, net.server_urls())
         if json:
             print_json({"link": link, "other_links": others, "id": new.id, "uses": uses, "days": days})
         else:
@@ -197,24 +212,34 @@ def revoke_link(
             help="Also remove everybody who has joined by it, confirmed or not, and delete their submissions that are not approved.",
         ),
     ] = False,
+    unconfirmed: Annotated[
+        bool, typer.Option("--unconfirmed", help="Like --people, but confirmed people stay.")
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
     """Revoke a join link, so that nobody else can join by it."""
-    if secret := link.partition(_JOIN)[2]:
+    if secret := link.partition(JOIN)[2]:
         link = link_id(key_sha256(secret))
     with open_client(network) as net:
         before = net.people()
-        id = net.revoke_join_link(link, people=people).link
-        names = [one.name for one in before if one.link == id]
-        print_result(json, {"revoked": id, "removed": names if people else []}, f"link {id} is revoked")
-        if names and people:
-            warn(f"Removed, with their submissions that were not approved: {', '.join(names)}")
-        elif names:
+        id = net.revoke_join_link(link, people=people, unconfirmed=unconfirmed).link
+        staying = {one.person: one for one in net.people() if one.link == id}
+        removed = [one.name for one in before if one.link == id and one.person not in staying]
+        print_result(json, {"revoked": id, "removed": removed}, f"link {id} is revoked")
+        if removed:
+            warn(f"Removed, with their submissions that were not approved: {', '.join(removed)}")
+        if unconfirmed and any(one.unconfirmed for one in staying.values()):
+            raise NotInThisVersion("the orchestrator is too old for --unconfirmed: use `dcnr people remove NAME`")
+        if staying and people:
             warn(
-                f"{_people(len(names))} joined by it and can stay. To remove them too:  dcnr people link revoke {id} --people"
+                f"Organizers stay, because only a producer removes them: {', '.join(one.name for one in staying.values())}"
             )
-        tell_mirrored(net, "people", _BLOCK if people else "")
+        elif staying and not unconfirmed:
+            warn(
+                f"{_people(len(staying))} joined by it and can stay. To remove them too:  dcnr people link revoke {id} --people"
+            )
+        tell_mirrored(net, "people", _BLOCK if people or unconfirmed else "")
 
 
 def _people(count: int) -> str:

@@ -251,6 +251,7 @@ class Client(Blocking[AsyncClient]):
     people = waits(AsyncClient.people)
     remove_person = waits(AsyncClient.remove_person)
     confirm_person = waits(AsyncClient.confirm_person)
+    set_organizer = waits(AsyncClient.set_organizer)
     create_join_link = waits(AsyncClient.create_join_link)
     join_links = waits(AsyncClient.join_links)
     server_urls = waits(AsyncClient.server_urls)

@@ -13,13 +13,11 @@ from dcnr.client.ports import Progress
 from dcnr.errors import NoCapacity, NotInThisVersion, UnknownName, UsageError
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.joining import DAY_S, DAYS, USES
+from dcnr.people.links import SECRET_BYTES
 from dcnr.people.votes import QUOTA
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.release import CURRENT, check_release_name
-
-_SECRET_BYTES = 16
-"""Length of a join link's secret. It is written in hex, because messengers take `_` and `-` for markup or punctuation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,9 +76,13 @@ class PeopleRequests(DocumentRequests):
         """Let a person who has joined by a link review and vote, and return the name. Raises :class:`UnknownName`."""
         return (await self.expect(m.ChangePerson(action="confirm", name=name), m.PersonList)).people[0].name
 
+    async def set_organizer(self, name: str, organizer: bool = True) -> str:
+        """Let a confirmed person administer the community with a personal key, or end that, and return the name. It is for producers."""
+        return (await self.expect(m.SetOrganizer(name=name, organizer=organizer), m.PersonList)).people[0].name
+
     async def create_join_link(self, uses: int = USES, days: float = DAYS) -> NewJoinLink:
         """Make a link by which ``uses`` people can add themselves. Whoever has it can read all documents."""
-        secret = secrets.token_hex(_SECRET_BYTES)
+        secret = secrets.token_hex(SECRET_BYTES)
         request = m.CreateJoinLink(secret_sha256=key_sha256(secret), uses=uses, valid_s=days * DAY_S)
         reply = await self.expect(request, m.JoinLinkList)
         return NewJoinLink(id=reply.links[0].link, secret=secret, url=reply.url)
@@ -89,9 +91,11 @@ class PeopleRequests(DocumentRequests):
         """All join links, the oldest first."""
         return await self.expect(m.ListJoinLinks(), m.JoinLinkList)
 
-    async def revoke_join_link(self, id: str, *, people: bool = False) -> m.JoinLinkInfo:
-        """End a join link. ``people``: also remove everybody who has used it, and delete their submissions that are not approved."""
-        return (await self.expect(m.RevokeJoinLink(link=id, people=people), m.JoinLinkList)).links[0]
+    async def revoke_join_link(self, id: str, *, people: bool = False, unconfirmed: bool = False) -> m.JoinLinkInfo:
+        """End a join link. ``people``: also remove everybody who has used it, and delete their submissions that are not approved.
+        ``unconfirmed``: do that with the unconfirmed ones."""
+        request = m.RevokeJoinLink(link=id, people=people, unconfirmed=unconfirmed)
+        return (await self.expect(request, m.JoinLinkList)).links[0]
 
     async def tie_invite(self, name: str, invite: str) -> None:
         """Credit a person with the work of the machines that join with an invite, given by its id."""

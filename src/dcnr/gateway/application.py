@@ -20,9 +20,11 @@ from dcnr.gateway import (
     completions,
     contributions,
     dashboard,
+    directory,
     documents,
     joining,
     models,
+    moderation,
     monitoring,
     responses_api,
     search,
@@ -65,8 +67,9 @@ def application(
     ]
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
+        personal += [*directory.ROUTES, *moderation.ROUTES]
         personal += documents.routes(read_document, reader_version) if read_document else ()
-    routes = [*personal, *monitoring.ROUTES, *(contributions.PRODUCER_ROUTES if people else ())]
+    routes = [*personal, *monitoring.ROUTES]
     if watched is not None:
         files = StaticFiles("index.html")
         routes += [*dashboard.routes(watched, limits), *dashboard.details(watched)]

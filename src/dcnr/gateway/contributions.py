@@ -1,4 +1,4 @@
-"""The endpoints of people's pages, except those of votes: profile, submissions, review, moderation and provenance. Orchestrators decide."""
+"""The endpoints of people's pages, except those of votes: profile, submissions, review and provenance. Orchestrators decide."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from dcnr.answers.corrections.paraphrases import Matcher
-from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.completions.fields import Fields
 from dcnr.documents.grounding.injection_hints import addressing_quotes
 from dcnr.errors import InvalidData, Refused, Unavailable
@@ -22,7 +20,6 @@ from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.people.corrections import unanswered
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
-from dcnr.people.submissions import UNANSWERED
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
 
@@ -202,43 +199,6 @@ async def addressing_in(document: dict[str, Any]) -> list[str]:
     return await asyncio.to_thread(addressing_quotes, document["title"], passages)
 
 
-async def _as_producer(request: Request, message: m.Message) -> dict[str, Any]:
-    """Sends a request for the holder of the gateway's key. The orchestrator then checks that the gateway is a producer.
-
-    Only a private gateway outside of a community needs no key: an old community's may be behind a proxy that adds no header.
-    """
-    calls, state = people_of(request).calls, request.state
-    if not state.own_key and (not state.private or (await calls.expect(m.GetStatus(), m.Status)).community):
-        raise Refused("this gateway has no API key, so it does not moderate: start it with --api-key-file FILE")
-    return await calls.document(message)
-
-
-async def _search(request: Request, fields: Fields) -> dict[str, Any]:
-    status, text, before = fields.text("status"), fields.text("text"), fields.integer("before", 0, 0, NUMBER_MOST)
-    message = m.SearchSubmissions(status=status, text=text, before=before, documents=fields.flag("documents"))
-    return await _as_producer(request, message)
-
-
-async def _unanswered(request: Request, fields: Fields) -> dict[str, Any]:
-    page = await _as_producer(request, m.SearchSubmissions(status=UNANSWERED))
-    submissions = page["submissions"]
-    while page["before"] and len(submissions) < GROUPED_MOST:
-        page = await _as_producer(request, m.SearchSubmissions(status=UNANSWERED, before=page["before"]))
-        submissions += page["submissions"]
-    return {"questions": await frequent_questions(submissions, Matcher(people_of(request).library.encode))}
-
-
-async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
-    id, action, reason = fields.text("submission")[:100], fields.text("action"), fields.text("reason")
-    return await _as_producer(request, m.ModerateSubmission(submission=id, action=action, reason=reason, via="page"))
-
-
-async def _keep_addressing(request: Request, fields: Fields) -> dict[str, Any]:
-    if fields.get("keep") is None:
-        raise fields.wrong("keep", "true or false")
-    return await _as_producer(request, m.KeepAddressing(document=fields.text("id")[:100], keep=fields.flag("keep")))
-
-
 async def _provenance(request: Request, fields: Fields) -> dict[str, Any]:
     message = m.GetProvenance(release=request.path_params.get("release", ""), promoted_only=bool(key_of(request)))
     provenance = await people_of(request).calls.document(message)
@@ -260,10 +220,3 @@ ROUTES = (
     route("releases", _provenance),
     route("releases/{release:path}", _provenance),
 )
-PRODUCER_ROUTES = (
-    route("moderation", _moderate, post=JSON),
-    route("moderation/search", _search, post=JSON),
-    route("unanswered/search", _unanswered, post=JSON),
-    route("documents/keep", _keep_addressing, post=JSON),
-)
-"""The routes that personal keys do not reach."""

@@ -18,6 +18,7 @@ from dcnr.gateway.static_files import PUBLIC
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.joining import link_id, unknown_link
+from dcnr.people.links import personal_links
 from dcnr.protocol import messages as m
 
 _REQUESTS_PER_S, _REQUESTS_AT_ONCE = 2.0, 300
@@ -28,24 +29,34 @@ _URL_CHARACTERS = 300
 """Longest address in a QR code: a domain name with scheme and port."""
 
 
-def _new_key(secret: str, fields: Fields) -> str:
-    """Derives a personal key from the client's nonce, so that a retry after a lost response gets the same key at every gateway."""
+def derived_secret(secret: str, fields: Fields, size_bytes: int) -> str:
+    """Derives a new secret, in hex, from the client's nonce, so that a retry after a lost response gets the same one at every gateway."""
     nonce = fields.text("nonce") or secrets.token_hex(KEY_BYTES)
     if len(nonce) < _NONCE_CHARACTERS:
         raise fields.wrong("nonce", f"at least {_NONCE_CHARACTERS} random characters")
-    return KEY_PREFIX + hmac.digest(secret.encode(), nonce.encode(), "sha256")[:KEY_BYTES].hex()
+    return hmac.digest(secret.encode(), nonce.encode(), "sha256")[:size_bytes].hex()
 
 
-async def _device_link(request: Request, fields: Fields) -> dict[str, Any]:
-    """Returns the caller's personal link at the address ``url``, and the rows of its QR code, in which 1 is dark."""
-    if not key_of(request):
-        raise Refused("only a personal key has a link", reason_code="not_a_person")
+def address_in(fields: Fields) -> str:
+    """Returns the field ``url``, the gateway's address for links, without a trailing slash."""
     url = fields.text("url")
     if not url.startswith(("http://", "https://")) or len(url) > _URL_CHARACTERS:
         raise fields.wrong("url", f"the gateway's address, of up to {_URL_CHARACTERS} characters")
-    link = f"{url.rstrip('/')}/#key={key_of(request)}"
-    code = await asyncio.to_thread(segno.make_qr, link)
-    return {"link": link, "qr_code": ["".join(map(str, row)) for row in code.matrix_iter()]}
+    return url.rstrip("/")
+
+
+async def qr_code(text: str) -> list[str]:
+    """Returns the rows of a QR code, in which 1 is dark."""
+    code = await asyncio.to_thread(segno.make_qr, text)
+    return ["".join(map(str, row)) for row in code.matrix_iter()]
+
+
+async def _device_link(request: Request, fields: Fields) -> dict[str, Any]:
+    """Returns the caller's personal link at the address ``url``, and its QR code."""
+    if not key_of(request):
+        raise Refused("only a personal key has a link", reason_code="not_a_person")
+    (link,) = personal_links(key_of(request), address_in(fields), ())
+    return {"link": link, "qr_code": await qr_code(link)}
 
 
 def routes() -> list[Route]:
@@ -54,7 +65,7 @@ def routes() -> list[Route]:
     async def join(request: Request, fields: Fields) -> dict[str, Any]:
         """Adds a person. Without a ``name``, it only checks the link, and returns a key if the ``nonce`` has joined before."""
         people, secret = people_of(request), fields.text("secret")
-        link, key = link_id(key_sha256(secret)), _new_key(secret, fields)
+        link, key = link_id(key_sha256(secret)), KEY_PREFIX + derived_secret(secret, fields, KEY_BYTES)
         message = m.JoinByLink(secret=secret, key=key, name=fields.text("name"), check_only=fields.get("name") is None)
         if not await people.keys.knows_link(link):
             raise unknown_link()

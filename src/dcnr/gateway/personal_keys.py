@@ -34,6 +34,7 @@ class Caller:
     weight: float = 1.0
     """The person's share of the queue: 1 without validated work, and ``person_weight_most`` with the most."""
     unconfirmed: bool = False
+    organizer: bool = False
 
 
 class PersonalKeys:
@@ -79,7 +80,9 @@ class PersonalKeys:
         share = info.flops / self._most_flops if self._most_flops else 0.0
         # The square root gives a small machine a noticeable advantage, too.
         weight = 1 + (limits.person_weight_most - 1) * math.sqrt(share)
-        return Caller(person=info.person, key=key, weight=weight, unconfirmed=info.unconfirmed)
+        return Caller(
+            person=info.person, key=key, weight=weight, unconfirmed=info.unconfirmed, organizer=info.organizer
+        )
 
     async def knows_link(self, id: str) -> bool:
         """Whether a join link exists. Any number of wrong ones share one fetch. Raises :class:`Unavailable`."""

@@ -65,6 +65,7 @@ MEMBER_CALLS = frozenset(
     # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
     | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
     | {"UndoReview", "ListToCorrect", "UploadDocument", "SubmitQuestion", "JoinByLink"}
+    | {"AsOrganizer", "ListPeopleChanges"}
 )
 _GOVERNORS = frozenset(
     {

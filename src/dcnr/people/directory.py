@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 
 from dcnr.documents.language.folding import fold_case as folded
 from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
@@ -43,6 +43,9 @@ class Person:
     """Id of the join link that the person has used; '' = a producer has added the person."""
     unconfirmed: bool = False
     """Whether the person has joined by a link, and no producer has confirmed that yet."""
+    organizer: bool = False
+    barred_vote: int = 0
+    """Number of the vote that was open when an organizer renewed the key, and in which that key cannot vote; 0 = none."""
 
     def to_entry(self) -> Entry:
         """Returns the log entry that adds this person."""
@@ -67,6 +70,18 @@ class JoinLink:
     revoked: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """A decision about a person, which all confirmed people can see."""
+
+    action: str
+    """``add``, ``confirm``, ``renew``, ``remove``, ``appoint`` (as an organizer) or ``dismiss``."""
+    person: str
+    organizer: str
+    """Id of the organizer who has decided; '' = a producer or governor has."""
+    unix_s: float
+
+
 class Directory(LogState):
     """The people who were added and not removed."""
 
@@ -80,6 +95,8 @@ class Directory(LogState):
         """The removed people by id, so that their submissions can still be withdrawn. Their keys are invalid."""
         self.owner = Person(id=OWNER, name=OWNER)
         self.links: dict[str, JoinLink] = {}
+        self.changes: list[Change] = []
+        """The changes whose entries say who has decided them, the oldest first."""
         self._urls = {True: "", False: ""}
         """The newest address of a gateway, by whether it was given as ``--public-url``."""
         self.servers: dict[str, str] = {}
@@ -100,6 +117,9 @@ class Directory(LogState):
     def by_key(self, key: str) -> Person | None:
         digest = key_sha256(key)
         return next((one for one in self.people.values() if one.key_sha256 == digest), None)
+
+    def organizer_names(self) -> list[str]:
+        return [person.name for person in self.people.values() if person.organizer]
 
     def joined_by(self, link: str) -> list[Person]:
         """Returns everybody who has used a join link, including removed people."""
@@ -155,12 +175,12 @@ class Directory(LogState):
         id = hashlib.sha256(f"{self.position}/{digest}".encode()).hexdigest()[:16]
         return {"do": "add", "person": id, "name": name, "key_sha256": digest, "unix_s": unix_s}
 
-    def renew(self, name: str, digest: str) -> Entry | None:
-        """Replaces a person's key."""
+    def renew(self, name: str, digest: str, barred_vote: int = 0) -> Entry | None:
+        """Replaces a person's key by one that cannot vote in ``barred_vote``."""
         if (person := self.find(name)).key_sha256 == digest:
             return None
         self._check_new(digest)
-        return {"do": "renew", "person": person.id, "key_sha256": digest}
+        return {"do": "renew", "person": person.id, "key_sha256": digest, "barred_vote": barred_vote}
 
     def _check_new(self, digest: str) -> None:
         if not is_sha256(digest) or any(one.key_sha256 == digest for one in self.people.values()):
@@ -201,28 +221,42 @@ class Directory(LogState):
             entries = [] if one is self.owner else [one.to_entry()]
             entries.append({"do": "consent", "named": one.named})
             entries.extend({"do": "tie", "invite": id} for id in one.invites)
+            if one.organizer:
+                entries.append({"do": "organizer", "organizer": True})
+            if one.barred_vote:
+                entries.append({"do": "renew", "key_sha256": one.key_sha256, "barred_vote": one.barred_vote})
             if one.id in self.removed:
                 entries.append({"do": "remove"})
             yield from (entry | {"person": one.id} for entry in entries)
+        yield from ({"do": "change", "change": asdict(change)} for change in self.changes)
 
     def _apply(self, entry: Entry) -> None:
         person = self.get(entry.get("person", ""))
         match entry["do"]:
             case "add" if person:
                 person.unconfirmed = False
+                self._record("confirm", person.id, entry)
             case "add" | "join":
                 self._add(entry)
+                self._record("add", entry["person"], entry)
             case "link":
                 id, digest = str(entry["link"]), str(entry["secret_sha256"])
                 uses, until_unix_s = int(entry["uses"]), float(entry["until_unix_s"])
                 self.links[id] = JoinLink(id=id, secret_sha256=digest, uses=uses, until_unix_s=until_unix_s)
             case "revoke":
                 self.links[entry["link"]].revoked = True
-                self.removed |= {id: self.people.pop(id) for id in entry["people"] if id in self.people}
+                for id in filter(self.people.__contains__, entry["people"]):
+                    self._remove(id, entry)
             case "renew" if person:
-                person.key_sha256 = str(entry["key_sha256"])
+                person.key_sha256, person.barred_vote = str(entry["key_sha256"]), int(entry.get("barred_vote", 0))
+                self._record("renew", person.id, entry)
             case "remove":
-                self.removed[entry["person"]] = self.people.pop(entry["person"])
+                self._remove(entry["person"], entry)
+            case "organizer" if person:
+                person.organizer = bool(entry["organizer"])
+                self._record("appoint" if person.organizer else "dismiss", person.id, entry)
+            case "change":  # Only snapshots have it.
+                self.changes.append(Change(**entry["change"]))
             case "tie" if person:
                 person.invites += (str(entry["invite"]),)
             case "consent" if person:
@@ -231,6 +265,15 @@ class Directory(LogState):
                 self._urls[bool(entry["public"])] = str(entry["url"])
                 if "server" in entry:
                     self.servers[str(entry["server"])] = str(entry["url"])
+
+    def _remove(self, id: str, entry: Entry) -> None:
+        self.removed[id] = self.people.pop(id)
+        self._record("remove", id, entry)
+
+    def _record(self, action: str, person: str, entry: Entry) -> None:
+        if "changed_unix_s" in entry:
+            organizer, unix_s = str(entry["by_organizer"]), float(entry["changed_unix_s"])
+            self.changes.append(Change(action=action, person=person, organizer=organizer, unix_s=unix_s))
 
     def _add(self, entry: Entry) -> None:
         person = Person(

@@ -23,7 +23,7 @@ DOCUMENT = "document-"
 TOMBSTONES = f"{PREFIX}withdrawn/"
 TOMBSTONE = b"{}"
 SNAPSHOTS = "snapshots/"
-SNAPSHOT_FORMAT = 6
+SNAPSHOT_FORMAT = 7
 """Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""
 
 Entry = dict[str, Any]

@@ -22,8 +22,10 @@ from dcnr.protocol.heartbeats import *
 from dcnr.protocol.hosting import *
 from dcnr.protocol.inference import *
 from dcnr.protocol.models import *
+from dcnr.protocol.organizers import *
 from dcnr.protocol.passing import *
 from dcnr.protocol.people import *
+from dcnr.protocol.people_requests import PeopleRequest as PeopleRequest
 from dcnr.protocol.pipeline import *
 from dcnr.protocol.references import *
 from dcnr.protocol.registration import *

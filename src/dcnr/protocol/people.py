@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.protocol.base import Message
-from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
+from dcnr.protocol.base import CallerKey, Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +28,9 @@ class ChangePerson(Message):
     name: str
     key_sha256: str = ""
     invite: str = ""
+    person: str = ""
+    """Id of the person that the caller means, because a removed person's name may have passed to another; '' = whoever has the name."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +70,7 @@ class PersonInfo(Message):
     """Id of the join link that the person has used; '' = a producer has added the person."""
     unconfirmed: bool = False
     """Whether the person has joined by a link, and cannot review or vote yet."""
+    organizer: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +113,9 @@ class RevokeJoinLink(Message):
     """The link's id, or its beginning."""
     people: bool
     """Whether everybody who has used the link is removed, and their submissions are deleted unless they are approved."""
+    unconfirmed: bool = False
+    """Whether that is done with those of them who are unconfirmed."""
+    by: CallerKey = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -333,29 +339,3 @@ class GetProvenance(Message):
 
 
 JoinLinkRequest = CreateJoinLink | ListJoinLinks | RevokeJoinLink | JoinByLink
-PeopleRequest = (
-    ChangePerson
-    | JoinLinkRequest
-    | ListPeople
-    | ListPersonalKeys
-    | AnnounceGateway
-    | GetProfile
-    | SetConsent
-    | SubmitExamples
-    | WithdrawExamples
-    | ListSubmissions
-    | ReviewSubmission
-    | ListApproved
-    | RecordDataset
-    | FreezeCandidate
-    | OpenVote
-    | CloseVote
-    | GetTally
-    | PrepareBallot
-    | CastBallot
-    | GetProvenance
-    | DocumentRequest
-    | ModerationRequest
-    | CorrectionRequest
-)
-"""The requests of this module and of :mod:`~dcnr.protocol.documents`, without their replies."""

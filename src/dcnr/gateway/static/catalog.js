@@ -3,6 +3,7 @@
 
 import chat from "./catalog/chat.js";
 import failures from "./catalog/failures.js";
+import organize from "./catalog/organize.js";
 import page from "./catalog/page.js";
 import submissions from "./catalog/submissions.js";
 import votes from "./catalog/votes.js";
@@ -12,6 +13,7 @@ export const LANGUAGES = ["en", "de"];
 export const CATALOG = {
   ...chat,
   ...failures,
+  ...organize,
   ...page,
   ...submissions,
   ...votes,

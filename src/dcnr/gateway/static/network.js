@@ -8,6 +8,7 @@ import { Card, Empty } from "./parts.js";
 import { Outage, SingleCopy, useOutage } from "./standbys.js";
 import { language, t } from "./texts.js";
 import { html, render, useEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { Changes } from "./views/changes.js";
 import { Chat } from "./views/chat.js";
 import { Condition } from "./views/condition.js";
 import { Datasets } from "./views/datasets.js";
@@ -19,6 +20,7 @@ import { confirmedOnly, JoinPage, joinSecret } from "./views/join.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
 import { Moderation } from "./views/moderation.js";
+import { Organize } from "./views/organize/page.js";
 import { Overview } from "./views/overview.js";
 import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
@@ -39,7 +41,9 @@ const personal =
         <//>`;
     if (!me) return html`<${Empty}>${t("page.connecting")}<//>`;
     if (me.nobody && !anybody) return html`<${Failure} tone="warning" error=${failure("not_a_person", me.nobody)} />`;
-    return wide ? html`<${View} me=${me} ...${rest} />` : html`<div class="column reading"><${View} me=${me} /></div>`;
+    return wide
+      ? html`<${View} me=${me} ...${rest} />`
+      : html`<div class="column reading"><${View} me=${me} subject=${rest.subject} /></div>`;
   };
 
 function LiveTotals() {
@@ -60,8 +64,10 @@ const FOR_PEOPLE = {
 const OF_A_PERSON = {
   ...FOR_PEOPLE,
   totals: [t("view.totals"), LiveTotals],
+  changes: [t("view.changes"), personal(confirmedOnly(Changes))],
   devices: [t("view.devices"), personal(Devices)],
 };
+const OF_AN_ORGANIZER = { ...OF_A_PERSON, organize: [t("view.organize"), personal(Organize)] };
 const OF_THE_GATEWAY = {
   "": [t("view.overview"), Overview],
   ...FOR_PEOPLE,
@@ -130,7 +136,7 @@ function Dashboard({ attempt, onKey }) {
 // A person's page needs no stream of the network's state, which visitors could use up.
 function PersonalPage({ onKey }) {
   const [main, profile] = [useRef(), useProfile()];
-  const [, view, navigation, title] = useView(OF_A_PERSON, main, profile);
+  const [, view, navigation, title] = useView(profile.me?.organizer ? OF_AN_ORGANIZER : OF_A_PERSON, main, profile);
   const outage = useOutage(profile.keep, profile.reset);
   useEffect(() => void profile.load(), []);
   return html`

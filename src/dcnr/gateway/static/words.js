@@ -39,3 +39,4 @@ export function documentDate(date) {
 }
 
 export const moment = (unixS) => (Date.now() / 1000 - unixS < 43200 ? clock : day).format(unixS * 1000);
+export const dayAndTime = (unixS) => day.format(unixS * 1000);

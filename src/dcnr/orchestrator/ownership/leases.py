@@ -33,6 +33,8 @@ _ENFORCES_AUDITS = "enforces_audits"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for audited training."""
 _JOIN_LINKS = "join_links"
 """Field of a lease by which an orchestrator says that it knows unconfirmed people and their submissions."""
+_ORGANIZERS = "organizers"
+"""Field of a lease by which an orchestrator says that it knows organizers, and the log entries of their page."""
 _MODERATES = "moderates"
 """Field of a lease by which an orchestrator says that it applies the log entries of documents and moderation."""
 
@@ -150,6 +152,10 @@ class Leases:
         """Addresses of the living orchestrators that would freeze datasets and withdraw submissions without those of unconfirmed people."""
         return await self._without(_JOIN_LINKS)
 
+    async def without_organizers(self) -> list[str]:
+        """Addresses of the living orchestrators that would skip the log entries of organizers and their page."""
+        return await self._without(_ORGANIZERS)
+
     async def _without(self, field: str) -> list[str]:
         older = []
         for key in await self._effects.listed(PREFIX):
@@ -243,6 +249,7 @@ class Leases:
             _ENFORCES_AUDITS: True,
             _MODERATES: True,
             _JOIN_LINKS: True,
+            _ORGANIZERS: True,
         }
         self.store_health.tried(WRITES)
         self._effects.out.append(StoreHint(key=lease_key(self._me), data=json_bytes(value), reported=True))

@@ -10,11 +10,13 @@ from typing import Any
 from dcnr.errors import Refused, UsageError
 from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.gateways import link_url
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining
 from dcnr.people.directory import KEY_PREFIX, Directory, JoinLink
+from dcnr.people.organizers import Actor, may_change
 from dcnr.people.submissions import APPROVED
 from dcnr.protocol import messages as m
 
@@ -26,31 +28,37 @@ class JoinLinks:
     effects: Effects
     directory: StoredLog[Directory]
     submissions: StoredSubmissions
+    changes: PeopleChanges
     older: Callable[[], Flow[list[str]]]
     """Returns the addresses of the store's orchestrators that know no join links."""
 
-    async def create(self, message: m.CreateJoinLink) -> m.JoinLinkList:
+    async def create(self, message: m.CreateJoinLink, actor: Actor) -> m.JoinLinkList:
         if older := await self.older():
             raise Refused(
                 f"no link can be made while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
             )
         digest, unix_s = message.secret_sha256, self.effects.unix_s()
-        directory = await self.directory.commit(
-            lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)
+        directory = await self.changes.commit(
+            actor, lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)
         )
         return self._listed([directory.links[joining.link_id(digest)]])
 
     async def list(self) -> m.JoinLinkList:
         return self._listed((await self.directory.fresh()).links.values())
 
-    async def revoke(self, message: m.RevokeJoinLink) -> m.JoinLinkList:
+    async def revoke(self, message: m.RevokeJoinLink, actor: Actor) -> m.JoinLinkList:
         """Ends the link first, so that nobody joins while its people are removed. A repetition completes an interrupted request."""
         id = joining.find(await self.directory.fresh(), message.link).id
-        directory = await self.directory.commit(lambda directory: joining.revoke(directory, id, people=message.people))
-        people = [one.id for one in directory.joined_by(id)] if message.people else []
+        removes = message.people or message.unconfirmed
+        directory = await self.changes.commit(actor, lambda directory: joining.revoke(directory, id, people=removes))
+        people = [
+            person.id
+            for person in directory.joined_by(id)
+            if removes and (person.unconfirmed or (message.people and may_change(actor, person)))
+        ]
         for person in people:
             if person in directory.people:
-                await self.directory.commit(partial(Directory.remove, id=person))
+                await self.changes.commit(actor, partial(Directory.remove, id=person))
         state = await self.submissions.fresh()
         for person in people:
             if ids := [one.id for one in state.by_author.get(person, {}).values() if one.status != APPROVED]:

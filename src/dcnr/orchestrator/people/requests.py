@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from itertools import cycle, groupby
@@ -12,12 +12,13 @@ from typing import Any
 
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
-from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.ownership.leases import Leases
+from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.corrections import list_corrections
 from dcnr.orchestrator.people.documents import PRODUCER, StoredDocuments
 from dcnr.orchestrator.people.encoder import StoredEncoder
@@ -30,10 +31,10 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people import joining
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.log import checked_id, checked_time
+from dcnr.people.organizers import Actor, check_organizer
 from dcnr.people.set_aside import is_superseded
 from dcnr.people.submissions import approvals_needed
 from dcnr.protocol import messages as m
@@ -42,7 +43,7 @@ from dcnr.session.standby import RETRACT, SUBMIT
 
 
 class People:
-    """The handlers of all requests about people, submissions, documents, votes and provenance. ``older``: see :class:`Moderation`."""
+    """The handlers of all requests about people, submissions, documents, votes and provenance. ``leases`` know the store's older orchestrators."""
 
     def __init__(
         self,
@@ -52,8 +53,7 @@ class People:
         releases: StoredReleases,
         submissions: StoredSubmissions,
         rule: PromotionRule,
-        older: Callable[[], Flow[list[str]]],
-        without_join_links: Callable[[], Flow[list[str]]],
+        leases: Leases,
     ) -> None:
         self._effects = effects
         self._admissions = admissions
@@ -62,10 +62,11 @@ class People:
         self._votes = rule.votes
         self.directory = StoredLog(effects, Directory())
         self.submissions = submissions
-        self._moderation = Moderation(effects, self.submissions, self.directory, older)
+        self._moderation = Moderation(effects, self.submissions, self.directory, leases.without_moderation)
         self._documents = StoredDocuments(effects, self.submissions, self._moderation)
         self._encoder = StoredEncoder(effects, self.submissions)
-        self._links = JoinLinks(effects, self.directory, self.submissions, without_join_links)
+        self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
+        self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
         self.voting = Voting(effects, rule.votes, self.directory, self.submissions, releases)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
@@ -86,22 +87,43 @@ class People:
     async def answer(self, message: m.Message) -> m.Message:
         """Answers a request. Raises :class:`~dcnr.errors.DCNRError` to refuse it."""
         self.submissions.start_sweeping()
-        reply = await self._answer(message)
+        if isinstance(message, m.AsOrganizer):
+            reply = await self._answer_organizer(message)
+        else:
+            reply = await self._answer(message, self._actor(getattr(message, "by", "")))
         return reply if isinstance(reply, m.Message) else m.Document(json=json.dumps(reply).encode())
 
-    async def _answer(self, message: m.Message) -> m.Message | dict[str, Any]:
+    def _actor(self, key: str) -> Actor:
+        community = self._effects.community
+        return Actor(key=key, is_producer=not key or community is None or key in community.charter.producers)
+
+    async def _answer_organizer(self, message: m.AsOrganizer) -> m.Message | dict[str, Any]:
+        organizer = await self._person(message.key)
+        check_organizer(organizer)
+        request: Any = message.request
+        if hasattr(request, "by"):  # The server has not stamped it.
+            request = replace(request, by="")
+        reply: Any = await self._answer(request, Actor(organizer=organizer.id))
+        return reply if isinstance(reply, dict | m.Document) else asdict(reply)
+
+    async def _answer(self, message: m.Message, actor: Actor) -> m.Message | dict[str, Any]:
         match message:
             case m.ChangePerson():
-                return await self._list([await self._change(message)])
+                return await self._list([await self._changes.change(message, actor)])
+            case m.SetOrganizer():
+                return await self._list([await self._changes.set_organizer(message, actor)])
+            case m.ListPeopleChanges(key=key, before=before):
+                await self._confirmed(key)
+                return await self._changes.history(before)
             case m.ListPeople() | m.ListPersonalKeys():
                 people = list((await self.directory.fresh()).people.values())
                 return await self._list(people, names=isinstance(message, m.ListPeople))
             case m.CreateJoinLink():
-                return await self._links.create(message)
+                return await self._links.create(message, actor)
             case m.ListJoinLinks():
                 return await self._links.list()
             case m.RevokeJoinLink():
-                return await self._links.revoke(message)
+                return await self._links.revoke(message, actor)
             case m.JoinByLink():
                 return await self._links.join(message)
             case m.AnnounceGateway():
@@ -234,7 +256,7 @@ class People:
         """Authenticates a request that decides something, or that shows other people's submissions."""
         if (person := await self._person(key)).unconfirmed:
             raise Refused(
-                "you have joined by a link, so you can review and vote only after a producer has confirmed you",
+                "you have joined by a link, so you can review and vote only after an organizer has confirmed you",
                 reason_code="unconfirmed",
             )
         return person
@@ -250,33 +272,14 @@ class People:
             "community": "" if community is None else community.charter.name,
             "approvals": approvals_needed(by_charter, unconfirmed=person.unconfirmed),
             "unconfirmed": person.unconfirmed,
+            "organizer": person.organizer,
+            "organizers": self.directory.state.organizer_names(),
             "gateways": list(dict.fromkeys(filter(None, (*urls, *self._standby_urls)))),
         }
 
     @property
     def _standby_urls(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(standby.url for standby in self._effects.standbys if standby.url))
-
-    async def _change(self, message: m.ChangePerson) -> Person:
-        log, name, digest = self.directory, message.name, message.key_sha256
-        match message.action:
-            case "add":
-                await log.commit(lambda directory: directory.add(name, digest, self._effects.unix_s()))
-            case "renew":
-                await log.commit(lambda directory: directory.renew(name, digest))
-            case "confirm":
-                await log.commit(lambda directory: joining.confirm(directory, name))
-            case "tie":
-                await log.commit(lambda directory: directory.tie(name, message.invite))
-            case "remove" | "purge":
-                people = (await log.fresh()).find_removable(name)
-                await log.commit(lambda directory: directory.remove(people[0].id))
-                for person in people if message.action == "purge" else ():
-                    await self.submissions.withdraw(person.id, None)
-                return people[0]
-            case action:
-                raise UsageError(f"unknown action {action!r}: expected add, renew, tie, confirm, remove or purge")
-        return log.state.find(name)
 
     async def _list(self, people: list[Person], *, names: bool = True) -> m.PersonList:
         records = {} if self._ledger is None else self._ledger.records
@@ -297,6 +300,7 @@ class People:
                 flops=float(sum(work.get(one.id, ()))),
                 link=one.link,
                 unconfirmed=one.unconfirmed,
+                organizer=one.organizer,
             )
             for one in people
         )

@@ -73,7 +73,7 @@ class Voting:
         names = {id: self.releases.named(id) for id in (vote.candidate, vote.current)}
         candidate, current = (id[:12] if release is None else release.name for id, release in names.items())
         present = self.releases.named(CURRENT)
-        obstacle = vote.obstacle(person)
+        obstacle = vote.obstacle(person) or self._barred(vote, person)
         own = {
             "ballots": vote.published(person) if person else [],
             "left": vote.left_for(person),
@@ -88,10 +88,20 @@ class Voting:
             **({"own": own} if person else {}),
         }
 
+    def _barred(self, vote: Vote, person: str) -> Refused | None:
+        """Why the person's present key cannot vote; ``None`` = it can."""
+        voter = self.directory.state.get(person)
+        if voter is None or voter.barred_vote != vote.number:
+            return None
+        return Refused(
+            "an organizer has renewed this key during the vote, so it can only vote in later ones",
+            reason_code="key_renewed",
+        )
+
     async def prepare(self, person: str, message: m.PrepareBallot) -> m.BallotPrepared:
         """Checks that a ballot would count, before two answers are generated for it. Raises :class:`Refused`."""
         vote = (await self.votes.fresh()).find(0)
-        if obstacle := vote.obstacle(person, message.question):
+        if obstacle := vote.obstacle(person, message.question) or self._barred(vote, person):
             raise obstacle
         question, prompt, passages, context = message.question, b"", tuple[str, ...](), b""
         if not question:
@@ -131,6 +141,8 @@ class Voting:
         ballot = Ballot(
             id=message.receipt, person=person, question=message.question, pick=message.pick, candidate=message.candidate
         )
+        if barred := self._barred((await self.votes.fresh()).find(message.vote), person):
+            raise barred
         vote = (await self.votes.commit(lambda votes: votes.cast(message.vote, ballot))).find(message.vote)
         await self.releases.fresh()
         return self._tally(vote, person)

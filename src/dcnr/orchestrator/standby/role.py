@@ -28,7 +28,7 @@ _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrec
 """The requests that a standby answers however old its copy is."""
 _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
-    *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally),
+    *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally, m.ListPeopleChanges),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions),
     *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),
 )
@@ -41,6 +41,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "voting": (m.PrepareBallot, m.CastBallot, m.OpenVote, m.CloseVote, m.FreezeCandidate),
     "a change of the current model": (m.PromoteSession, m.RollBackModel),
     "training": (m.CreateNetwork, m.CreateSession, m.ControlSession, m.SessionQuery, m.FollowSession, m.ListApproved),
+    "an organizer's request": (m.AsOrganizer,),
     "recording a verification": (m.RecordVerification,),
     "admitting a new member": (m.Join, m.CreateInvite, m.CreateCopyInvite, m.JoinByLink, m.CreateJoinLink),
 }

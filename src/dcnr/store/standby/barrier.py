@@ -15,7 +15,7 @@ from dcnr.store.standby.reports import Standbys
 _DECISIONS = (
     *(m.PublishCharter, m.PublishVoteCharter, m.PublishAuditCharter, m.Certify, m.BlockPeer),
     *(m.CreateInvite, m.CreateCopyInvite, m.RevokeInvite, m.Join, m.ChangePerson, m.SetConsent),
-    *(m.CreateJoinLink, m.RevokeJoinLink, m.JoinByLink),
+    *(m.CreateJoinLink, m.RevokeJoinLink, m.JoinByLink, m.SetOrganizer),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ReviewSubmission, m.UndoReview, m.ModerateSubmission),
     *(m.AddDocument, m.UploadDocument, m.SetDocumentDate, m.KeepAddressing, m.SetEncoder, m.RecordDataset),
     *(m.OpenVote, m.CloseVote, m.CastBallot, m.AcceptSetAside),
@@ -28,6 +28,8 @@ def feed_for(request: m.Message) -> str:
     match request:
         case m.ReviewSubmission(submission="") | m.JoinByLink(check_only=True) | m.OpenVote(candidate=""):
             return ""
+        case m.AsOrganizer():
+            return feed_for(request.request)
     if isinstance(request, _RELEASE_DECISIONS):
         return CURRENT
     return DECISIONS if isinstance(request, _DECISIONS) else ""

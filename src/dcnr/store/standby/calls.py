@@ -28,6 +28,7 @@ FORWARDED = (
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
     *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece, m.SubmitQuestion, m.ListCorrections),
     *(m.GetTally, m.PrepareBallot, m.CastBallot),
+    *(m.AsOrganizer, m.ListPeopleChanges),
 )
 """The requests that a standby makes at the store in its own name for its clients: those that every member may make, and ballots."""
 _QUEUED = m.SubmitExamples | m.WithdrawExamples | m.ListSubmissions | m.CorrectionRequest

@@ -5,11 +5,11 @@ import { storage } from "../drafts.js";
 import { Failure } from "../failures.js";
 import { ask, key, linkTarget, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
+import { newNonce } from "../secret-link.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 
 const NONCE = "dcnr-join-nonce";
-const NONCE_BYTES = 24;
 const NAME_CHARACTERS = 60;
 const KEY_CHECK_MS = 3000;
 const [UNKNOWN_KEY, REFUSED] = [401, 403];
@@ -26,10 +26,7 @@ async function hasKey() {
 }
 
 // The gateway derives the key from the nonce, so a retry gets the same one, also after a reload.
-function keepNonce() {
-  const bytes = [...crypto.getRandomValues(new Uint8Array(NONCE_BYTES))];
-  storage.setText(NONCE, storage.getText(NONCE) ?? bytes.map((byte) => byte.toString(16).padStart(2, "0")).join(""));
-}
+const keepNonce = () => storage.setText(NONCE, storage.getText(NONCE) ?? newNonce());
 
 export function JoinPage({ secret, onKey }) {
   const [admits, setAdmits] = useState(false);

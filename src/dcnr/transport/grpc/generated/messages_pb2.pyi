@@ -3008,16 +3008,20 @@ class Document(_message.Message):
     def __init__(self, json: _Optional[bytes] = ..., single_copy: bool = ...) -> None: ...
 
 class ChangePerson(_message.Message):
-    __slots__ = ("action", "name", "key_sha256", "invite")
+    __slots__ = ("action", "name", "key_sha256", "invite", "person", "by")
     ACTION_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
     INVITE_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
     action: str
     name: str
     key_sha256: str
     invite: str
-    def __init__(self, action: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., invite: _Optional[str] = ...) -> None: ...
+    person: str
+    by: str
+    def __init__(self, action: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., invite: _Optional[str] = ..., person: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class ListPeople(_message.Message):
     __slots__ = ()
@@ -3038,7 +3042,7 @@ class AnnounceGateway(_message.Message):
     def __init__(self, url: _Optional[str] = ..., public: bool = ..., server: _Optional[str] = ...) -> None: ...
 
 class PersonInfo(_message.Message):
-    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed")
+    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed", "organizer")
     PERSON_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
@@ -3048,6 +3052,7 @@ class PersonInfo(_message.Message):
     FLOPS_FIELD_NUMBER: _ClassVar[int]
     LINK_FIELD_NUMBER: _ClassVar[int]
     UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    ORGANIZER_FIELD_NUMBER: _ClassVar[int]
     person: str
     name: str
     key_sha256: str
@@ -3057,7 +3062,8 @@ class PersonInfo(_message.Message):
     flops: float
     link: str
     unconfirmed: bool
-    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ...) -> None: ...
+    organizer: bool
+    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ..., organizer: bool = ...) -> None: ...
 
 class PersonList(_message.Message):
     __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy")
@@ -3094,12 +3100,16 @@ class ListJoinLinks(_message.Message):
     def __init__(self) -> None: ...
 
 class RevokeJoinLink(_message.Message):
-    __slots__ = ("link", "people")
+    __slots__ = ("link", "people", "unconfirmed", "by")
     LINK_FIELD_NUMBER: _ClassVar[int]
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
     link: str
     people: bool
-    def __init__(self, link: _Optional[str] = ..., people: bool = ...) -> None: ...
+    unconfirmed: bool
+    by: str
+    def __init__(self, link: _Optional[str] = ..., people: bool = ..., unconfirmed: bool = ..., by: _Optional[str] = ...) -> None: ...
 
 class JoinLinkInfo(_message.Message):
     __slots__ = ("link", "uses", "joined", "until_unix_s", "revoked")
@@ -3810,3 +3820,47 @@ class TakeOver(_message.Message):
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     catch_up: bool
     def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., catch_up: bool = ...) -> None: ...
+
+class SetOrganizer(_message.Message):
+    __slots__ = ("name", "organizer", "by")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ORGANIZER_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    organizer: bool
+    by: str
+    def __init__(self, name: _Optional[str] = ..., organizer: bool = ..., by: _Optional[str] = ...) -> None: ...
+
+class ListPeopleChanges(_message.Message):
+    __slots__ = ("key", "before")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    before: int
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
+
+class AsOrganizer(_message.Message):
+    __slots__ = ("key", "list_people", "change_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    LIST_PEOPLE_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_PERSON_FIELD_NUMBER: _ClassVar[int]
+    LIST_JOIN_LINKS_FIELD_NUMBER: _ClassVar[int]
+    CREATE_JOIN_LINK_FIELD_NUMBER: _ClassVar[int]
+    REVOKE_JOIN_LINK_FIELD_NUMBER: _ClassVar[int]
+    ADD_DOCUMENT_FIELD_NUMBER: _ClassVar[int]
+    SET_DOCUMENT_DATE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_ADDRESSING_FIELD_NUMBER: _ClassVar[int]
+    SEARCH_SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
+    MODERATE_SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    list_people: ListPeople
+    change_person: ChangePerson
+    list_join_links: ListJoinLinks
+    create_join_link: CreateJoinLink
+    revoke_join_link: RevokeJoinLink
+    add_document: AddDocument
+    set_document_date: SetDocumentDate
+    keep_addressing: KeepAddressing
+    search_submissions: SearchSubmissions
+    moderate_submission: ModerateSubmission
+    def __init__(self, key: _Optional[str] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...

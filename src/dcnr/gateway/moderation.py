@@ -1,0 +1,64 @@
+"""The endpoints of moderation, for organizers and for the holder of the gateway's key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from starlette.requests import Request
+
+from dcnr.answers.corrections.paraphrases import Matcher
+from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
+from dcnr.completions.fields import Fields
+from dcnr.errors import Refused
+from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
+from dcnr.gateway.organizers import as_organizer, require_organizer
+from dcnr.people.submissions import UNANSWERED
+from dcnr.protocol import messages as m
+
+
+async def _as_moderator(request: Request, message: m.Message) -> dict[str, Any]:
+    """Sends a request for an organizer, or for the holder of the gateway's key, for whom the gateway must be a producer.
+
+    Only a private gateway outside of a community needs no key: an old community's may be behind a proxy that adds no header.
+    """
+    if key_of(request):
+        require_organizer(request)
+        return await as_organizer(request, message)
+    calls, state = people_of(request).calls, request.state
+    if not state.own_key and (not state.private or (await calls.expect(m.GetStatus(), m.Status)).community):
+        raise Refused("this gateway has no API key, so it does not moderate: start it with --api-key-file FILE")
+    return await calls.document(message)
+
+
+async def _search(request: Request, fields: Fields) -> dict[str, Any]:
+    status, text, before = fields.text("status"), fields.text("text"), fields.integer("before", 0, 0, NUMBER_MOST)
+    message = m.SearchSubmissions(status=status, text=text, before=before, documents=fields.flag("documents"))
+    return await _as_moderator(request, message)
+
+
+async def _unanswered(request: Request, fields: Fields) -> dict[str, Any]:
+    page = await _as_moderator(request, m.SearchSubmissions(status=UNANSWERED))
+    submissions = page["submissions"]
+    while page["before"] and len(submissions) < GROUPED_MOST:
+        page = await _as_moderator(request, m.SearchSubmissions(status=UNANSWERED, before=page["before"]))
+        submissions += page["submissions"]
+    return {"questions": await frequent_questions(submissions, Matcher(people_of(request).library.encode))}
+
+
+async def _moderate(request: Request, fields: Fields) -> dict[str, Any]:
+    id, action, reason = fields.text("submission")[:100], fields.text("action"), fields.text("reason")
+    return await _as_moderator(request, m.ModerateSubmission(submission=id, action=action, reason=reason, via="page"))
+
+
+async def _keep_addressing(request: Request, fields: Fields) -> dict[str, Any]:
+    if fields.get("keep") is None:
+        raise fields.wrong("keep", "true or false")
+    return await _as_moderator(request, m.KeepAddressing(document=fields.text("id")[:100], keep=fields.flag("keep")))
+
+
+ROUTES = (
+    route("moderation", _moderate, post=JSON),
+    route("moderation/search", _search, post=JSON),
+    route("unanswered/search", _unanswered, post=JSON),
+    route("documents/keep", _keep_addressing, post=JSON),
+)

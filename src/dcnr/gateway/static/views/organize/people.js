@@ -1,0 +1,142 @@
+// The organizers' section for people: confirming newcomers, renewing a lost link, removing somebody, and join links.
+
+import { Failure } from "../../failures.js";
+import { useAction } from "../../live.js";
+import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
+import { linkAddress, newNonce } from "../../secret-link.js";
+import { t } from "../../texts.js";
+import { html, useState } from "../../vendor/htm-preact.js";
+import { dayAndTime } from "../../words.js";
+import { JoinLinks, NewLink } from "./links.js";
+import { Confirm, organize, useLoaded } from "./parts.js";
+
+const PEOPLE_AT_ONCE = 20;
+
+const change = (action, { person, name }, more) => organize(`people/${action}`, { person, name, ...more });
+
+const Person = ({ person, note, children }) => html`
+  <li class="entry" aria-label=${person.name}>
+    <p><b><bdi>${person.name}</bdi></b><span class="muted note">${note}</span></p>
+    <div class="row">${children}</div>
+  </li>`;
+
+function Newcomers({ people, onRemove, reload }) {
+  const [confirm, { busy, error }] = useAction(async (person) => {
+    await change("confirm", person);
+    await reload();
+  });
+  const [shown, more] = useSome(people, PEOPLE_AT_ONCE);
+  if (!people.length) return null;
+  return html`
+    <${Card} title=${t("people.newcomers")}>
+      <p class="muted">${t("people.newcomers_help")}</p>
+      <${Failure} error=${error} />
+      <ul>
+        ${shown.map(
+          (person) => html`
+            <${Person}
+              key=${person.person}
+              person=${person}
+              note=${t("people.joined", { time: dayAndTime(person.added_unix_s), link: person.link })}
+            >
+              <button disabled=${busy} onClick=${() => confirm(person)}>${t("people.confirm")}</button>
+              <button class="quiet" onClick=${() => onRemove(person)}>${t("people.remove")}</button>
+            <//>`,
+        )}
+      </ul>
+      ${more}
+    <//>`;
+}
+
+function Members({ people, onRenew, onRemove }) {
+  const [wanted, setWanted] = useState("");
+  const found = people.filter(({ name }) => name.toLowerCase().includes(wanted.trim().toLowerCase()));
+  const [shown, more] = useSome(found, PEOPLE_AT_ONCE);
+  const actions = (person) => html`
+    <button class="quiet" onClick=${() => onRenew(person)}>${t("people.renew")}</button>
+    <button class="quiet" onClick=${() => onRemove(person)}>${t("people.remove")}</button>`;
+  return html`
+    <${Card} title=${t("people.members", { count: people.length })}>
+      ${
+        (wanted || people.length > PEOPLE_AT_ONCE) &&
+        html`<${Search} label=${t("people.find")} value=${wanted} onInput=${setWanted} />`
+      }
+      ${!found.length && html`<${Empty}>${t("people.nobody")}<//>`}
+      <ul>
+        ${shown.map(
+          (person) => html`
+            <${Person} key=${person.person} person=${person} note=${person.organizer && t("people.organizer")}>
+              ${!person.organizer && actions(person)}
+            <//>`,
+        )}
+      </ul>
+      ${more}
+      <p class="muted note">${t("people.organizers_help")}</p>
+    <//>`;
+}
+
+function Renewal({ me, person, voting, onRenewed, onClose }) {
+  const [nonce] = useState(newNonce);
+  const renew = async () => onRenewed(await change("renew", person, { nonce, url: linkAddress(me) }));
+  return html`
+    <${Confirm} title=${t("people.renew_title", person)} action=${t("people.renew")} onConfirm=${renew} onClose=${onClose}>
+      <p>${t("people.renew_help", person)}</p>
+      ${voting && html`<p class="audience">${t("people.renew_voting")}</p>`}
+    <//>`;
+}
+
+function Removal({ person, onRemoved, onClose }) {
+  async function remove() {
+    await change("remove", person);
+    await onRemoved();
+  }
+  return html`
+    <${Confirm}
+      title=${t("people.remove_title", person)}
+      action=${t("people.remove")}
+      onConfirm=${remove}
+      onClose=${onClose}
+    >
+      <p>${t("people.remove_help")}</p>
+    <//>`;
+}
+
+function View({ me }) {
+  const [answer, reload] = useLoaded(() => organize("people"));
+  const [renewing, setRenewing] = useState(null);
+  const [renewed, setRenewed] = useState(null);
+  const [removing, setRemoving] = useState(null);
+  return html`
+    <${Asked} answer=${answer}>
+      ${({ people, links, unix_s }) => html`
+        <${Newcomers} people=${people.filter(({ unconfirmed }) => unconfirmed)} onRemove=${setRemoving} reload=${reload} />
+        <${Members} people=${people.filter(({ unconfirmed }) => !unconfirmed)} onRenew=${setRenewing} onRemove=${setRemoving} />
+        <${JoinLinks} me=${me} links=${links} people=${people} nowUnixS=${unix_s} reload=${reload} />`}
+    <//>
+    ${
+      renewing &&
+      html`
+        <${Renewal}
+          me=${me}
+          person=${renewing}
+          voting=${answer.data?.voting}
+          onRenewed=${(reply) => setRenewed({ ...reply, name: renewing.name })}
+          onClose=${() => setRenewing(null)}
+        />`
+    }
+    ${
+      renewed &&
+      html`
+        <${NewLink} title=${t("people.renewed_title", renewed)} reply=${renewed} onClose=${() => setRenewed(null)}>
+          ${t("people.renewed_help", renewed)}
+        <//>`
+    }
+    ${removing && html`<${Removal} person=${removing} onRemoved=${reload} onClose=${() => setRemoving(null)} />`}`;
+}
+
+async function attention() {
+  const count = (await organize("people")).people.filter(({ unconfirmed }) => unconfirmed).length;
+  return count ? [{ text: t("people.waiting", { count }) }] : [];
+}
+
+export default { route: "people", title: t("people.title"), help: t("people.help"), View, attention };

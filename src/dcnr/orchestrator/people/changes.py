@@ -1,0 +1,125 @@
+"""Answers the requests that change a person in the directory, and lists who has made which change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from dcnr.errors import Refused, UnknownName, UsageError
+from dcnr.flow import Flow
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.people import joining, organizers
+from dcnr.people.directory import Directory, Person
+from dcnr.people.log import Entry
+from dcnr.people.organizers import Actor
+from dcnr.people.votes import Votes
+from dcnr.protocol import messages as m
+
+_ORGANIZERS_ACTIONS = "confirm", "renew", "remove"
+_PAGE = 100
+"""Changes in one reply."""
+
+
+@dataclass(eq=False, repr=False)
+class PeopleChanges:
+    """The handlers of the requests that add, confirm, renew and remove people, and that appoint organizers."""
+
+    effects: Effects
+    directory: StoredLog[Directory]
+    submissions: StoredSubmissions
+    votes: StoredLog[Votes]
+    older: Callable[[], Flow[list[str]]]
+    """Returns the addresses of the store's orchestrators that know no organizers."""
+
+    async def commit(self, actor: Actor, decide: Callable[[Directory], Entry | None]) -> Directory:
+        """Appends a decision to the directory's log in the actor's name, if the actor may make it."""
+        unix_s = self.effects.unix_s()
+        return await self.directory.commit(
+            lambda directory: organizers.attributed(directory, decide(directory), actor, unix_s)
+        )
+
+    async def change(self, message: m.ChangePerson, actor: Actor) -> Person:
+        name, digest = message.name, message.key_sha256
+        if actor.organizer and message.action not in _ORGANIZERS_ACTIONS:
+            raise Refused(f"an organizer may only {', '.join(_ORGANIZERS_ACTIONS)}")
+
+        def checked(directory: Directory) -> Directory:
+            if message.person and directory.find(name).id != message.person:
+                raise UnknownName(f"{name!r} was removed, and is now the name of somebody else")
+            return directory
+
+        match message.action:
+            case "add":
+                await self.commit(actor, lambda directory: directory.add(name, digest, self.effects.unix_s()))
+            case "renew":
+                barred_vote = await self._barred_vote(actor)
+                await self.commit(actor, lambda directory: checked(directory).renew(name, digest, barred_vote))
+            case "confirm":
+                await self.commit(actor, lambda directory: joining.confirm(checked(directory), name))
+            case "tie":
+                await self.directory.commit(lambda directory: directory.tie(name, message.invite))
+            case "remove" | "purge":
+                return await self._remove(message, actor)
+            case action:
+                raise UsageError(f"unknown action {action!r}: expected add, renew, tie, confirm, remove or purge")
+        return self.directory.state.find(name)
+
+    async def _barred_vote(self, actor: Actor) -> int:
+        """Returns the vote in which a key that this actor renews cannot vote, because the actor sees the key; 0 = none."""
+        running = (await self.votes.fresh()).running if actor.organizer else None
+        if running is None:
+            return 0
+        await self._refuse_beside_older("an organizer cannot renew a key during a vote")
+        return running.number
+
+    async def _remove(self, message: m.ChangePerson, actor: Actor) -> Person:
+        directory = await self.directory.fresh()
+        if known := directory.people.get(message.person) or directory.removed.get(message.person):
+            people = [known]
+        elif message.person:
+            raise UnknownName("there is no such person")
+        else:
+            people = directory.find_removable(message.name)
+        await self.commit(actor, lambda directory: directory.remove(people[0].id))
+        for person in people if message.action == "purge" else ():
+            await self.submissions.withdraw(person.id, None)
+        return people[0]
+
+    async def set_organizer(self, message: m.SetOrganizer, actor: Actor) -> Person:
+        if message.organizer:
+            await self._refuse_beside_older("nobody can become an organizer")
+        directory = await self.commit(
+            actor, lambda directory: organizers.appoint(directory, message.name, organizer=message.organizer)
+        )
+        return directory.find(message.name)
+
+    async def _refuse_beside_older(self, what: str) -> None:
+        if older := await self.older():
+            raise Refused(
+                f"{what} while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
+            )
+
+    async def history(self, before: int) -> dict[str, Any]:
+        """Returns a page of the changes, the newest first. ``by`` is ``None`` for a producer or governor."""
+        directory = await self.directory.fresh()
+
+        def name(id: str) -> str:
+            person = directory.people.get(id) or directory.removed.get(id)
+            return "" if person is None else person.name
+
+        end = min(before - 1, len(directory.changes)) if before > 0 else len(directory.changes)
+        begin = max(end - _PAGE, 0)
+        changes = [
+            {
+                "number": number,
+                "action": change.action,
+                "name": name(change.person),
+                "by": name(change.organizer) if change.organizer else None,
+                "unix_s": change.unix_s,
+            }
+            for number, change in enumerate(directory.changes[begin:end], begin + 1)
+        ]
+        return {"changes": changes[::-1], "more": begin > 0, "organizers": directory.organizer_names()}

@@ -1,0 +1,32 @@
+"""The union of the requests that an orchestrator answers from the people's logs."""
+
+from dcnr.protocol import people
+from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
+from dcnr.protocol.organizers import OrganizerRequest
+
+PeopleRequest = (
+    people.ChangePerson
+    | people.JoinLinkRequest
+    | people.ListPeople
+    | people.ListPersonalKeys
+    | people.AnnounceGateway
+    | people.GetProfile
+    | people.SetConsent
+    | people.SubmitExamples
+    | people.WithdrawExamples
+    | people.ListSubmissions
+    | people.ReviewSubmission
+    | people.ListApproved
+    | people.RecordDataset
+    | people.FreezeCandidate
+    | people.OpenVote
+    | people.CloseVote
+    | people.GetTally
+    | people.PrepareBallot
+    | people.CastBallot
+    | people.GetProvenance
+    | DocumentRequest
+    | ModerationRequest
+    | CorrectionRequest
+    | OrganizerRequest
+)
