@@ -19,6 +19,7 @@ class Page:
     """Each line of a block of shell commands is a command, and so is each block of Python. Blocks of ``text`` or no language are output.
 
     ``changes``: texts that are replaced in commands. Leaving the ``with`` block checks that every command has run and each change applied.
+    The commands in the last column of a table whose header ends with "command" follow those of the blocks.
     ``begin`` and ``end``: headings that bound the part of the page which is used.
     """
 
@@ -35,6 +36,9 @@ class Page:
             elif language == "sh":
                 lines = filter(None, (_COMMENT.sub("", line).strip() for line in block.splitlines()))
                 self._left += [(line, False) for line in lines if not any(re.match(one, line) for one in NOT_RUN)]
+        for rows in re.findall(r"^\|.* command \|\n((?:\|.*\n)+)", self.text, re.MULTILINE):
+            for row in rows.splitlines():
+                self._left += [(line, False) for line in re.findall(r"`(dcnr [^`]*)`", row.split("|")[-2])]
 
     def __enter__(self):
         return self

@@ -18,6 +18,7 @@ from dcnr.cli.invite_copy import CONTENTS
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.invitations import print_qr_code
 from dcnr.cli.show.output import EXIT_FAILURE, say, warn
+from dcnr.errors import DCNRError
 from dcnr.huggingface.sources import local_gguf, means_gguf
 from dcnr.membership.identity import peer_of
 from dcnr.platform import allocator
@@ -30,7 +31,7 @@ _ADVICE = f"""
 The model answers while a machine that runs it is plugged in, with its lid open.
 Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
 Your own is trusted for {_TRUSTED_DAYS} days. `dcnr status` says when to renew that.
-Members can review and vote after `dcnr people confirm NAME`.
+Your own link has the page "Organize": confirm members there, so that they review and vote.
 `dcnr status` shows what needs attention."""
 
 
@@ -143,8 +144,9 @@ class Founding(StepRunner):
         invite = self._invite()
         members = self._result("people", "link", "--url", self._url)
         own_invite = "" if plan.compute else self._own_invite("--copy")
-        # The founder's key is shown only once, so nothing that can fail comes after it.
+        # The founder's key is shown only once, so no failure after it ends the founding.
         own_link = "" if has_link else self._result("people", "add", plan.founder, "--url", self._url)["link"]
+        self._appoint_founder()
         # The codes and the advice come first, so that all that has to be copied fits the last screen.
         codes = {
             "volunteers' invite": invite["invite"],
@@ -181,6 +183,13 @@ class Founding(StepRunner):
         else:
             place = "in the bucket" if plan.store else "on this machine"
             say(f"\nEverything is {place} only. To keep a copy on another machine:  dcnr invite --copy")
+
+    def _appoint_founder(self) -> None:
+        founder = self._plan.founder
+        try:
+            self._result("people", "organizer", founder)
+        except (DCNRError, typer.Exit) as error:
+            warn(f"warning: you are no organizer yet ({error}). To retry:  dcnr people organizer {quote(founder)}")
 
     def _own_invite(self, *options: str) -> str:
         return str(self._invite("--trusted", *options, "--uses", "1", "--days", str(_TRUSTED_DAYS))["invite"])

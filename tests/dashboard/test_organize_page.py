@@ -1,0 +1,81 @@
+"""The organizers' section for people on a phone, in a real browser in front of an orchestrator's state machine."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from dcnr.people.directory import key_sha256
+from dcnr.protocol import messages as m
+from tests.dashboard.accessibility import violations
+from tests.dashboard.browser import browser, overflowing_fonts, shows
+from tests.dashboard.catalog import CATALOG, LANGUAGES
+from tests.dashboard.crowd import MARKUP
+from tests.dashboard.test_join_page import PHONE, Watched
+from tests.gateway.serving import Model, served
+from tests.gateway.test_joining import Calls
+from tests.gateway.test_people import KEYED
+from tests.orchestrator.test_join_links import EVE, LINK, confirm, join, names
+
+
+@pytest.mark.parametrize(
+    "language", [pytest.param(language, marks=pytest.mark.trial(long=language == "en")) for language in LANGUAGES]
+)
+async def test_an_organizer_confirms_renews_removes_and_handles_join_links(language):
+    """``tests/week/test_month.py`` has the English pages in CI."""
+    calls = Calls()
+    orchestrator = calls.orchestrator
+    hostile = m.ChangePerson(action="add", name=MARKUP, key_sha256=key_sha256("hostile"))
+    for request in (confirm("Eve"), m.SetOrganizer(name="Eve", organizer=True), join("Maximiliane Oberhuber"), hostile):
+        orchestrator.ask(request)
+
+    def text(key):
+        return CATALOG[key][language]
+
+    async def press(key, within):
+        await within.get_by_role("button", name=text(key), exact=True).first.click()
+
+    async def pictured(name):
+        if folder := os.environ.get("SCREENSHOTS"):
+            await page.screenshot(path=Path(folder) / f"organize-{name}-{language}.png", full_page=True)
+        assert (await overflowing_fonts(page), await violations(page)) == ([], [])
+
+    async with served(Model(), KEYED, Watched(), calls) as url, browser(viewport=PHONE, locale=language) as page:
+        dialog = page.get_by_role("dialog")
+        await page.goto(f"{url}/#key={EVE}")
+        await page.goto(f"{url}/#/organize")
+        waiting = page.get_by_role("link", name=text("people.waiting")["other"].format(count=2))
+        await waiting.wait_for()
+        await pictured("start")
+        await waiting.click()
+        await shows(page, text("people.newcomers"))
+        await pictured("people")
+        await press("people.confirm", page.get_by_role("listitem", name="Max", exact=True))
+
+        await press("people.renew", page.get_by_role("listitem", name="Max", exact=True))
+        await press("people.renew", dialog)
+        renewed = await dialog.get_by_role("textbox").input_value()
+        assert orchestrator.ask(m.GetProfile(key=renewed.partition("#key=")[2]))["name"] == "Max"
+        await pictured("renewed")
+        await press("common.close", dialog)
+
+        await press("people.remove", page.get_by_role("listitem", name=MARKUP))
+        await press("people.remove", dialog)
+        await press("links.revoke", page.get_by_role("listitem", name=LINK))
+        await dialog.get_by_label(text("links.remove_unconfirmed").format(count=1)).check()
+        await pictured("revoke")
+        await press("links.revoke", dialog)
+        await shows(page, f"{text('links.revoked')} · {LINK}")
+        assert names(orchestrator) == ["Ana", "Eve", "Max"]
+
+        await press("links.new", page)
+        await dialog.get_by_role("spinbutton").first.fill("3")
+        await pictured("new-link")
+        await press("links.create", dialog)
+        created = await dialog.get_by_role("textbox").input_value()
+        assert orchestrator.ask(join("Uli", created.partition("#join=")[2]))["name"] == "Uli"
+        assert orchestrator.ask(m.ListJoinLinks()).links[-1].uses == 3
+
+        await page.goto(f"{url}/#/changes")
+        await shows(page, text("changes.remove").format(by="Eve", name=MARKUP))
+        await pictured("changes")
