@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, ClassVar
 
@@ -20,6 +20,10 @@ UNCONFIRMED_TEXTS = f"{PREFIX}unconfirmed/"
 TEXT_PREFIXES = TEXTS, DOCUMENTS, UNCONFIRMED_TEXTS
 DOCUMENT = "document-"
 """Prefix of the id of a submission that is a document."""
+LABELS = f"{PREFIX}labels/"
+"""Key prefix of the objects of :mod:`~.labels`. They are deleted like texts, and no version sweeps them."""
+LABEL = "label-"
+"""Prefix of the id of a label."""
 TOMBSTONES = f"{PREFIX}withdrawn/"
 TOMBSTONE = b"{}"
 SNAPSHOTS = "snapshots/"
@@ -31,6 +35,8 @@ Entry = dict[str, Any]
 
 
 def text_key(submission: str, *, unconfirmed: bool = False) -> str:
+    if submission.startswith(LABEL):
+        return f"{LABELS}{submission}.json"
     if unconfirmed:
         return f"{UNCONFIRMED_TEXTS}{submission}.json"
     return f"{DOCUMENTS if submission.startswith(DOCUMENT) else TEXTS}{submission.removeprefix(DOCUMENT)}.json"
@@ -73,6 +79,10 @@ class LogState(ABC):
     def __init__(self) -> None:
         self.position = 0
         """Number of the newest entry that was applied."""
+        self.unread: dict[str, str] = {}
+        """The labels whose texts :meth:`reveal` waits for, by the id of what they name."""
+        self.erased_at = 0
+        """Number of the newest entry that has erased a person. Older snapshots may have what older versions have logged about that person."""
 
     @classmethod
     def prefix(cls) -> str:
@@ -89,6 +99,14 @@ class LogState(ABC):
             self._apply(json.loads(data))
             return True
         return False
+
+    def check(self, entry: Entry) -> None:  # noqa: B027
+        """Raises :class:`~dcnr.errors.DCNRError` if an entry must not be appended, whichever decision has made it."""
+
+    def reveal(self, texts: Mapping[str, str]) -> None:
+        """Takes the texts of labels that are ``unread``, by the same ids. They stay out of the :meth:`rows`."""
+        for id in texts:
+            del self.unread[id]
 
     @abstractmethod
     def rows(self) -> Iterator[Any]:

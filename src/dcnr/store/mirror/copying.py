@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
 from dcnr.ids import SessionId, Sha256
-from dcnr.people.log import SNAPSHOTS, TEXT_PREFIXES, submission_of, tombstone_key
+from dcnr.people.log import LABELS, SNAPSHOTS, TEXT_PREFIXES, submission_of, tombstone_key
 from dcnr.runtime.ports import Store
 from dcnr.session import release
 from dcnr.session.lineage import IDENTITY_KEY
@@ -153,7 +153,8 @@ class Copier:
             self.mirrored.add(key)
             # Another orchestrator may have copied the text since this one has listed the mirror.
             await self._delete(layout.withdrawn_texts([key]))
-            if key.startswith(TEXT_PREFIXES) and await objects.exists(self._mirror, tombstone_key(submission_of(key))):
+            is_deletable = key.startswith((*TEXT_PREFIXES, LABELS))
+            if is_deletable and await objects.exists(self._mirror, tombstone_key(submission_of(key))):
                 await self._delete([key])  # A standby's change feed has brought the withdrawal meanwhile.
         except NotFound:
             if not (shared := release.shared_key(key)) or not await objects.exists(self._store, shared):

@@ -33,6 +33,7 @@ _HASHED = re.compile(
     r"(?:sessions/[^/]+/(?:objects|manifests)|datasets/shards|people/(?:texts|documents)|releases/(?:weights|descriptions|encoders))/([0-9a-f]{64})\.\w+"
     r"|datasets/([0-9a-f]{64})/manifest\.json|networks/([0-9a-f]{64})/definition\.json"
     r"|people/unconfirmed/(?:document-)?([0-9a-f]{64})\.json"
+    r"|people/labels/.*-([0-9a-f]{64})\.json"
     r"|community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.\w+|snapshots/.*-([0-9a-f]{64})\.\w+"
 )
 _PARTS = re.compile(
@@ -70,7 +71,7 @@ def deleted_datasets(keys: Iterable[str]) -> set[str]:
 
 
 def withdrawn_texts(keys: Iterable[str]) -> set[str]:
-    """Returns the keys of the submitted texts that have a tombstone among ``keys``."""
+    """Returns the keys of the submitted texts and the labels that have a tombstone among ``keys``."""
     ids = (key.removeprefix(people.TOMBSTONES) for key in keys if key.startswith(people.TOMBSTONES))
     return {key for id in ids for key in people.text_keys(id)}
 

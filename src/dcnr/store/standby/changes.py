@@ -27,7 +27,8 @@ _KEYS_KEPT = 2000
 
 
 def feed_of(key: str) -> str:
-    """Returns the name of the feed of a store key; '' = none. Texts have none, because log entries name them."""
+    """Returns the name of the feed of a store key; '' = none. Texts have none, because log entries name them. Labels have one,
+    because older standbys do not know their field."""
     if key.startswith("releases/log/"):
         return CURRENT
     return DECISIONS if key.startswith(_DECISION_PREFIXES) and not key.startswith(people.TEXT_PREFIXES) else ""
@@ -80,7 +81,7 @@ class Changes:
 
     def created(self, key: str) -> None:
         name = feed_of(key)
-        if name and not key.startswith(people.TOMBSTONES):  # The withdrawal's log entry is counted.
+        if name and not key.startswith((people.TOMBSTONES, people.LABELS)):  # Their log entry is counted.
             self.unconfirmed[name].append((self.feeds[name].add(key), self.unix_s()))
         self.read(key)
         if name != DECISIONS:

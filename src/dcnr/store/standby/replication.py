@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
 from dcnr.errors import NoCapacity, Unavailable
-from dcnr.people.log import TEXT_PREFIXES
+from dcnr.people.log import LABELS, TEXT_PREFIXES
 from dcnr.runtime.ports import Store
 from dcnr.session import release
 from dcnr.store.mirror import layout
@@ -144,7 +144,8 @@ class Replication(Mirror):
         copier = Copier(
             self._readers[lane], mirror, lane.prefixes, self._hold, without=lane.without, limits=self.limits
         )
-        copier.dispensable += TEXT_PREFIXES  # The store serves without a damaged text, and so does the standby.
+        # The store serves without a damaged text or label, and so does the standby.
+        copier.dispensable += (*TEXT_PREFIXES, LABELS)
         return copier
 
     async def _round(self, lane: Lane, copier: Copier, keys: set[str]) -> list[str]:
