@@ -19,6 +19,8 @@ from dcnr.machine import (
     StoreGot,
     StoreList,
     StoreListed,
+    StoreMeasure,
+    StoreMeasured,
     StoreTaken,
     Tick,
 )
@@ -58,6 +60,9 @@ class Shelf:
             case StoreList(id=id, prefix=prefix):
                 keys = tuple(sorted(key for key in self.objects if key.startswith(prefix)))
                 self.effects.answer(id, StoreListed(id=id, keys=keys))
+            case StoreMeasure(id=id, keys=keys):
+                size_bytes = sum(len(self.objects.get(key, b"")) for key in keys)
+                self.effects.answer(id, StoreMeasured(id=id, size_bytes=size_bytes))
             case StoreDelete(keys=keys):
                 for key in keys:
                     self.objects.pop(key, None)

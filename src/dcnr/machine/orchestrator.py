@@ -38,6 +38,7 @@ class StoreFailed(Event):
 
     id: int
     reason: str
+    is_full: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,6 +109,20 @@ class StoreListed(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StoreMeasure(Effect):
+    """Add up the sizes of objects; a missing one has none. Ends in ``StoreMeasured`` or ``StoreFailed``."""
+
+    id: int
+    keys: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreMeasured(Event):
+    id: int
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StoreCheck(Effect):
     """Read objects back and hash them (keys end in ``<sha256>.<suffix>``). Ends in ``StoreChecked``."""
 
@@ -159,7 +174,9 @@ class StoreHashPieces(Effect):
     piece_bytes: int
 
 
-StoreRequest = StoreCreate | StoreGet | StoreList | StoreCheck | StoreCopy | StoreWeights | StoreHashPieces
+StoreRequest = (
+    StoreCreate | StoreGet | StoreList | StoreMeasure | StoreCheck | StoreCopy | StoreWeights | StoreHashPieces
+)
 """The store effects to which a driver replies with an event."""
 
 

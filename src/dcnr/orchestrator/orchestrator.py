@@ -39,6 +39,7 @@ from dcnr.machine import (
     StoreFailed,
     StoreGot,
     StoreListed,
+    StoreMeasured,
     StoreSpace,
     StoreTaken,
     Tick,
@@ -311,7 +312,7 @@ class OrchestratorMachine:
             case StoreFailed(id=id):
                 self._leases.hurry()  # A poll has to be repeated, or a write may have taken effect.
                 effects.answer(id, event)
-            case Planned(id=id) | StoreTaken(id=id) | StoreGot(id=id):
+            case Planned(id=id) | StoreTaken(id=id) | StoreGot(id=id) | StoreMeasured(id=id):
                 effects.answer(id, event)
             case StoreChecked(id=id) | StoreListed(id=id) | StoredWeights(id=id) | PiecesHashed(id=id):
                 effects.answer(id, event)

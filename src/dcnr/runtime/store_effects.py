@@ -6,10 +6,10 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 
 from dcnr.config import Limits
-from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError
+from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreFull
 from dcnr.ids import Sha256
 from dcnr.machine import (
     Event,
@@ -27,6 +27,8 @@ from dcnr.machine import (
     StoreHashPieces,
     StoreList,
     StoreListed,
+    StoreMeasure,
+    StoreMeasured,
     StoreRequest,
     StoreTaken,
     StoreWeights,
@@ -51,7 +53,7 @@ class StoreEffects:
         try:
             event = await self._outcome(effect)
         except StoreError as error:
-            event = StoreFailed(id=effect.id, reason=str(error))
+            event = StoreFailed(id=effect.id, reason=str(error), is_full=isinstance(error, StoreFull))
         self._post(event)
 
     async def _outcome(self, effect: StoreRequest) -> Event:
@@ -70,6 +72,8 @@ class StoreEffects:
                     return StoreGot(id=id, data=None)
             case StoreList(prefix=prefix):
                 return StoreListed(id=id, keys=tuple(await self._store.list(prefix)))
+            case StoreMeasure(keys=keys):
+                return StoreMeasured(id=id, size_bytes=await self._measure(keys))
             case StoreCheck(keys=keys):
                 return StoreChecked(id=id, damaged=await _damaged(self._check, ((key,) for key in keys)))
             case StoreCopy(pairs=pairs):
@@ -91,6 +95,18 @@ class StoreEffects:
             return StoreTaken(id=id, data=await self._store.get(key))
         except StoreError as error:
             return StoreFailed(id=id, reason=f"{key} exists and cannot be read: {error}")
+
+    async def _measure(self, keys: Sequence[str]) -> int:
+        async def size_of(key: str) -> int:
+            try:
+                return await self._store.size(key)
+            except NotFound:
+                return 0
+
+        size_bytes, at_once = 0, self._limits.log_reads
+        for start in range(0, len(keys), at_once):
+            size_bytes += sum(await asyncio.gather(*map(size_of, keys[start : start + at_once])))
+        return size_bytes
 
     async def _check(self, key: str) -> None:
         actual = await self._store.sha256(key)

@@ -261,6 +261,9 @@ class StoreEffects:
             case e.StoreList(prefix=prefix):
                 await self._store.read(process, prefix)
                 return e.StoreListed(id=id, keys=self._store.listed(prefix))
+            case e.StoreMeasure(keys=keys):
+                sizes = [len(await self._store.read(process, key) or b"") for key in keys]
+                return e.StoreMeasured(id=id, size_bytes=sum(sizes))
             case e.StoreCheck(keys=keys):
                 for key in keys:
                     result = await self._store.read(process, key)
