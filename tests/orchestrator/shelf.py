@@ -11,9 +11,11 @@ from dcnr.machine import (
     Emit,
     Event,
     Instant,
+    StoreChecked,
     StoreCreate,
     StoreCreated,
     StoreDelete,
+    StoreDeleteDataset,
     StoreFailed,
     StoreGet,
     StoreGot,
@@ -26,6 +28,7 @@ from dcnr.machine import (
 )
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.session.lineage import Lineage
+from dcnr.training.dataset import manifest_key
 
 
 class Caller(Protocol):
@@ -66,6 +69,9 @@ class Shelf:
             case StoreDelete(keys=keys):
                 for key in keys:
                     self.objects.pop(key, None)
+            case StoreDeleteDataset(id=id, dataset=dataset):
+                self.objects.pop(manifest_key(dataset), None)
+                self.effects.answer(id, StoreChecked(id=id, damaged={}))
             case StoreGet(id=id, key=key):
                 self.read.append(key)
                 self.effects.answer(id, StoreGot(id=id, data=self.objects.get(key)))

@@ -28,6 +28,7 @@ from dcnr.session import tokens
 from dcnr.session.pieces import piece_in
 from dcnr.session.release import UPLOAD, weights_key
 from dcnr.training.dataset import (
+    ADDED,
     DELETED,
     ITEM_BYTES,
     TEXT_DTYPES,
@@ -38,6 +39,8 @@ from dcnr.training.dataset import (
 )
 from dcnr.trust.evidence import PREFIX, description_key
 
+_MANIFEST_S = 60.0
+"""Time after which a manifest is read again, because another orchestrator may have deleted its dataset, whose rows are cached here."""
 MANIFESTS_KEPT = 64
 SHARDS_SEEN = 50_000
 """Capacity of the cache of verified shards: more than a manifest can name."""
@@ -45,7 +48,6 @@ SHARDS_AT_ONCE = 32
 """Shards that are checked concurrently, because a bucket takes some 10 ms for each."""
 _TOKEN_DTYPES = (*TEXT_DTYPES, "int64")
 _TOKEN_BYTES_MOST = max(ITEM_BYTES[dtype] for dtype in _TOKEN_DTYPES)
-_ADDED = "datasets/added/"
 _SESSION_OBJECT = re.compile(r"sessions/([A-Za-z0-9_-]+)/objects/([0-9a-f]{64})\.safetensors")
 _SESSION_MANIFEST = re.compile(r"sessions/([A-Za-z0-9_-]+)/manifests/([0-9a-f]{64})\.json")
 _EVIDENCE = re.compile(r"community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.(bin|json)")
@@ -86,7 +88,8 @@ class DataService:
         self._refused = refused
         self._changing = asyncio.Lock()
         """Serializes adding and deleting datasets, so that no shard is deleted while a manifest that names it is checked."""
-        self._manifests: OrderedDict[str, Manifest] = OrderedDict()
+        self._manifests: OrderedDict[str, tuple[Manifest, float]] = OrderedDict()
+        """The recently used manifests, each with the time at which it was read."""
         self._rows = RowReader(store.get, tables, limits)
         self._verified: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
         """Dataset shards whose hash was verified, with their highest token ids, so that registering a dataset need not read them again."""
@@ -299,7 +302,7 @@ class DataService:
         return datasets
 
     async def delete_dataset(self, name: str) -> str:
-        """Delete the manifest, then the shards that no other dataset uses. Returns the id.
+        """Delete the shards that no other dataset uses, then the manifest, by which a repetition finds them. Returns the id.
 
         The tokenizer is kept, because models that were trained on the text need it. Raises :class:`Refused` with the
         session's id while an unfinished session reads the dataset. If the same files are added again, the dataset gets the
@@ -315,14 +318,15 @@ class DataService:
                     f"finish, or stop them, as with `dcnr session stop {sessions[0]}`"
                 )
             await self._note_deletion(dataset)
-            await self._store.delete(manifest_key(dataset))
-            self._manifests.pop(dataset, None)
             if sha256_of(data) == dataset:
-                kept = {s for _, other in await self.list_datasets() for s in Manifest.from_bytes(other).shard_sizes()}
+                others = (other for id, other in await self.list_datasets() if id != dataset)
+                kept = {sha256 for other in others for sha256 in Manifest.from_bytes(other).shard_sizes()}
                 for sha256 in Manifest.from_bytes(data).shard_sizes():
                     if sha256 not in kept:
                         await self._store.delete(shard_key(sha256))
                         self._rows.evict(sha256)
+            await self._store.delete(manifest_key(dataset))
+            self._manifests.pop(dataset, None)
             await self._note_deletion(dataset)  # A full store may only have room for it now.
             return dataset
 
@@ -368,13 +372,13 @@ class DataService:
                 )
 
     async def _manifest(self, dataset: str) -> Manifest:
-        if dataset in self._manifests:
+        if dataset in self._manifests and self._clock() - self._manifests[dataset][1] < _MANIFEST_S:
             self._manifests.move_to_end(dataset)
-            return self._manifests[dataset]
+            return self._manifests[dataset][0]
         data = await self._read_manifest(dataset)
         await check(manifest_key(dataset), Sha256(dataset), data)
         manifest = Manifest.from_bytes(data)
-        self._manifests[dataset] = manifest
+        self._manifests[dataset] = manifest, self._clock()
         if len(self._manifests) > MANIFESTS_KEPT:
             self._manifests.popitem(last=False)
         return manifest
@@ -390,18 +394,18 @@ class DataService:
     async def _added(self) -> list[str]:
         """Returns the ids of all datasets in the order in which they were last added, deleted ones included."""
         order: dict[str, None] = {}
-        for key in await self._store.list(_ADDED):
+        for key in await self._store.list(ADDED):
             dataset = (await self._store.get(key)).decode("ascii", "replace")
             order.pop(dataset, None)
             order[dataset] = None
         return list(order)
 
     async def _append_added(self, dataset: str) -> None:
-        names = await self._store.list(_ADDED)
-        number = int(names[-1].removeprefix(_ADDED)) + 1 if names else 1
+        names = await self._store.list(ADDED)
+        number = int(names[-1].removeprefix(ADDED)) + 1 if names else 1
         while True:
             try:
-                await self._store.create(f"{_ADDED}{number:020}", dataset.encode())
+                await self._store.create(f"{ADDED}{number:020}", dataset.encode())
                 return
             except AlreadyExists:
                 number += 1

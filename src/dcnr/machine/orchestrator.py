@@ -139,6 +139,14 @@ class StoreCopy(Effect):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StoreDeleteDataset(Effect):
+    """Have the data service delete a dataset. Ends in ``StoreChecked``, where it counts as damaged if that is refused, or ``StoreFailed``."""
+
+    id: int
+    dataset: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StoreChecked(Event):
     """Result of a :class:`StoreCheck` or :class:`StoreCopy`. ``damaged`` maps keys of missing or corrupt objects to the reason."""
 

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, StoreUnavailable
+from dcnr.errors import DCNRError, Refused, StoreUnavailable
 from dcnr.flow import Asked, Flow, Flows, Sleep
 from dcnr.ids import PeerId, SessionId, sha256_of
 from dcnr.machine import (
@@ -26,6 +26,7 @@ from dcnr.machine import (
     StoreCopy,
     StoreCreate,
     StoreCreated,
+    StoreDeleteDataset,
     StoredWeights,
     StoreFailed,
     StoreGet,
@@ -187,6 +188,14 @@ class Effects:
             if self.awake - failed_at >= self.limits.create_patience_s:
                 raise StoreUnavailable(f"the weights could not be copied: {event.reason}")
             await self.pause(self.limits.store_retry_s)
+
+    async def delete_dataset(self, dataset: str) -> None:
+        """Deletes a dataset, if it exists. Raises :class:`Refused` while an unfinished session reads it, and :class:`StoreUnavailable`."""
+        event = await self.asked(lambda id: StoreDeleteDataset(id=id, dataset=dataset))
+        if isinstance(event, StoreFailed):
+            raise StoreUnavailable(f"dataset {dataset[:12]} could not be deleted: {event.reason}")
+        if event.damaged:
+            raise Refused(event.damaged[dataset])
 
     async def listed(self, prefix: str) -> tuple[str, ...]:
         """Lists the store keys that begin with ``prefix``, retrying while the store is unavailable."""

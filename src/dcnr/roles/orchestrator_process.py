@@ -106,7 +106,8 @@ class OrchestratorProcess:
         if store.mirror is not None:
             calls = _WithMirror(calls, store.mirror)
         standbys = await self._with_standbys(store, calls)
-        hub = await self._listen(store, standbys or calls)
+        data = self._data_service(store.shared)
+        hub = await self._listen(store, standbys or calls, data)
         listens(hub.commands)
         if not supervised():
             options.ready(hub.commands or hub.descriptor.addresses[0])
@@ -118,7 +119,9 @@ class OrchestratorProcess:
         if options.metrics is not None:
             wiring.measure(options.metrics, store.plain, store.mirror, states, single_copy)
         sampler = ThreadWorker(SamplingExecutor(self._driver.table))
-        return await wiring.run_machine(self._background(store, standbys), workers=(sampler,), plan=solve)
+        return await wiring.run_machine(
+            self._background(store, standbys), workers=(sampler,), plan=solve, delete_dataset=data.delete_dataset
+        )
 
     # --- the store ------------------------------------------------------------------------------------------
 
@@ -202,13 +205,12 @@ class OrchestratorProcess:
             refused=self._driver.post,
         )
 
-    async def _listen(self, store: _OpenedStore, calls: ClientCalls) -> LinkHub:
+    async def _listen(self, store: _OpenedStore, calls: ClientCalls, data: DataService) -> LinkHub:
         """Starts the server, and with ``upnp`` maps its port at the router."""
         options, security = self._options, store.security
         commands = ""
         if security is not None:
             commands = options.commands or default_commands_address(options.listen)
-        data = self._data_service(store.shared)
         hub = await self._wiring.listen(options.listen, calls, data, security=security, commands=commands)
         if options.upnp:
             assert security is not None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -127,8 +127,9 @@ class OrchestratorWiring:
         *,
         workers: Sequence[ThreadWorker] = (),
         plan: Callable[[Any], Any] | None = None,
+        delete_dataset: Callable[[str], Awaitable[object]] | None = None,
     ) -> int:
-        """Runs the state machine inside ``background`` until shutdown, and returns the exit code. ``workers`` and ``plan``: as in
+        """Runs the state machine inside ``background`` until shutdown, and returns the exit code. The other arguments are those of
         :class:`~dcnr.runtime.driver.Ports`."""
         ports = Ports(
             links=self.hub,
@@ -140,6 +141,7 @@ class OrchestratorWiring:
             refuses=refuses,
             workers=workers,
             plan=plan,
+            delete_dataset=delete_dataset,
         )
         stop_on_signals(self.driver)
         announce_ready(self.hub)

@@ -65,6 +65,7 @@ class Ports:
     # For orchestrators.
     refuses: RefusalProbe | None = None
     store: Store | None = None
+    delete_dataset: Callable[[str], Awaitable[object]] | None = None
     plan: Callable[[Any], Any] | None = None
     """The placement function, which runs in a thread."""
 
@@ -320,6 +321,8 @@ class Driver:
                 self._servings.stop(serving, patience_s)
             case _ if isinstance(effect, e.StoreRequest):
                 self._start(self._store_effects.ask(effect), effect)
+            case e.StoreDeleteDataset() if ports.delete_dataset is not None:
+                self._start(self._store_effects.delete_dataset(effect, ports.delete_dataset), effect)
             case e.StoreDelete(keys=keys):
                 self._start(self._store_effects.delete(keys), effect)
             case e.StoreHint(key=key, data=data, reported=reported):

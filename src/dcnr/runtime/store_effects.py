@@ -9,7 +9,7 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 
 from dcnr.config import Limits
-from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreFull
+from dcnr.errors import AlreadyExists, CorruptObject, DCNRError, NotFound, Refused, StoreError, StoreFull
 from dcnr.ids import Sha256
 from dcnr.machine import (
     Event,
@@ -20,6 +20,7 @@ from dcnr.machine import (
     StoreCopy,
     StoreCreate,
     StoreCreated,
+    StoreDeleteDataset,
     StoredWeights,
     StoreFailed,
     StoreGet,
@@ -168,6 +169,17 @@ class StoreEffects:
                 await self._store.delete(key)
             except StoreError as error:
                 logger.warning("%s could not be deleted: %s", key, error)
+
+    async def delete_dataset(self, effect: StoreDeleteDataset, delete: Callable[[str], Awaitable[object]]) -> None:
+        event: Event = StoreChecked(id=effect.id, damaged={})
+        try:
+            with contextlib.suppress(NotFound):
+                await delete(effect.dataset)
+        except Refused as error:
+            event = StoreChecked(id=effect.id, damaged={effect.dataset: str(error)})
+        except DCNRError as error:
+            event = StoreFailed(id=effect.id, reason=str(error))
+        self._post(event)
 
     async def hint(self, key: str, data: bytes, *, reported: bool = False) -> None:
         """Overwrite a lease or other advisory object. Writes are coalesced: one per key at a time, and only the newest waiting value."""
