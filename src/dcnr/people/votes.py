@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.model.graph import json_bytes
-from dcnr.people import sequential
+from dcnr.people import sequential, trainings
 from dcnr.people.log import Entry, LogState
+from dcnr.people.trainings import ACTIVE, OPENED, Training
 
 if TYPE_CHECKING:  # `dcnr --help` imports this module.
     from dcnr.session.release import Release
@@ -58,7 +59,11 @@ class Vote:
     quota: int
     alpha: float
     opened_unix_s: float
+    dataset: str = ""
+    """Id of the dataset on which the candidate was trained; '' = it is not known."""
     outcome: str = OPEN
+    closed_by: str = ""
+    """Id of the organizer who has closed the vote; '' = none has."""
     ballots: dict[str, Ballot] = field(default_factory=dict)
     questions: dict[str, dict[str, Ballot]] = field(default_factory=dict)
     """Each voter's ballots by question, in the order of the voters' first ballots."""
@@ -148,17 +153,23 @@ def describe(summary: dict[str, Any]) -> str:
 
 
 class Votes(LogState):
-    """All votes, of which at most the newest is open."""
+    """All votes, of which at most the newest is open, and the training requests that lead to them."""
 
     folder = "votes"
 
     def __init__(self) -> None:
         super().__init__()
         self.all: list[Vote] = []
+        self.trainings: list[Training] = []
 
     @property
     def running(self) -> Vote | None:
         return self.all[-1] if self.all and self.all[-1].outcome == OPEN else None
+
+    @property
+    def training(self) -> Training | None:
+        """The active training request."""
+        return self.trainings[-1] if self.trainings and self.trainings[-1].outcome == ACTIVE else None
 
     def find(self, number: int) -> Vote:
         """Finds a vote by its number; 0 = the newest. Raises :class:`UnknownName`."""
@@ -174,10 +185,12 @@ class Votes(LogState):
 
     def check_opening(self, electorate: Sequence[str], quota: int) -> None:
         """Raises :class:`Refused` or :class:`UsageError` unless a vote with these rules can be opened, whatever its candidate."""
-        if (running := self.running) is not None:
-            raise Refused(f"vote {running.number} is still open: wait for its result, or end it with `dcnr vote close`")
+        self._check_none_open()
         if not electorate:
-            raise Refused("nobody could vote: add people with `dcnr people add NAME`, or confirm those who wait")
+            raise Refused(
+                "nobody could vote: add people with `dcnr people add NAME`, or confirm those who wait",
+                reason_code="no_voters",
+            )
         least = -(-sequential.wins_needed(0, 0, sequential.ALPHA, QUOTA_MOST) // len(electorate))
         if not least <= quota <= QUOTA_MOST:
             raise UsageError(
@@ -185,9 +198,38 @@ class Votes(LogState):
                 argument="ballots",
             )
 
+    def _check_none_open(self) -> None:
+        if (running := self.running) is not None:
+            raise Refused(
+                f"vote {running.number} is still open: wait for its result, or end it with `dcnr vote close`",
+                reason_code="vote_is_open",
+            )
+
+    def train(self, id: str, name: str, base: str, organizer: str, unix_s: float) -> Entry:
+        """Records a training request. Raises :class:`Refused` while another one is active, or a vote is open."""
+        trainings.check_none_active(self.trainings)
+        self._check_none_open()
+        number = len(self.trainings) + 1
+        request = Training(number=number, id=id, name=name, base=base, organizer=organizer, unix_s=unix_s)
+        return request.change(**asdict(request))
+
+    def cancel(self, number: int, organizer: str = "") -> Entry | None:
+        """Cancels a training request, or closes the vote that it has opened."""
+        training = trainings.find(self.trainings, number)
+        return self.close(training.vote, organizer) if training.vote else trainings.cancel(training)
+
     def open(
-        self, candidate: Release, current: Release, electorate: Sequence[str], quota: int, unix_s: float
+        self,
+        candidate: Release,
+        current: Release,
+        electorate: Sequence[str],
+        quota: int,
+        unix_s: float,
+        training: int = 0,
     ) -> Entry | None:
+        """Opens a vote. ``training``: the number of the request for which that is done, and only while it is active."""
+        if training and trainings.find(self.trainings, training).outcome != ACTIVE:
+            return None
         if self.running is not None and (self.running.candidate, self.running.quota) == (candidate.id, quota):
             return None
         self.check_opening(electorate, quota)
@@ -197,9 +239,12 @@ class Votes(LogState):
             raise Refused(
                 f"a candidate gets one vote, and the weights of {candidate.name!r} had vote {earlier.number} ({earlier.outcome})"
             )
-        return {
+        active = self.training
+        is_requested = active is not None and (training or active.session == candidate.origin.get("session"))
+        return ({"training": len(self.trainings)} if is_requested else {}) | {
             "do": "open",
             "candidate": candidate.id,
+            "dataset": candidate.dataset,
             "weights": weights,
             "current": current.id,
             "electorate": sorted(electorate),
@@ -222,16 +267,21 @@ class Votes(LogState):
             raise obstacle
         return {"do": "ballot", "vote": vote.number, "ballot": asdict(ballot)}
 
-    def close(self) -> Entry | None:
-        return None if self.running is None else {"do": "close", "vote": self.running.number}
+    def close(self, number: int = 0, organizer: str = "") -> Entry | None:
+        """Closes the vote with this number, if it is open; 0 = whichever is."""
+        if self.running is None or number not in (0, self.running.number):
+            return None
+        return {"do": "close", "vote": self.running.number, "by_organizer": organizer}
 
     def rows(self) -> Iterator[Entry]:
         for vote in self.all:
-            rules = {name: getattr(vote, name) for name in ("candidate", "weights", "current", "quota", "alpha")}
+            names = "candidate", "dataset", "weights", "current", "quota", "alpha"
+            rules = {name: getattr(vote, name) for name in names}
             yield {"do": "open", "electorate": sorted(vote.electorate, key=str), "unix_s": vote.opened_unix_s} | rules
             yield from ({"do": "ballot", "vote": vote.number, "ballot": asdict(one)} for one in vote.ballots.values())
             if vote.outcome == CLOSED:
-                yield {"do": "close", "vote": vote.number}
+                yield {"do": "close", "vote": vote.number, "by_organizer": vote.closed_by}
+        yield from (training.change(**asdict(training)) for training in self.trainings)
 
     def _apply(self, entry: Entry) -> None:
         match entry["do"]:
@@ -245,9 +295,17 @@ class Votes(LogState):
                     quota=int(entry["quota"]),
                     alpha=float(entry["alpha"]),
                     opened_unix_s=float(entry["unix_s"]),
+                    dataset=entry.get("dataset", ""),
                 )
                 self.all.append(vote)
+                if "training" in entry:
+                    trainings.apply(
+                        self.trainings, {"number": entry["training"], "outcome": OPENED, "vote": vote.number}
+                    )
+            case "training":
+                trainings.apply(self.trainings, entry)
             case "ballot":
                 self.all[entry["vote"] - 1].count(Ballot(**entry["ballot"]))
             case "close" if self.running is not None and self.running.number == entry["vote"]:
+                self.running.closed_by = entry.get("by_organizer", "")
                 self.running.outcome = CLOSED

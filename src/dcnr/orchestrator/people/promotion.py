@@ -29,6 +29,12 @@ class PromotionRule:
     def _demanded(self) -> bool:
         return self._effects.community is not None and self._effects.community.charter.vote
 
+    def check_winner(self, release: str, name: str, releases: Releases) -> None:
+        """Raises :class:`Refused` unless the release has won a vote against the current one, or is that. Read :attr:`votes` before."""
+        vote = self.votes.state.about(release)
+        if vote is None or vote.outcome != WON or releases.current not in (vote.current, release):
+            raise Refused(f"{name!r} has not won a vote against the current release", reason_code="not_a_winner")
+
     def check(self, release: str, name: str, releases: Releases) -> None:
         """Raises :class:`Refused` unless the release with this id ('' = a new one) may become current. A network's first one needs no vote."""
         if not self._demanded or not releases.once_current or release in releases.once_current:
