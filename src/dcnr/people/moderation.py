@@ -10,7 +10,7 @@ from dcnr.people.log import Entry
 from dcnr.people.submissions import APPROVED, PENDING, REJECTED, REMOVED, UNANSWERED, WITHDRAWN, Submission, Submissions
 
 REASON_CHARACTERS = 500
-"""Length limit of the reason for a rejection or removal. It stays in the log."""
+"""Length limit of the reason for a rejection or removal."""
 _NUMBER_DIGITS = 18
 """Longest name that is read as a submission's number. ``int`` raises for very long ones."""
 STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN, UNANSWERED)

@@ -16,6 +16,7 @@ from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample
+from dcnr.people.labels import placeholder
 from dcnr.people.log import DOCUMENT, Entry, LogState, text_key
 
 DATASET = "community"
@@ -123,6 +124,10 @@ class Submissions(LogState):
         """The ids under which standbys have queued submissions that were logged with another id, or were withdrawn first ('')."""
         self.emptied: dict[str, float] = {}
         """When each person's submissions were last withdrawn all together. That also covers those which a takeover has missed."""
+        self.erased: list[str] = []
+        """Ids of the people who are erased, and of whom nothing is logged any more."""
+        self.labels: dict[str, str] = {}
+        """The labels with the names of uploaded documents, by id. No entry's effect may depend on these names, which are read later."""
         self.kinds: dict[str, str] = {}
         """The :func:`~.corrections.kind_of` of the examples that have one, by id, the oldest first."""
         self.counts: Counter[str] = Counter()
@@ -278,6 +283,8 @@ class Submissions(LogState):
     ) -> Entry | None:
         """Records that ``dataset`` has the examples that were approved at ``position``. ``held_out``: the ids of those that are held out for
         the first time, and ``questions`` the hashes of such questions. ``documents``: the ids of those whose passages it holds."""
+        if position < self.erased_at:
+            raise Unavailable("a person was erased while the examples were frozen: try again")
         if dataset in self.datasets:
             return None
         if not self.withdrawn.isdisjoint(documents):  # Its removal could not name this dataset.
@@ -298,8 +305,21 @@ class Submissions(LogState):
 
     # --- snapshots and entries ------------------------------------------------------------------------------
 
+    def reveal(self, texts: Mapping[str, str]) -> None:
+        super().reveal(texts)
+        for id, name in texts.items():
+            self.by_id[id].document = _named(self.by_id[id], name)
+
+    def check(self, entry: Entry) -> None:
+        if entry.get("person") in self.erased and entry["do"] != "erase":
+            raise Refused("this person has been erased", reason_code="removed")
+
     def rows(self) -> Iterator[tuple[str, Any]]:
-        for name, objects in (("all", self.all), ("versions", self.versions)):
+        unnamed = (
+            replace(one, document=_named(one, placeholder(one.id))) if one.id in self.labels else one
+            for one in self.all
+        )
+        for name, objects in (("all", unnamed), ("versions", self.versions)):
             yield from ((name, [getattr(one, slot) for slot in one.__slots__]) for one in objects)
         yield from (("held_out", one.id) for one in self.held_out)
         yield from (("details", [id, asdict(details)]) for id, details in self.details.items())
@@ -311,6 +331,9 @@ class Submissions(LogState):
         for name in (
             "queued",
             "emptied",
+            "erased",
+            "erased_at",
+            "labels",
             "counts",
             "approvals",
             "held_out_questions",
@@ -342,6 +365,8 @@ class Submissions(LogState):
                 self.datasets = {dataset: self.versions[number - 1] for dataset, number in value.items()}
             case "encoder":
                 self.encoder = value
+            case "labels":
+                self.labels, self.unread = value, dict(value)
             case _:
                 setattr(self, name, type(getattr(self, name))(value))
 
@@ -363,6 +388,10 @@ class Submissions(LogState):
                     self._add(id, author, unix_s, trains=trains, corrects=corrects, unconfirmed=unconfirmed)
             case "document":
                 self._add_document(entry, unconfirmed=unconfirmed)
+                if "label" in entry:
+                    self.labels[entry["id"]] = self.unread[entry["id"]] = str(entry["label"])
+            case "erase":
+                self._erase(str(entry["person"]))
             case "details":
                 self._change_details(entry)
             case "encoder":
@@ -422,6 +451,16 @@ class Submissions(LogState):
         for submission in filter(None, map(self.by_id.get, ids)):
             self.by_author[submission.author].pop(submission.id, None)
             self._become(submission, WITHDRAWN)
+
+    def _erase(self, person: str) -> None:
+        self.erased_at = self.position
+        if person not in self.erased:
+            self.erased.append(person)
+        for submission in self.all:
+            if submission.author == person and submission.document:
+                submission.document = _named(submission, placeholder(submission.id))
+                self.labels.pop(submission.id, None)
+                self.unread.pop(submission.id, None)
 
     def _moderate(self, submission: Submission, entry: Entry) -> None:
         submission.entries.append(self.position)
@@ -488,6 +527,11 @@ class Submissions(LogState):
             )
         )
         return self.versions[-1]
+
+
+def _named(submission: Submission, name: str) -> Mapping[str, Any]:
+    """Returns a document's summary with another name."""
+    return {**(submission.document or {}), "name": name}
 
 
 def _updated(details: Details, entry: Entry) -> Details:
