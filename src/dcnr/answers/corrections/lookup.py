@@ -86,6 +86,11 @@ class Corrections:
                 return None if await self._gives_way(info, correction, sources) else correction
         return None
 
+    async def newest_questions(self, count: int) -> list[str]:
+        """Returns those questions of the newest ``count`` corrections that are still answered by them."""
+        newest = (await self._in_force())[:count]
+        return list(dict.fromkeys([info.question for info in newest if await self._newest([info], ())]))
+
     async def without_ratings(self, examples: Sequence[RatedExample]) -> list[RatedExample]:
         """Leaves out the examples that only rate a correction as good or bad. Such a copy would outlast its withdrawal."""
         by_answer = defaultdict(list)
