@@ -35,7 +35,7 @@ class ReleaseRequests:
         self._deletion = ReleaseDeletion(effects, sessions, releases, is_served)
         self._creation = ReleaseCreation(effects, sessions, releases, self._deletion)
         self._checkpoints = CheckpointReleases(effects, releases, self._creation, evaluate, ledger)
-        self._promotion = Promotion(effects, releases, rule)
+        self.promotion = Promotion(effects, releases, rule)
 
     async def answer(self, request: int, message: m.Message) -> m.Message:
         """Answers a client request about releases. Raises :class:`DCNRError` to refuse it."""
@@ -56,9 +56,9 @@ class ReleaseRequests:
             case m.CreateRelease(description=description):
                 return await self._creation.create(request, description)
             case m.PromoteSession(release=name):
-                return await self._promotion.promote(self._releases.find(name))
+                return await self.promotion.promote(self._releases.find(name))
             case m.RollBackModel():
-                return await self._promotion.roll_back(message)
+                return await self.promotion.roll_back(message)
             case m.DeleteRelease(release=id):
                 return await self._deletion.delete(id)
             case _:
@@ -89,4 +89,4 @@ class ReleaseRequests:
             self._releases.check_name(name)
             await self._creation.check_new(name, owner.written.id, owner.record.dataset)
             existing = await self._checkpoints.create(request, owner, step, name)
-        return await self._promotion.promote(existing) if promote else self._releases.final_progress(existing)
+        return await self.promotion.promote(existing) if promote else self._releases.final_progress(existing)

@@ -10,7 +10,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.orchestrator.requests.releases.checkpoints import limits_loss
-from dcnr.people.votes import Vote
+from dcnr.people.votes import Vote, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.notices import with_model_name
 from dcnr.session.release import (
@@ -37,12 +37,17 @@ class Promotion:
                 else "the charter limits the validation loss, so only checkpoints of sessions can be promoted"
             )
 
-    async def promote(self, release: Release) -> m.ReleaseProgress:
+    async def promote(self, release: Release, *, only_winner: bool = False) -> m.ReleaseProgress:
+        """Makes a release the current one. ``only_winner``: if it has won a vote against that, whatever the charter demands."""
         await self._rule.fresh()
+        if only_winner:
+            await self._rule.votes.fresh()
         self._check_promotable(release)
         await self._releases.unchecked.check_release(release)
         model, accepted = release.network_name, self._releases.unchecked.accepted(release)
         while self._state.current != release.id:
+            if only_winner:
+                self._rule.check_winner(release.id, release.name, self._state)
             self._check_promotable(release)  # After a lost race, another release may be the current one.
             if release.id not in self._state.known:
                 raise Unavailable(f"release {release.name!r} was deleted at the same time")
@@ -77,6 +82,19 @@ class Promotion:
         if now and now[-1] in self._releases.readable:
             return m.ReleaseList(releases=(self._releases.entry(now[-1]),))
         return m.ReleaseList(releases=())
+
+    def previous(self, votes: Votes) -> Release | None:
+        """The release to which a rollback of ``current`` would return; ``None`` = it would be refused."""
+        id = self._state.current
+        if not (model := self._state.model_with(id)):
+            return None
+        returning = self._returning(m.RollBackModel(model=model, release=id, across_models=True), votes.about(id))
+        if earlier := returning or next(reversed(self._state.promoted[model][:-1]), ""):
+            return self._releases.readable.get(earlier)
+        try:
+            return self._replacement(id)
+        except Refused:
+            return None
 
     def _returning(self, message: m.RollBackModel, vote: Vote | None) -> str:
         """The release of another model to which the rollback of the network's current release returns; '' = none. It is the opponent in
