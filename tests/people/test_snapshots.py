@@ -5,17 +5,18 @@ import inspect
 import json
 import random
 from contextlib import suppress
-from dataclasses import MISSING, fields, is_dataclass
+from dataclasses import MISSING, fields, is_dataclass, replace
 
 import pytest
 
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, moderation, organizers
+from dcnr.people import joining, moderation, organizers, trainings
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submissions import Submission, Submissions, Version, authored
+from dcnr.people.trainings import Training
 from dcnr.people.votes import Ballot, Vote, Votes
 from tests.people.test_votes import release
 
@@ -77,12 +78,22 @@ def about_submissions(state, rng):
 
 def about_votes(state, rng):
     if state.running is None:
-        return state.open(release(str(state.position)), release("old"), NAMES[:3], 6, rng.random())
+        number, name = len(state.trainings), str(state.position)
+        candidate = replace(release(name), dataset=name)
+        return rng.choice(
+            [
+                lambda: state.train(name, name, "old", "ada", rng.random()),
+                lambda: trainings.bind(trainings.find(state.trainings, number), name),
+                lambda: trainings.fail(trainings.find(state.trainings, number), "code", "reason"),
+                lambda: state.cancel(number),
+                lambda: state.open(candidate, release("old"), NAMES[:3], 6, rng.random(), rng.choice([0, number])),
+            ]
+        )()
     pick = rng.choices(["a", "b", "tie"], [12, 1, 1])[0]
     ballot = Ballot(
         id=str(rng.random()), person=rng.choice(NAMES), question=str(rng.random()), pick=pick, candidate="a"
     )
-    return state.close() if rng.random() < 0.04 else state.cast(0, ballot)
+    return state.close(0, "ada") if rng.random() < 0.04 else state.cast(0, ballot)
 
 
 def shape(value, seen):
@@ -113,7 +124,7 @@ def restored(state):
     [
         (Directory, about_people, [Person, JoinLink]),
         (Submissions, about_submissions, [Submission, Version]),
-        (Votes, about_votes, [Vote, Ballot]),
+        (Votes, about_votes, [Vote, Ballot, Training]),
     ],
 )
 def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(kind, decide, parts):
@@ -154,9 +165,11 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         Directory._record,
         Person.to_entry,
     ]
-    source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle)))
+    source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle, trainings.apply)))
     names = [
-        field.name for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot) for field in fields(part)
+        field.name
+        for part in (Person, JoinLink, Submission, Details, Version, Vote, Ballot, Training)
+        for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (7, "986be5249848")
+    assert (SNAPSHOT_FORMAT, digest) == (7, "59a371e13dd0")

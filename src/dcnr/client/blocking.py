@@ -263,6 +263,8 @@ class Client(Blocking[AsyncClient]):
     moderate = waits(AsyncClient.moderate)
     check_vote = waits(AsyncClient.check_vote)
     open_vote = waits(AsyncClient.open_vote)
+    training_request = waits(AsyncClient.training_request)
+    cancel_training = waits(AsyncClient.cancel_training)
     close_vote = waits(AsyncClient.close_vote)
     tally = waits(AsyncClient.tally)
     provenance = waits(AsyncClient.provenance)

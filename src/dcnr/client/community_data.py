@@ -22,6 +22,14 @@ from dcnr.session.numbering import Learned
 from dcnr.training.chat import default_held_out
 
 
+class _ApprovedExamples(str):
+    __slots__ = ()
+
+
+APPROVED_EXAMPLES = _ApprovedExamples(DATASET)
+"""As the ``data`` of ``train``, the approved examples, even if a file or a stored dataset has their name."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
     """The approved examples at one position of their log, divided into splits."""
@@ -69,6 +77,8 @@ class Snapshot:
 
 async def means_community(client: PeopleRequests, data: str) -> bool:
     """Whether ``data`` names the approved examples. A file or a stored dataset of that name takes precedence."""
+    if data is APPROVED_EXAMPLES:
+        return True
     if data == DATASET and not is_files(data):
         try:
             await client.dataset(data)

@@ -27,7 +27,14 @@ from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.lora import check_base, check_continued, implied_lora
 from dcnr.model.rewrite import rewritten
 from dcnr.model.tensor_types import check_frozen
-from dcnr.protocol.messages import CreateNetwork, CreateSession, NetworkCreated, SessionCreated
+from dcnr.protocol.messages import (
+    CancelTraining,
+    CreateNetwork,
+    CreateSession,
+    GetTraining,
+    NetworkCreated,
+    SessionCreated,
+)
 from dcnr.reason_codes import code_of
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.record import check_name
@@ -249,15 +256,15 @@ class AsyncClient(PeopleRequests):
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
-        if not isinstance(data, str) or is_files(data):
-            dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
-        elif await community_data.means_community(self, data):
+        if isinstance(data, str) and await community_data.means_community(self, data):
             approved = await community_data.snapshot(self, notify, options.on_progress)
             if approved.added and not options.context and learned and learned.tokenizer:
                 context = await approved.context(self, learned, notify)
                 fitter = replace(fitter, options=replace(options, context=context))
             dataset, choice = await fitter.added(self._toolkit, approved.splits, (await self.network(network))[1])
             await approved.record(self, dataset)
+        elif not isinstance(data, str) or is_files(data):
+            dataset, choice = await fitter.added(self._toolkit, data, (await self.network(network))[1])
         else:
             dataset, choice = await fitter.stored(data)
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
@@ -269,11 +276,11 @@ class AsyncClient(PeopleRequests):
 
         async def create() -> AsyncRun:
             if recipe.lora is None:
-                return await self.create_session(network, dataset, recipe, init_from, name)
+                return await self.create_session(network, dataset, recipe, init_from, name, options.nonce)
             found = await self.status(), await self.nodes()  # In each attempt, because PNodes may have come.
             lora, why = await asyncio.to_thread(with_base_precision, recipe, analyse(definition), *found)
             chosen = replace(fitter, options=replace(options, lora=lora)).recipe(choice, manifest)
-            run = await self.create_session(network, dataset, chosen, init_from, name)
+            run = await self.create_session(network, dataset, chosen, init_from, name, options.nonce)
             notify(
                 f"LoRA: {lora}; learning rate {chosen.optimizer.lr:g}, "
                 f"{chosen.batch_size} examples per step in {chosen.microbatches} microbatches"
@@ -309,9 +316,15 @@ class AsyncClient(PeopleRequests):
                 await asyncio.sleep(self.limits.redial_most_s)
 
     async def create_session(
-        self, network: NetworkId, dataset: DatasetId, recipe: Recipe, init_from: str = "", name: str = ""
+        self,
+        network: NetworkId,
+        dataset: DatasetId,
+        recipe: Recipe,
+        init_from: str = "",
+        name: str = "",
+        nonce: str = "",
     ) -> AsyncRun:
-        """Create a session of a registered model, a stored dataset and a recipe. ``init_from``: see :meth:`train`."""
+        """Create a session of a registered model, a stored dataset and a recipe. ``init_from``, ``nonce``: see :meth:`train`."""
         if not recipe.int8_base and not has_torch():
             from dcnr.client.base_precision import check_own_pnodes
 
@@ -320,11 +333,21 @@ class AsyncClient(PeopleRequests):
             network=network,
             dataset=dataset,
             recipe=json_bytes(recipe.to_json()),
-            nonce=secrets.token_hex(16),
+            nonce=nonce or secrets.token_hex(16),
             init_from=init_from,
             name=name,
         )
         return AsyncRun(self, (await self.expect(request, SessionCreated)).session)
+
+    async def training_request(self) -> dict[str, Any] | None:
+        """The newest training that an organizer has requested, as ``dcnr vote training --json`` prints it; ``None`` = none has."""
+        request: dict[str, Any] | None = (await self.document(GetTraining()))["training"]
+        return request
+
+    async def cancel_training(self, number: int) -> dict[str, Any] | None:
+        """End a training request with its session, or close the vote that it has opened. Returns :meth:`training_request`."""
+        await self.document(CancelTraining(training=number))
+        return await self.training_request()
 
     # --- evaluation -----------------------------------------------------------------------------------------
 

@@ -32,6 +32,7 @@ class TrainOptions(Hyperparameters):
     be one input, see :meth:`add_data`, which also describes ``classes``, ``skip_unreadable`` and ``on_progress``.
     ``told`` is called with a warning about each column that is read although neither the model nor ``columns`` names it, and about what may
     surprise in new data, such as columns that are left out.
+    ``nonce``: if a session was created with the same one, that session is returned.
 
     The following are also flags of ``dcnr train``, with dashes for underscores:"""
 
@@ -56,6 +57,7 @@ class TrainOptions(Hyperparameters):
     columns: Wanted | None = None
     classes: str | Sequence[str] = ()
     skip_unreadable: bool = False
+    nonce: str = ""
     told: Callable[[str], None] = logging.getLogger("dcnr.client.connect").warning
     on_progress: Progress | None = None
 

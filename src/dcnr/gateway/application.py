@@ -29,6 +29,7 @@ from dcnr.gateway import (
     responses_api,
     search,
     tokenization,
+    trainings,
     web_app,
 )
 from dcnr.gateway.errors import refuse
@@ -67,6 +68,7 @@ def application(
     ]
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
+        personal += trainings.ROUTES
         personal += [*directory.ROUTES, *moderation.ROUTES]
         personal += documents.routes(read_document, reader_version) if read_document else ()
     routes = [*personal, *monitoring.ROUTES]

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from dcnr.answers.corrections.lookup import Corrections
 from dcnr.answers.gate.calibration import Calibrations
@@ -30,6 +31,9 @@ from dcnr.session.release import CURRENT
 _TOKENS_PER_COMPLETION = 256
 """Number of generated tokens that count in the fair queue as much as one more completion."""
 
+ForecastTraining = Callable[[str, int, float], Awaitable[dict[str, Any]]]
+"""Predicts the training of a release on so many examples of a mean length in characters."""
+
 
 class People:
     """The state that a gateway has for people: their keys, their queue and their documents."""
@@ -41,8 +45,9 @@ class People:
         limits: Limits,
         library: Library,
         thresholds: Path | None = None,
+        forecast_training: ForecastTraining | None = None,
     ) -> None:
-        self.calls, self.library = calls, library
+        self.calls, self.library, self.forecast_training = calls, library, forecast_training
         self.corrections = Corrections(calls, library)
         self.calibrations = Calibrations(thresholds)
         self.planner = Planner(library, self.corrections, self.calibrations)

@@ -35,3 +35,4 @@ from dcnr.protocol.shards import *
 from dcnr.protocol.snapshots import *
 from dcnr.protocol.standby import *
 from dcnr.protocol.status import *
+from dcnr.protocol.trainings import *

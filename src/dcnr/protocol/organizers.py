@@ -9,7 +9,9 @@ from typing import get_args, get_type_hints
 from dcnr.errors import NotInThisVersion
 from dcnr.protocol.base import CallerKey, Message
 from dcnr.protocol.documents import AddDocument, KeepAddressing, ModerateSubmission, SearchSubmissions, SetDocumentDate
-from dcnr.protocol.people import ChangePerson, CreateJoinLink, ListJoinLinks, ListPeople, RevokeJoinLink
+from dcnr.protocol.people import ChangePerson, CloseVote, CreateJoinLink, ListJoinLinks, ListPeople, RevokeJoinLink
+from dcnr.protocol.releases import PromoteSession, RollBackModel
+from dcnr.protocol.trainings import CancelTraining, GetTraining, RequestTraining
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +41,12 @@ class AsOrganizer(Message):
     """
 
     key: str
+    get_training: GetTraining | None = None
+    request_training: RequestTraining | None = None
+    cancel_training: CancelTraining | None = None
+    close_vote: CloseVote | None = None
+    promote_session: PromoteSession | None = None
+    roll_back_model: RollBackModel | None = None
     list_people: ListPeople | None = None
     change_person: ChangePerson | None = None
     list_join_links: ListJoinLinks | None = None

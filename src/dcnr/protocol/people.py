@@ -273,11 +273,16 @@ class OpenVote(Message):
     candidate: str
     """The release; '' = it is only checked that a vote could be opened, and the answer is empty."""
     quota: int
+    training: int = 0
+    """Number of the training request for which the vote is opened, unless that has ended; 0 = none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CloseVote(Message):
     """Ends the open vote without a winner. Answered like :class:`GetTally`."""
+
+    vote: int = 0
+    """Number of the vote, so that a repetition closes no later one; 0 = whichever is open."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,6 +3,7 @@
 from dcnr.protocol import people
 from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
 from dcnr.protocol.organizers import OrganizerRequest
+from dcnr.protocol.trainings import TrainingRequest
 
 PeopleRequest = (
     people.ChangePerson
@@ -21,6 +22,7 @@ PeopleRequest = (
     | people.FreezeCandidate
     | people.OpenVote
     | people.CloseVote
+    | TrainingRequest
     | people.GetTally
     | people.PrepareBallot
     | people.CastBallot

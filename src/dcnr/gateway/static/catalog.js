@@ -6,6 +6,7 @@ import failures from "./catalog/failures.js";
 import organize from "./catalog/organize.js";
 import page from "./catalog/page.js";
 import submissions from "./catalog/submissions.js";
+import training from "./catalog/training.js";
 import votes from "./catalog/votes.js";
 
 export const LANGUAGES = ["en", "de"];
@@ -16,5 +17,6 @@ export const CATALOG = {
   ...organize,
   ...page,
   ...submissions,
+  ...training,
   ...votes,
 };

@@ -18,6 +18,7 @@ from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.leases import Leases
+from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.corrections import list_corrections
 from dcnr.orchestrator.people.documents import PRODUCER, StoredDocuments
@@ -29,8 +30,10 @@ from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
+from dcnr.orchestrator.people.trainings import Trainings
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
+from dcnr.orchestrator.requests.releases.promotion import Promotion
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.log import checked_id, checked_time
@@ -54,6 +57,8 @@ class People:
         submissions: StoredSubmissions,
         rule: PromotionRule,
         leases: Leases,
+        sessions: Sessions,
+        promotion: Promotion,
     ) -> None:
         self._effects = effects
         self._admissions = admissions
@@ -68,6 +73,7 @@ class People:
         self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
         self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
         self.voting = Voting(effects, rule.votes, self.directory, self.submissions, releases)
+        self.trainings = Trainings(effects, self.voting, sessions, promotion)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
 
@@ -181,8 +187,10 @@ class People:
                 return await self.submissions.record(message)
             case m.OpenVote():
                 return await self.voting.open(message)
-            case m.CloseVote():
-                return await self.voting.close()
+            case m.CloseVote(vote=vote):
+                return await self.voting.close(vote, actor.organizer)
+            case _ if isinstance(message, m.TrainingRequest | m.PromoteSession | m.RollBackModel):
+                return await self.trainings.answer(message, actor)
             case m.GetTally(key=key, vote=vote, ballots=ballots):
                 # Those who are no person get the published part.
                 anonymous = not key and self._effects.community is not None

@@ -56,12 +56,15 @@ class Voting:
             return {}
         await self.releases.unchecked.check_release(candidate)
         electorate, unix_s = await self._electorate(), self.effects.unix_s()
-        votes = await self.votes.commit(lambda votes: votes.open(candidate, current, electorate, message.quota, unix_s))
-        return self._tally(votes.find(0), "")
+        votes = await self.votes.commit(
+            lambda votes: votes.open(candidate, current, electorate, message.quota, unix_s, message.training)
+        )
+        vote = votes.about(candidate.id)
+        return {} if vote is None else self._tally(vote, "")
 
-    async def close(self) -> dict[str, Any]:
+    async def close(self, number: int = 0, organizer: str = "") -> dict[str, Any]:
         await self.releases.fresh()
-        return self._tally((await self.votes.commit(Votes.close)).find(0), "")
+        return self._tally((await self.votes.commit(lambda votes: votes.close(number, organizer))).find(number), "")
 
     async def tally(self, number: int, person: str, *, ballots: bool) -> dict[str, Any]:
         await self.releases.fresh()
@@ -83,6 +86,7 @@ class Voting:
         return vote.summary() | {
             "candidate": candidate,
             "current": current,
+            "closed_by_organizer": bool(vote.closed_by),
             "promoted": self.releases.was_current(vote.candidate),
             "outdated": present is None or present.id not in names,
             **({"own": own} if person else {}),

@@ -82,7 +82,17 @@ class Clients:
         self.release_requests = ReleaseRequests(
             effects, sessions, self.releases, serving.evaluate, models.is_served, rule, ledger
         )
-        self.people = People(effects, admissions, ledger, self.releases, submissions, rule, leases)
+        self.people = People(
+            effects,
+            admissions,
+            ledger,
+            self.releases,
+            submissions,
+            rule,
+            leases,
+            sessions,
+            self.release_requests.promotion,
+        )
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self.targets = InferenceTargets(effects, sessions, self.releases)

@@ -38,6 +38,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "moderation": (m.SearchSubmissions, m.ModerateSubmission, m.SetDocumentDate, m.KeepAddressing),
     "a change of the encoder": (m.AddEncoderPiece, m.SetEncoder),
     "adding a document": (m.AddDocument, m.UploadDocument),
+    "a training request": (m.GetTraining, m.RequestTraining, m.CancelTraining, m.ReportTraining),
     "voting": (m.PrepareBallot, m.CastBallot, m.OpenVote, m.CloseVote, m.FreezeCandidate),
     "a change of the current model": (m.PromoteSession, m.RollBackModel),
     "training": (m.CreateNetwork, m.CreateSession, m.ControlSession, m.SessionQuery, m.FollowSession, m.ListApproved),

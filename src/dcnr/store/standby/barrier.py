@@ -19,6 +19,7 @@ _DECISIONS = (
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ReviewSubmission, m.UndoReview, m.ModerateSubmission),
     *(m.AddDocument, m.UploadDocument, m.SetDocumentDate, m.KeepAddressing, m.SetEncoder, m.RecordDataset),
     *(m.OpenVote, m.CloseVote, m.CastBallot, m.AcceptSetAside),
+    *(m.RequestTraining, m.CancelTraining, m.ReportTraining),
 )
 _RELEASE_DECISIONS = m.PromoteSession, m.RollBackModel, m.DeleteRelease, m.RecordVerification
 

@@ -145,6 +145,10 @@ export default {
   "tally.won": { en: "The candidate has won", de: "Der Kandidat hat gewonnen" },
   "tally.lost": { en: "The candidate has not won", de: "Der Kandidat hat nicht gewonnen" },
   "tally.closed": { en: "Closed without a winner", de: "Ohne Sieger beendet" },
+  "tally.closed_by_organizer": {
+    en: "An organizer has ended this vote.",
+    de: "Das Orga-Team hat diese Abstimmung beendet.",
+  },
   "tally.candidate": { en: "a candidate", de: "ein Kandidat" },
   "tally.outdated_effect": { en: "A win only counts against that one.", de: "Ein Sieg zählt nur gegen diese Version." },
   "tally.share": { en: "Prefer the candidate", de: "Für den Kandidaten" },

@@ -157,6 +157,7 @@ function Tally({ tally }) {
       <p class="muted">
         ${t("tally.counts", { ...tally, count: tally.for_candidate })}
         ${open && ` ${toWin}`}
+        ${tally.closed_by_organizer && ` ${t("tally.closed_by_organizer")}`}
         ${tally.outcome === "won" && !tally.promoted && ` ${t("tally.not_promoted")}`}
       </p>
     <//>`;

@@ -3270,16 +3270,52 @@ class FreezeCandidate(_message.Message):
     def __init__(self, session: _Optional[str] = ..., step: _Optional[int] = ..., release: _Optional[str] = ..., quota: _Optional[int] = ...) -> None: ...
 
 class OpenVote(_message.Message):
-    __slots__ = ("candidate", "quota")
+    __slots__ = ("candidate", "quota", "training")
     CANDIDATE_FIELD_NUMBER: _ClassVar[int]
     QUOTA_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_FIELD_NUMBER: _ClassVar[int]
     candidate: str
     quota: int
-    def __init__(self, candidate: _Optional[str] = ..., quota: _Optional[int] = ...) -> None: ...
+    training: int
+    def __init__(self, candidate: _Optional[str] = ..., quota: _Optional[int] = ..., training: _Optional[int] = ...) -> None: ...
 
 class CloseVote(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("vote",)
+    VOTE_FIELD_NUMBER: _ClassVar[int]
+    vote: int
+    def __init__(self, vote: _Optional[int] = ...) -> None: ...
+
+class GetTraining(_message.Message):
+    __slots__ = ("overview", "measure")
+    OVERVIEW_FIELD_NUMBER: _ClassVar[int]
+    MEASURE_FIELD_NUMBER: _ClassVar[int]
+    overview: bool
+    measure: bool
+    def __init__(self, overview: bool = ..., measure: bool = ...) -> None: ...
+
+class RequestTraining(_message.Message):
+    __slots__ = ("id",)
+    ID_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    def __init__(self, id: _Optional[str] = ...) -> None: ...
+
+class CancelTraining(_message.Message):
+    __slots__ = ("training",)
+    TRAINING_FIELD_NUMBER: _ClassVar[int]
+    training: int
+    def __init__(self, training: _Optional[int] = ...) -> None: ...
+
+class ReportTraining(_message.Message):
+    __slots__ = ("training", "session", "reason_code", "reason")
+    TRAINING_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    REASON_CODE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    training: int
+    session: str
+    reason_code: str
+    reason: str
+    def __init__(self, training: _Optional[int] = ..., session: _Optional[str] = ..., reason_code: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class GetTally(_message.Message):
     __slots__ = ("vote", "key", "ballots")
@@ -3840,8 +3876,14 @@ class ListPeopleChanges(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
 class AsOrganizer(_message.Message):
-    __slots__ = ("key", "list_people", "change_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
+    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "list_people", "change_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
     KEY_FIELD_NUMBER: _ClassVar[int]
+    GET_TRAINING_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_TRAINING_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_TRAINING_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_VOTE_FIELD_NUMBER: _ClassVar[int]
+    PROMOTE_SESSION_FIELD_NUMBER: _ClassVar[int]
+    ROLL_BACK_MODEL_FIELD_NUMBER: _ClassVar[int]
     LIST_PEOPLE_FIELD_NUMBER: _ClassVar[int]
     CHANGE_PERSON_FIELD_NUMBER: _ClassVar[int]
     LIST_JOIN_LINKS_FIELD_NUMBER: _ClassVar[int]
@@ -3853,6 +3895,12 @@ class AsOrganizer(_message.Message):
     SEARCH_SUBMISSIONS_FIELD_NUMBER: _ClassVar[int]
     MODERATE_SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     key: str
+    get_training: GetTraining
+    request_training: RequestTraining
+    cancel_training: CancelTraining
+    close_vote: CloseVote
+    promote_session: PromoteSession
+    roll_back_model: RollBackModel
     list_people: ListPeople
     change_person: ChangePerson
     list_join_links: ListJoinLinks
@@ -3863,4 +3911,4 @@ class AsOrganizer(_message.Message):
     keep_addressing: KeepAddressing
     search_submissions: SearchSubmissions
     moderate_submission: ModerateSubmission
-    def __init__(self, key: _Optional[str] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...

@@ -1,0 +1,55 @@
+"""The endpoints with which organizers train the community's model, end its vote, promote the winner, and roll back."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from starlette.requests import Request
+
+from dcnr.completions.fields import Fields
+from dcnr.gateway.contributions import JSON, NUMBER_MOST, people_of
+from dcnr.gateway.organizers import as_organizer, organizer_route
+from dcnr.protocol import messages as m
+
+
+async def _model(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.GetTraining(overview=True))
+
+
+async def _forecast(request: Request, fields: Fields) -> dict[str, Any]:
+    reply = await as_organizer(request, m.GetTraining(overview=True, measure=True))
+    forecast = people_of(request).forecast_training
+    if forecast is None or reply["current"] is None:
+        return {"expected_s": None, "lacks_memory": False}
+    return await forecast(reply["current"]["id"], reply["examples"]["approved"], reply["mean_characters"])
+
+
+async def _train(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.RequestTraining(id=fields.text("nonce")))
+
+
+async def _cancel(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.CancelTraining(training=fields.integer("training", 0, 1, NUMBER_MOST)))
+
+
+async def _close_vote(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.CloseVote(vote=fields.integer("vote", 0, 1, NUMBER_MOST)))
+
+
+async def _promote(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.PromoteSession(session="", step=0, release=fields.text("release")))
+
+
+async def _roll_back(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.RollBackModel(model="", release=fields.text("release")))
+
+
+ROUTES = (
+    organizer_route("model", _model),
+    organizer_route("model/forecast", _forecast),
+    organizer_route("model/train", _train, post=JSON),
+    organizer_route("model/cancel", _cancel, post=JSON),
+    organizer_route("model/close-vote", _close_vote, post=JSON),
+    organizer_route("model/promote", _promote, post=JSON),
+    organizer_route("model/rollback", _roll_back, post=JSON),
+)

@@ -1,0 +1,56 @@
+"""Counts and measures the approved examples on which a training request would train."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from statistics import fmean
+
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import concurrently
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.releases import StoredReleases
+from dcnr.people.examples import RatedExample
+from dcnr.people.submissions import Submissions
+from dcnr.people.votes import Votes
+
+_SAMPLE = 32
+"""Examples that are read to estimate the length of all."""
+_SETTING_CHARACTERS, _PASSAGE_CHARACTERS = 500, 800
+"""Typical lengths of the instructions of an answer from documents, and of a whole passage."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExampleCounts:
+    approved: int
+    new: int
+    """Number of examples that were approved after those of the newest vote in which the current release took part."""
+    changed: bool
+    """Whether examples were added or removed since then."""
+
+
+def unvoted(submissions: Submissions, votes: Votes, releases: StoredReleases) -> ExampleCounts:
+    """Compares the approved examples with those of the last vote. The same ones would give weights that have had their vote."""
+    approved = [example for example in submissions.approved(submissions.position) if example.trains]
+    for vote in reversed(votes.all):
+        candidate = releases.readable.get(vote.candidate)
+        version = submissions.datasets.get(vote.dataset if candidate is None else candidate.dataset)
+        if version is not None and releases.state.current in (vote.candidate, vote.current):
+            new = sum(not example.was_approved(version.position) for example in approved)
+            changed = new > 0 or len(approved) != sum(version.authors.values())
+            return ExampleCounts(approved=len(approved), new=new, changed=changed)
+    return ExampleCounts(approved=len(approved), new=len(approved), changed=bool(approved))
+
+
+async def mean_characters(effects: Effects, submissions: StoredSubmissions) -> float:
+    """Estimates the mean length of the approved examples with their passages from an even sample; 0 = there are none."""
+    state = await submissions.fresh()
+    ids = [example.id for example in state.approved(state.position) if example.trains]
+    texts = await concurrently(effects, submissions.text, ids[:: len(ids) // _SAMPLE + 1])
+    return fmean([_characters(RatedExample.from_bytes(text)) for text in texts if text is not None] or [0])
+
+
+def _characters(example: RatedExample) -> int:
+    passages = sum(end - start for excerpt in example.excerpts for start, end in excerpt.spans)
+    passages = passages or _PASSAGE_CHARACTERS * len(example.passages)
+    setting = _SETTING_CHARACTERS if example.setting else 0
+    return setting + passages + sum(len(message["content"]) for message in example.messages)

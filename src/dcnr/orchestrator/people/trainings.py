@@ -1,0 +1,235 @@
+"""Records training requests, and says what they need next. :mod:`dcnr.roles.training_requests` carries that out."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from itertools import count
+from typing import Any
+
+from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
+from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.training_examples import mean_characters, unvoted
+from dcnr.orchestrator.people.voting import Voting
+from dcnr.orchestrator.phase import ONGOING, Phase
+from dcnr.orchestrator.requests.releases.promotion import Promotion
+from dcnr.people import trainings
+from dcnr.people.log import Entry
+from dcnr.people.organizers import Actor
+from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, Training
+from dcnr.people.votes import QUOTA, WON, Votes
+from dcnr.protocol import messages as m
+from dcnr.session.release import CURRENT
+
+PREPARING, TRAINING, OPENING = "preparing", "training", "opening"
+_ID_CHARACTERS = 64
+_TIMED_STEPS = 3
+"""Steps between two looks at a session from which its speed is known well enough."""
+
+
+class Trainings:
+    """The handlers of training requests, and of an organizer's promotion and rollback."""
+
+    def __init__(self, effects: Effects, voting: Voting, sessions: Sessions, promotion: Promotion) -> None:
+        self._effects, self._voting, self._sessions, self._promotion = effects, voting, sessions, promotion
+        self._votes, self._releases = voting.votes, voting.releases
+        self._timed: tuple[str, int, float] | None = None
+        """The session that was last seen running, with the step and the time at which it first was."""
+
+    async def answer(self, message: m.Message, actor: Actor) -> dict[str, Any]:
+        match message:
+            case m.GetTraining():
+                return await self._describe(message)
+            case m.RequestTraining(id=id):
+                await self._request(id, actor)
+            case m.CancelTraining(training=number):
+                await self._votes.commit(lambda votes: votes.cancel(number, actor.organizer))
+            case m.ReportTraining():
+                await self._votes.commit(lambda votes: _reported(votes, message))
+            case m.PromoteSession():
+                await self._promote(message)
+            case m.RollBackModel(release=id):
+                await self._roll_back(id)
+        return {}
+
+    # --- what the server has to do, from memory -------------------------------------------------------------
+
+    @property
+    def due(self) -> int:
+        """The number of the request for which this server has work now; 0 = none."""
+        votes = self._votes.state
+        if self._sessions.reading or not votes.trainings:
+            return 0
+        if (training := votes.training) is not None:
+            owner = self._session(training)
+            if owner is None or owner.status in (Phase.FAILED, Phase.STOPPED):
+                return training.number
+            if owner.status == Phase.FINISHED and votes.running is None:
+                return training.number
+        return len(votes.trainings) if self._strays() else 0
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether another orchestrator may write something about a request that this one has to act on."""
+        owned = (owner for owner in self._sessions.owners.values() if owner.phase in ONGOING)
+        return self._votes.state.training is not None or any(NONCE_PREFIX in owner.record.nonce for owner in owned)
+
+    def _session(self, training: Training) -> Owner | None:
+        try:
+            return self._sessions.find(training.session) if training.session else None
+        except UnknownName:
+            return None
+
+    def _strays(self) -> list[str]:
+        """This orchestrator's running sessions whose request is canceled, has another session, or has ended without one."""
+        return [
+            owner.id
+            for owner in self._sessions.owners.values()
+            if owner.phase in ONGOING
+            for training in self._votes.state.trainings
+            if owner.record.nonce.startswith(training.nonce)
+            and (training.session or training.outcome != ACTIVE)
+            and (training.outcome == CANCELED or owner is not self._session(training))
+        ]
+
+    # --- a new request --------------------------------------------------------------------------------------
+
+    async def _request(self, id: str, actor: Actor) -> None:
+        if not (id.isascii() and id.isalnum() and len(id) <= _ID_CHARACTERS):
+            raise UsageError(f"expected an id of 1 to {_ID_CHARACTERS} letters and digits")
+        obstacle = await self._obstacle()
+
+        def decide(votes: Votes) -> Entry | None:
+            if any(training.id == id for training in votes.trainings):
+                return None
+            if obstacle is not None:
+                raise obstacle
+            base = self._releases.find(CURRENT).id
+            return votes.train(id, self._free_name(votes), base, actor.organizer, self._effects.unix_s())
+
+        await self._votes.commit(decide)
+
+    async def _obstacle(self) -> DCNRError | None:
+        """Why no training can start; ``None`` = one can."""
+        await self._releases.fresh()
+        current, votes = self._releases.named(CURRENT), await self._votes.fresh()
+        if current is None or not current.reads:
+            return Refused("no language model is current: promote one", reason_code="no_model_to_train")
+        try:
+            trainings.check_none_active(votes.trainings)
+            await self._voting.check_opening(QUOTA)
+        except Refused as error:
+            return error
+        examples = unvoted(await self._voting.submissions.fresh(), votes, self._releases)
+        nodes = [node for node in self._effects.nodes.values() if node.usable]
+        if not examples.approved:
+            return Refused("no example is approved yet", reason_code="none_approved")
+        if not examples.changed:
+            return Refused("a candidate of the same examples has had its vote", reason_code="no_new_examples")
+        if not nodes:
+            return Refused("no PNode is connected", reason_code="no_training_machine")
+        if not any(trusts(self._effects, node) for node in nodes):
+            return Refused("no trusted PNode is connected: see `dcnr trust`", reason_code="no_trusted_trainer")
+        return None
+
+    def _free_name(self, votes: Votes) -> str:
+        taken = {release.name for release in self._releases.readable.values()}
+        taken |= {owner.record.name for owner in self._sessions.owners.values()}
+        taken |= {training.name for training in votes.trainings}
+        return next(name for number in count(len(votes.trainings) + 1) if (name := f"training-{number}") not in taken)
+
+    # --- progress -------------------------------------------------------------------------------------------
+
+    async def _describe(self, message: m.GetTraining) -> dict[str, Any]:
+        votes = await self._votes.fresh()
+        progress = {} if votes.training is None else await self._progress(votes.training)
+        reply: dict[str, Any] = {"training": None, "strays": self._strays(), "unix_s": self._effects.unix_s()}
+        if votes.trainings:
+            newest = votes.trainings[-1]
+            reply["training"] = asdict(newest) | {"nonce": newest.nonce, "active": newest.outcome == ACTIVE} | progress
+        if message.overview:
+            reply |= await self._overview(votes)
+        if message.measure:
+            reply["mean_characters"] = await mean_characters(self._effects, self._voting.submissions)
+        return reply
+
+    async def _progress(self, training: Training) -> dict[str, Any]:
+        """Returns the phase of an active request. If its session has ended early, that is recorded as the request's failure."""
+        if not training.session:
+            return {"phase": PREPARING}
+        if self._session(training) is None:
+            await self._sessions.look_for(training.session)
+        if (owner := self._session(training)) is None:
+            return await self._fail(
+                training, f"session {training.session} does not exist any more", reason_code="training_lost"
+            )
+        owner = await self._sessions.fresh(owner)
+        if owner.status in (Phase.FAILED, Phase.STOPPED):
+            reason_code = "training_failed" if owner.status == Phase.FAILED else "training_stopped"
+            return await self._fail(training, owner.reason or f"session {owner.id} is {owner.status}", reason_code)
+        step, steps = max(owner.done_step(), owner.state.newest().step), owner.recipe.steps
+        progress = {"phase": TRAINING, "step": step, "steps": steps, "left_s": self._left_s(owner, step)}
+        if owner.status == Phase.FINISHED:
+            return progress | {"phase": OPENING, "waits": "" if self._votes.state.running is None else "vote"}
+        if owner.status in (Phase.WAITING, Phase.SUSPENDED):
+            return progress | {"waits": owner.status, "waits_reason": owner.reason}
+        return progress | ({"waits": "store", "waits_reason": full} if (full := owner.checkpoints.full) else {})
+
+    async def _fail(self, training: Training, reason: str, reason_code: str) -> dict[str, Any]:
+        await self._votes.commit(
+            lambda votes: trainings.fail(votes.trainings[training.number - 1], reason_code, reason)
+        )
+        return {}
+
+    def _left_s(self, owner: Owner, step: int) -> float | None:
+        """Extrapolates the session's speed since it was first seen running; ``None`` = that is not known yet."""
+        now = self._effects.now
+        if owner.status != Phase.RUNNING or not step:
+            self._timed = None
+            return None
+        if self._timed is None or self._timed[0] != owner.id:
+            self._timed = owner.id, step, now
+        _, first, begun = self._timed
+        return (owner.recipe.steps - step) * (now - begun) / (step - first) if step - first >= _TIMED_STEPS else None
+
+    async def _overview(self, votes: Votes) -> dict[str, Any]:
+        obstacle, releases = await self._obstacle(), self._releases
+        examples = unvoted(await self._voting.submissions.fresh(), votes, releases)
+        current, previous = releases.named(CURRENT), self._promotion.previous(votes)
+        winners = (
+            vote.candidate for vote in votes.all if (vote.outcome, vote.current) == (WON, releases.state.current)
+        )
+        winner = next(filter(None, map(releases.readable.get, reversed(list(winners)))), None)
+        shown = {"current": current, "previous": previous, "winner": winner}
+        return {name: release and {"id": release.id, "name": release.name} for name, release in shown.items()} | {
+            "winner_is_new": winner is not None and not releases.was_current(winner.id),
+            "examples": asdict(examples),
+            "obstacle": obstacle and {"reason": obstacle.reason_code, "message": str(obstacle)},
+            "vote": await self._voting.tally(0, "", ballots=False) if votes.all else None,
+        }
+
+    # --- the current release --------------------------------------------------------------------------------
+
+    async def _promote(self, message: m.PromoteSession) -> None:
+        if message.session:
+            raise Refused("an organizer only promotes the winner of a vote", reason_code="not_a_winner")
+        await self._releases.fresh()
+        await self._promotion.promote(self._releases.find(message.release), only_winner=True)
+
+    async def _roll_back(self, id: str) -> None:
+        """Rolls back from the release that the organizer saw as the current one. After that, a repetition does nothing."""
+        await self._releases.fresh()
+        if id == self._releases.state.current:
+            model = self._releases.find(id).network_name
+            await self._promotion.roll_back(m.RollBackModel(model=model, release=id, across_models=True))
+        elif not self._releases.was_current(id):
+            raise UnknownName(f"release {id[:12]!r} has never been the current one")
+
+
+def _reported(votes: Votes, message: m.ReportTraining) -> Entry | None:
+    training = trainings.find(votes.trainings, message.training)
+    if message.session:
+        return trainings.bind(training, message.session)
+    return trainings.fail(training, message.reason_code, message.reason)
