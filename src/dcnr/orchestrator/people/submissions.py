@@ -84,6 +84,9 @@ class StoredSubmissions:
 
     async def text(self, id: str) -> bytes | None:
         """Reads a submission's text; ``None`` = it is missing or damaged."""
+        return await self.stored_text(id)
+
+    async def stored_text(self, id: str) -> bytes | None:
         data = await self._effects.read(self._text_key(id))
         return data if data is not None and sha256_of(data) == id.removeprefix(DOCUMENT) else None
 
