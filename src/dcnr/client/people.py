@@ -116,11 +116,18 @@ class PeopleRequests(DocumentRequests):
             await self.document(m.OpenVote(candidate="", quota=ballots))
 
     async def open_vote(
-        self, candidate: str, *, name: str = "", ballots: int = QUOTA, on_progress: Progress | None = None
+        self,
+        candidate: str,
+        *,
+        name: str = "",
+        ballots: int = QUOTA,
+        on_progress: Progress | None = None,
+        training: int = 0,
     ) -> dict[str, Any]:
         """Open a blind vote between a candidate and ``current``, with ``ballots`` per person. Returns the tally.
 
         ``candidate``: a release, or ``SESSION[@STEP]``, of which an unpromoted release ``name`` is made (by default ``SESSION-step-N``).
+        ``training``: the number of the training request for which this is done. Nothing is opened if that has ended.
         Raises :class:`~dcnr.errors.Refused` if another vote is open, or if these weights have had one, and
         :class:`~dcnr.errors.NoCapacity` if the connected PNodes have too little memory for its ballots.
         """
@@ -145,7 +152,7 @@ class PeopleRequests(DocumentRequests):
             raise UsageError(
                 f"name must be left out: this is release {release.release.name!r} already", argument="name"
             )
-        tally = await self.document(m.OpenVote(candidate=release.id, quota=ballots))
+        tally = await self.document(m.OpenVote(candidate=release.id, quota=ballots, training=training))
         self._warn_if_unchecked(release)
         return tally
 

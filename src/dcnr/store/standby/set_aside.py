@@ -159,7 +159,7 @@ async def _votes(own: Store, lacked: Sequence[str]) -> list[Entry]:
         votes.take(await own.get(key))
         with suppress(*_DAMAGED):
             tail[key]["candidate"] = votes.all[tail[key]["vote"] - 1].candidate
-    return list(tail.values())
+    return [entry for entry in tail.values() if entry["do"] != "training"]  # A request is made again instead.
 
 
 async def _releases(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], list[Entry]]:
