@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
+from dcnr import machine
 from dcnr.config import LIMITS
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import (
@@ -15,14 +16,11 @@ from dcnr.machine import (
     StoreCreate,
     StoreCreated,
     StoreDelete,
-    StoreDeleteDataset,
     StoreFailed,
     StoreGet,
     StoreGot,
     StoreList,
     StoreListed,
-    StoreMeasure,
-    StoreMeasured,
     StoreTaken,
     Tick,
 )
@@ -63,13 +61,14 @@ class Shelf:
             case StoreList(id=id, prefix=prefix):
                 keys = tuple(sorted(key for key in self.objects if key.startswith(prefix)))
                 self.effects.answer(id, StoreListed(id=id, keys=keys))
-            case StoreMeasure(id=id, keys=keys):
+            # Released versions run with this file too, and lack the next two classes.
+            case Effect(id=id, keys=keys) if type(effect).__name__ == "StoreMeasure":
                 size_bytes = sum(len(self.objects.get(key, b"")) for key in keys)
-                self.effects.answer(id, StoreMeasured(id=id, size_bytes=size_bytes))
+                self.effects.answer(id, machine.StoreMeasured(id=id, size_bytes=size_bytes))
             case StoreDelete(keys=keys):
                 for key in keys:
                     self.objects.pop(key, None)
-            case StoreDeleteDataset(id=id, dataset=dataset):
+            case Effect(id=id, dataset=dataset) if type(effect).__name__ == "StoreDeleteDataset":
                 self.objects.pop(manifest_key(dataset), None)
                 self.effects.answer(id, StoreChecked(id=id, damaged={}))
             case StoreGet(id=id, key=key):
