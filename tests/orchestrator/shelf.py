@@ -26,7 +26,6 @@ from dcnr.machine import (
 )
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.session.lineage import Lineage
-from dcnr.training.dataset import manifest_key
 
 
 class Caller(Protocol):
@@ -69,7 +68,7 @@ class Shelf:
                 for key in keys:
                     self.objects.pop(key, None)
             case Effect(id=id, dataset=dataset) if type(effect).__name__ == "StoreDeleteDataset":
-                self.objects.pop(manifest_key(dataset), None)
+                self.objects.pop(f"datasets/{dataset}/manifest.json", None)
                 self.effects.answer(id, StoreChecked(id=id, damaged={}))
             case StoreGet(id=id, key=key):
                 self.read.append(key)
