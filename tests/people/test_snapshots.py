@@ -21,7 +21,8 @@ from dcnr.people.votes import Ballot, Vote, Votes
 from tests.people.test_votes import release
 
 NAMES = ("zoe", "ada", "bo", "cy")
-CACHES = {"_cursors"}
+CACHES = {"_unsettled", "_cursors"}
+REBINDINGS = {"changes": [["a", "b"]], "references": {"passages": ["b"]}}, {"changes": [], "references": None}
 
 
 def about_people(state, rng):
@@ -52,12 +53,17 @@ def about_submissions(state, rng):
     name, id, other = rng.choice(NAMES), *(str(rng.randrange(40)) for _ in range(2))
     version, document = state.next_version(state.position), f"document-{id}"
     id = rng.choice([id, id, document])
+    lineage = rng.choice(["", *state.documents])
     kinds = {other: "correction", other + "0": "unanswered"}
     entry = rng.choice(
         [
             lambda: state.require(rng.randrange(4), state.position),
             lambda: state.submit(name, {other: True, other + "0": False}, rng.random(), {other: id}, kinds),
             lambda: moderation.add_document(state, document, rng.choice([name, ""]), {"name": name}, {"unix_s": 1}),
+            lambda: moderation.add_document(
+                state, document, name, {"name": name}, {"unix_s": 1, "by_organizer": name}, state.documents.get(lineage)
+            ),
+            lambda: {"do": "rebind", "corrections": {other: rng.choice(REBINDINGS)}},
             lambda: {"do": "encoder", "id": rng.choice(["", other])},
             lambda: moderation.change_details(state, document, {"corrected_date": rng.choice(["", "2025"])}, {}),
             lambda: moderation.undo(state, name, id, rng.random()),
@@ -155,7 +161,8 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
     gives the same rows, and update the hash."""
     functions = [getattr(kind, name) for kind in (Directory, Submissions, Votes) for name in ("_apply", "rows")]
     functions += [getattr(Submissions, name) for name in ("_add", "_judge", "_become", "_frozen", "restore")]
-    functions += [Submissions._withdraw, Submissions._moderate, Submissions._toggle, Submission.was_approved]
+    functions += [Submissions._withdraw, Submissions._moderate, Submissions._settle, Submission.was_approved]
+    functions += [Submissions._change, Submissions._rebind, Submission.approvals_needed]
     functions += [
         Submissions._add_document,
         Submissions._change_details,
@@ -172,4 +179,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (7, "59a371e13dd0")
+    assert (SNAPSHOT_FORMAT, digest) == (7, "e6b05b80797e")

@@ -1,4 +1,4 @@
-"""Decides which submissions are corrections that everybody gets as answers, and which are unanswered questions."""
+"""Decides which submissions are corrections, which of them everybody gets as answers, and which are unanswered questions."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from dcnr.errors import InvalidData
 from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
-from dcnr.people.submissions import APPROVED, PENDING, UNANSWERED, Submission, Submissions
+from dcnr.people.submissions import APPROVED, OUTDATED, PENDING, UNANSWERED, Submission, Submissions
 
 QUESTION_CHARACTERS = 500
 """Length limit of an unanswered question, and of the question of a correction that is served."""
 _CORRECTION, _PUBLIC = "correction", "public"
+_FOR_TRAINING = "for_training"
+"""The kind of a correction that has passages, and that is never served."""
 _NO_ANSWER = "(This question is unanswered.)"
 """The bad answer with which an unanswered question is stored, so that older versions can read it as an example."""
 
@@ -29,13 +31,19 @@ def unanswered(question: str) -> RatedExample:
 
 def kind_of(example: RatedExample) -> str:
     """Returns the example's value in :attr:`Submissions.kinds`; '' = it needs none."""
-    if len(example.prompt) > 1 or len(example.prompt[0]["content"]) > QUESTION_CHARACTERS:
-        return ""
-    if example.rejected == _NO_ANSWER and not example.chosen:
+    is_short = len(example.prompt) == 1 and len(example.prompt[0]["content"]) <= QUESTION_CHARACTERS
+    corrects = example.chosen and (example.rejected or example.corrects)
+    if is_short and example.rejected == _NO_ANSWER and not example.chosen:
         return UNANSWERED
-    if not example.public:
-        return ""
-    return _CORRECTION if example.chosen and (example.rejected or example.corrects) else _PUBLIC
+    if is_short and example.public:
+        return _CORRECTION if corrects else _PUBLIC
+    return _FOR_TRAINING if corrects and example.passages else ""
+
+
+def standing(state: Submissions) -> list[Submission]:
+    """Returns the corrections that a change of their passages sends to review, the oldest first."""
+    found = (state.by_id[id] for id, kind in state.kinds.items() if kind in (_CORRECTION, _FOR_TRAINING))
+    return [correction for correction in found if correction.status in (PENDING, APPROVED, OUTDATED)]
 
 
 def in_force(state: Submissions, directory: Directory, *, needs_review: bool) -> Iterator[Submission]:

@@ -86,6 +86,22 @@ class RatedExample:
                 reason_code="wrong_citation",
             )
 
+    @property
+    def cited(self) -> set[str]:
+        """The ids of the passages that the good answer cites or quotes."""
+        numbers = _cited(self.chosen)
+        ids = {id for number, id in enumerate(self.passages, 1) if str(number) in numbers}
+        return ids | set(self.quotation.spans if self.quotation else ())
+
+    def with_references(self, references: Mapping[str, Any] | None) -> RatedExample:
+        """Returns the example with other ``passages``, ``excerpts`` and ``quotation``, which are given as in its JSON."""
+        if references is None:
+            return self
+        passages = tuple(references["passages"])
+        excerpts = read_excerpts(references["excerpts"], len(passages))
+        quotation = read_quotation(references["quotation"], passages)
+        return replace(self, passages=passages, excerpts=excerpts, quotation=quotation)
+
     def without_quoted_text(self) -> RatedExample:
         """Removes the quoted lists from all answers, because an example would keep their text after their document's removal.
         Raises :class:`InvalidData` if the answers only differ in that."""

@@ -6,14 +6,27 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
+from dcnr.people import versions
 from dcnr.people.log import Entry
-from dcnr.people.submissions import APPROVED, PENDING, REJECTED, REMOVED, UNANSWERED, WITHDRAWN, Submission, Submissions
+from dcnr.people.organizers import Actor
+from dcnr.people.submissions import (
+    APPROVED,
+    OUTDATED,
+    PENDING,
+    REJECTED,
+    REMOVED,
+    REPLACED,
+    UNANSWERED,
+    WITHDRAWN,
+    Submission,
+    Submissions,
+)
 
 REASON_CHARACTERS = 500
 """Length limit of the reason for a rejection or removal."""
 _NUMBER_DIGITS = 18
 """Longest name that is read as a submission's number. ``int`` raises for very long ones."""
-STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN, UNANSWERED)
+STATUSES = (PENDING, APPROVED, REJECTED, REMOVED, WITHDRAWN, UNANSWERED, REPLACED, OUTDATED)
 _OUTCOMES = {"remove": REMOVED, "reopen": PENDING, "delete": WITHDRAWN}
 """The status that each action of a producer gives a submission."""
 
@@ -46,15 +59,29 @@ def check_new(state: Submissions, source_sha256: str) -> None:
             )
 
 
-def add_document(state: Submissions, id: str, author: str, document: Mapping[str, Any], who: Entry) -> Entry | None:
-    """Logs a stored document. Without an ``author`` it is a producer's, and replaces that of the same name. ``who``: who acts, and when."""
+def attribution(actor: Actor, unix_s: float) -> Entry:
+    """Returns the fields of an entry that say who acts, and when."""
+    return {"by": actor.key, "unix_s": unix_s} | ({"by_organizer": actor.organizer} if actor.organizer else {})
+
+
+def add_document(
+    state: Submissions,
+    id: str,
+    author: str,
+    document: Mapping[str, Any],
+    who: Entry,
+    previous: Submission | None = None,
+) -> Entry | None:
+    """Logs a stored document as a version of ``previous``. ``who``: who acts, and when.
+
+    Older orchestrators ignore ``succeeds``, and keep both versions. They delete what an entry ``replaces``."""
     if id in state.withdrawn:
         raise Unavailable("the document took too long to be stored: add it again")
     if id in state.by_id:
         return None
-    replaced = None if author else state.documents.get((False, document["name"]))
-    ids = [] if replaced is None else [replaced.id]
-    return who | {"do": "document", "id": id, "person": author, "document": dict(document), "replaces": ids}
+    deleted = [] if author else [version.id for version in versions.official(state, previous)]
+    entry = who | {"do": "document", "id": id, "person": author, "document": dict(document), "replaces": deleted}
+    return entry | ({"succeeds": previous.id} if previous else {})
 
 
 def change_details(state: Submissions, id: str, details: Entry, who: Entry) -> Entry | None:
@@ -69,13 +96,17 @@ def change_details(state: Submissions, id: str, details: Entry, who: Entry) -> E
 def undo(state: Submissions, person: str, id: str, unix_s: float) -> Entry | None:
     """Takes back a person's review. The submission is then decided by the other reviews, or waits again."""
     submission = find(state, id)
-    if submission.status in (REMOVED, WITHDRAWN):
+    if submission.status in (REMOVED, WITHDRAWN, REPLACED, OUTDATED):
         raise Refused(
             f"the submission has been {submission.status} since, so its review cannot be undone",
             reason_code="review_final",
         )
     if person not in submission.reviews:
         return None
+    if versions.is_last_left(state, submission):
+        raise Refused(
+            "the version that it has replaced was withdrawn, so none would be left", reason_code="last_version"
+        )
     return {"do": "undo", "person": person, "id": submission.id, "unix_s": unix_s}
 
 
@@ -121,7 +152,7 @@ def reasons(entries: Iterable[Entry]) -> list[str]:
     """Returns the reasons that still count, given the log entries about a submission."""
     standing: dict[str, str] = {}
     for entry in entries:
-        if entry["do"] == "reopen":
+        if entry["do"] in ("reopen", "rebind"):
             standing.clear()
         else:
             standing[entry.get("person", "")] = entry.get("reason", "")

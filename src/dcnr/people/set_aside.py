@@ -8,14 +8,16 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from dcnr.documents.content.editions import Details
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, moderation
+from dcnr.people import joining, moderation, versions
 from dcnr.people.directory import NAME_CHARACTERS, Directory, Person
 from dcnr.people.log import Entry, LogState, checked_time
-from dcnr.people.submissions import Submissions
+from dcnr.people.organizers import Actor
+from dcnr.people.submissions import Submission, Submissions
 
 _ID_DIGITS = 24
 _SHA256_DIGITS = 64
@@ -158,13 +160,17 @@ def _known(people: Mapping[str, Person], id: str) -> Person:
 # --- submissions --------------------------------------------------------------------------------------------
 
 
+def actor_of(entry: Mapping[str, Any]) -> Actor:
+    return Actor(key=str(entry.get("by", "")), organizer=str(entry.get("by_organizer", "")))
+
+
 def decide_in_submissions(state: Submissions, directory: Directory, decision: Entry) -> Entry | None:
     """Returns the entry that applies a review or a producer's decision about a submission. Raises :class:`~dcnr.errors.DCNRError`."""
     id, unix_s = state.queued.get(decision["id"]) or decision["id"], checked_time(decision["unix_s"])
     if id in state.withdrawn:
         return None
     submission, reason = moderation.find(state, id), moderation.checked_reason(decision.get("reason", ""))
-    who = {"by": str(decision.get("by", "")), "unix_s": unix_s}
+    who = moderation.attribution(actor_of(decision), unix_s)
     if decision["do"] == "details":
         details = {name: decision[name] for name in Details.__slots__ if name in decision}
         return moderation.change_details(state, id, details, who)
@@ -176,8 +182,20 @@ def decide_in_submissions(state: Submissions, directory: Directory, decision: En
     return state.review(reviewer.id, id, bool(decision["approve"]), reason, unix_s)
 
 
-def is_superseded(state: Submissions, name: str, unix_s: float, replaces: Sequence[str]) -> bool:
-    """Whether a producer's document that was set aside has been replaced or removed since."""
-    if present := state.documents.get((False, name)):
-        return present.unix_s > unix_s
-    return any(id in state.by_id for id in replaces)
+def predecessor(state: Submissions, entry: Mapping[str, Any], name: str) -> Submission | None:
+    """Returns the version in use of the document that one which was set aside has replaced."""
+    if not entry["person"] and (named := versions.named(state, name)):
+        return named
+    earlier = _earlier_version(state, entry)
+    return earlier and state.documents.get(earlier.lineage)
+
+
+def is_superseded(state: Submissions, entry: Mapping[str, Any], present: Submission | None) -> bool:
+    """Whether an official document that was set aside has been replaced or removed since. ``present``: its :func:`predecessor`."""
+    # The edition's own time decides: this machine's clock may be behind that of the edition which it replaces.
+    return present.unix_s > checked_time(entry["unix_s"]) if present else _earlier_version(state, entry) is not None
+
+
+def _earlier_version(state: Submissions, entry: Mapping[str, Any]) -> Submission | None:
+    ids = (state.queued.get(id) or id for id in (entry.get("succeeds", ""), *entry["replaces"]))
+    return next(filter(None, map(state.by_id.get, ids)), None)

@@ -14,7 +14,7 @@ from typing import Any
 from dcnr.documents.content.editions import Details
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName
-from dcnr.people.directory import Person
+from dcnr.people.directory import OWNER, Person
 from dcnr.people.examples import RatedExample
 from dcnr.people.labels import placeholder
 from dcnr.people.log import DOCUMENT, Entry, LogState, text_key
@@ -26,6 +26,10 @@ REMOVED = "removed"
 """The status of an example that a producer has taken out. Its text stays, so that it can be reopened."""
 UNANSWERED = "unanswered"
 """The status of a question that the documents do not answer. It is neither reviewed nor trained on."""
+REPLACED = "replaced"
+"""The status of an approved version of a document while a later one is in use."""
+OUTDATED = "outdated"
+"""The status of a correction whose passage is gone, with none in its place."""
 _UNCONFIRMED = "_unconfirmed"
 """Suffix of the kinds of entries that add an unconfirmed person's submissions."""
 
@@ -61,7 +65,7 @@ class Submission:
     number: int
     """Position among all submissions, from 1."""
     author: str
-    """Id of the person; '' = it is a producer's document."""
+    """Id of the person; '' = it is a document that a producer or an organizer has added."""
     unix_s: float
     trains: bool
     """Whether it has a good answer, and so can become a training example."""
@@ -82,9 +86,46 @@ class Submission:
     """``name``, ``source_sha256``, ``passages`` and ``size_bytes`` of a document; ``None`` = it is an example."""
     unconfirmed: bool = False
     """Whether the author was unconfirmed when it was submitted. It then needs an approval, whatever the charter says."""
+    lineage: str = ""
+    """Id of a document's first version."""
+    organizer: str = ""
+    """Id of the organizer who has added a document."""
+    revised_at: int = 0
+    """Number of the newest log entry that has changed what reviewers judge: a correction's passages, or what a version replaces."""
+    references: Mapping[str, Any] | None = None
+    """The ``passages``, ``excerpts`` and ``quotation`` that a correction has in place of those in its text."""
+    suspended: Mapping[str, Any] | None = None
+    """While a correction's passages have changed and it is not approved again: its ``references`` before that, its ``reviews`` if it was
+    approved with them, and the ``changes``, each the ids of a passage and of its successor ('' = none)."""
+
+    @property
+    def source_sha256(self) -> str | None:
+        return (self.document or {}).get("source_sha256")
+
+    @property
+    def changes(self) -> list[list[str]]:
+        return self.suspended["changes"] if self.suspended else []
+
+    @property
+    def barred(self) -> tuple[str, ...]:
+        """The people who cannot review the submission. An owner may be the only person, and so can review their own."""
+        return tuple(self.reviews) if self.author == OWNER else (self.author, *self.reviews)
 
     def is_reviewable(self, person: str) -> bool:
-        return self.status == PENDING and self.author != person and person not in self.reviews
+        return self.status == PENDING and person not in self.barred
+
+    def approvals_needed(self, by_charter: int) -> int:
+        """A new version of a document and a correction with new passages need an approval, whatever the charter says."""
+        is_revision = self.lineage not in ("", self.id) or self.references is not None
+        return approvals_needed(by_charter, unconfirmed=self.unconfirmed or is_revision)
+
+    def shown_status(self) -> dict[str, Any]:
+        """Returns the status for a page. Older pages fail on one that they do not know, so that is the ``detail`` of one that they know."""
+        if self.status == UNANSWERED:
+            return {"status": PENDING, UNANSWERED: True}
+        if self.status in (REPLACED, OUTDATED):
+            return {"status": REMOVED, "detail": self.status}
+        return {"status": self.status} | ({"detail": "changed"} if self.status == PENDING and self.suspended else {})
 
     def was_approved(self, position: int) -> bool:
         """Whether the submission counted as approved after the log entry with this number."""
@@ -139,8 +180,10 @@ class Submissions(LogState):
         self.held_out: list[Submission] = []
         self.held_out_questions: list[str] = []
         """Hashes of the held-out questions. They stay after a withdrawal, as the frozen text does."""
-        self.documents: dict[tuple[bool, str], Submission] = {}
-        """The approved documents: a producer's by ``(False, name)``, an uploaded one by ``(True, id)``."""
+        self.lineages: dict[str, list[Submission]] = {}
+        """All versions of each document, the oldest first, by the id of that one."""
+        self.documents: dict[str, Submission] = {}
+        """The version in use of each document that has one, by its lineage. It is the one that was approved last."""
         self.details: dict[str, Details] = {}
         """The details of each document, by its id. They are not in ``Submission.document``, where older orchestrators refuse new fields."""
         self.revision = 0
@@ -155,6 +198,8 @@ class Submissions(LogState):
         """Number of pending submissions that each person cannot review, as their author or reviewer."""
         self._cursors: dict[str, int] = {}
         """For each reviewer, the number of submissions at the beginning of ``all`` that offer nothing to review."""
+        self._unsettled: dict[str, Submission] = {}
+        """The versions whose approval the present entry has begun or ended, by their lineage."""
 
     # --- queries --------------------------------------------------------------------------------------------
 
@@ -250,7 +295,7 @@ class Submissions(LogState):
         """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
         if (submission := self.by_id.get(id)) is None:
             raise UnknownName("there is no such submission", reason_code="removed")
-        if submission.author == person:
+        if submission.author == person != OWNER:
             raise Refused("nobody reviews their own submission", reason_code="own_submission")
         entry = {"do": "review", "person": person, "id": id, "approve": approve, "unix_s": unix_s}
         if reason and not approve:
@@ -353,6 +398,8 @@ class Submissions(LogState):
                 of_author = self.by_author.setdefault(one.author, {})
                 if one.status != WITHDRAWN:
                     of_author[one.id] = one
+                if one.document:
+                    self.lineages.setdefault(one.lineage, []).append(one)
             case "versions":
                 self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
             case "held_out":
@@ -360,7 +407,8 @@ class Submissions(LogState):
             case "details":
                 self.details[value[0]] = Details(**value[1])
             case "documents":
-                self._toggle(self.by_id[value])
+                self.documents[self.by_id[value].lineage] = self.by_id[value]
+                self.revision ^= self._document_hash(value)
             case "datasets":
                 self.datasets = {dataset: self.versions[number - 1] for dataset, number in value.items()}
             case "encoder":
@@ -371,6 +419,13 @@ class Submissions(LogState):
                 setattr(self, name, type(getattr(self, name))(value))
 
     def _apply(self, entry: Entry) -> None:
+        try:
+            self._change(entry)
+        finally:
+            while self._unsettled:
+                self._settle(*self._unsettled.popitem())
+
+    def _change(self, entry: Entry) -> None:
         self.queued.update(entry.get("queued", ()))
         self.emptied.update(entry.get("emptied", ()))
         unconfirmed = entry["do"].endswith(_UNCONFIRMED)
@@ -394,6 +449,9 @@ class Submissions(LogState):
                 self._erase(str(entry["person"]))
             case "details":
                 self._change_details(entry)
+            case "rebind":
+                for id, rebinding in entry["corrections"].items():
+                    self._rebind(self.by_id[id], rebinding["changes"], rebinding["references"])
             case "encoder":
                 self.encoder = str(entry["id"])
             case "review" if self.by_id[entry["id"]].is_reviewable(entry["person"]):
@@ -421,23 +479,30 @@ class Submissions(LogState):
             self.all.append(submission)
             self.by_author.setdefault(submission.author, {})[submission.id] = submission
             self.counts[PENDING] += 1
-            self._barred[submission.author] += 1
+            self._barred.update(submission.barred)
+            if submission.document:
+                self.lineages.setdefault(submission.lineage, []).append(submission)
             self._judge(submission)
 
     def _add_document(self, entry: Entry, *, unconfirmed: bool) -> None:
         id, summary, details = entry["id"], entry["document"], _updated(Details(), entry)
-        for previous in filter(None, map(self.by_id.get, entry["replaces"])):
-            same_file = (previous.document or {}).get("source_sha256") == summary.get("source_sha256")
-            details = details.after(self.details[previous.id], same_file=same_file)
+        lineage = id
+        if previous := self.by_id.get(entry.get("succeeds") or next(iter(entry["replaces"]), "")):
+            # A member could claim any file, to inherit a producer's decision about sentences that address the assistant.
+            same_file = not entry["person"] and previous.source_sha256 == summary.get("source_sha256")
+            details, lineage = details.after(self.details[previous.id], same_file=same_file), previous.lineage
         self._withdraw(entry["replaces"])
         self.details.setdefault(id, details)
-        self._add(id, entry["person"], float(entry["unix_s"]), trains=False, document=summary, unconfirmed=unconfirmed)
+        content = {"document": summary, "lineage": lineage, "organizer": entry.get("by_organizer", "")}
+        self._add(id, entry["person"], float(entry["unix_s"]), trains=False, unconfirmed=unconfirmed, **content)
         self.by_id[id].entries.append(self.position)
 
     def _change_details(self, entry: Entry) -> None:
         id = entry["id"]
         before = self._document_hash(id)
         self.details[id] = _updated(self.details[id], entry)
+        if "reader" not in entry:  # Somebody has decided it.
+            self.by_id[id].entries.append(self.position)
         if self.by_id[id].status == APPROVED:
             self.revision ^= before ^ self._document_hash(id)
 
@@ -468,12 +533,33 @@ class Submissions(LogState):
             self._withdraw([submission.id])
             return
         self._become(submission, REMOVED)
+        if submission.suspended:
+            submission.suspended = {**submission.suspended, "reviews": None}
         if entry["do"] != "remove":
             kept = submission.reviews.items() if entry["do"] == "undo" else ()
             submission.reviews = {person: approves for person, approves in kept if person != entry["person"]}
             self._become(submission, PENDING)
             self._cursors.clear()
             self._judge(submission)
+
+    def _rebind(self, correction: Submission, changes: list[list[str]], references: Mapping[str, Any] | None) -> None:
+        """Sends a correction to review with new ``references``; ``None`` = there are none. Without ``changes``, its passages are back."""
+        if correction.status not in (PENDING, APPROVED, OUTDATED):
+            return
+        reviews = correction.reviews if correction.status == APPROVED else None
+        before = correction.suspended or {"references": correction.references, "reviews": reviews}
+        self._become(correction, OUTDATED)
+        correction.entries.append(self.position)
+        correction.reviews, correction.revised_at = {}, self.position
+        correction.references = references or before["references"]
+        correction.suspended = {**before, "changes": changes} if changes else None
+        if not changes and before["reviews"] is not None:
+            correction.reviews, correction.approved_at = dict(before["reviews"]), self.position
+            self._become(correction, APPROVED)
+        elif references or not changes:
+            self._become(correction, PENDING)
+            self._cursors.clear()
+            self._judge(correction)
 
     def _judge(self, submission: Submission) -> None:
         if submission.status != PENDING:
@@ -483,31 +569,46 @@ class Submissions(LogState):
             self._become(submission, UNANSWERED)
         elif len(submission.reviews) - approvals >= max(self.approvals, 1):
             self._become(submission, REJECTED)
-        elif approvals >= approvals_needed(self.approvals, unconfirmed=submission.unconfirmed) or not submission.author:
-            submission.approved_at = self.position
+        elif approvals >= submission.approvals_needed(self.approvals) or not submission.author:
+            submission.approved_at, submission.suspended = self.position, None
             self._become(submission, APPROVED)
 
     def _become(self, submission: Submission, status: str) -> None:
         if submission.status == PENDING:
-            self._barred.subtract((submission.author, *submission.reviews))
+            self._barred.subtract(submission.barred)
         if status == PENDING:
-            self._barred.update((submission.author, *submission.reviews))
+            self._barred.update(submission.barred)
         if submission.status == APPROVED:
             submission.spans.append([submission.approved_at, self.position])
         if (submission.trains or submission.document) and APPROVED in (submission.status, status):
             self._changed_at = self.position
-            self._toggle(submission)
+            if submission.document:
+                self._unsettled[submission.lineage] = submission
         self.counts[submission.status] -= 1
         self.counts[status] += 1
         submission.status = status
 
-    def _toggle(self, submission: Submission) -> None:
-        """Adds a document to the approved ones, or takes it out."""
-        if submission.document:
-            key = (True, submission.id) if submission.author else (False, submission.document["name"])
-            self.revision ^= self._document_hash(submission.id)
-            if self.documents.pop(key, None) is None:
-                self.documents[key] = submission
+    def _settle(self, lineage: str, cause: Submission) -> None:
+        """Puts the version of a document in use that was approved last. ``cause``: the version whose status has changed."""
+        standing = [version for version in self.lineages[lineage] if version.status in (APPROVED, REPLACED)]
+        current = max(standing, key=lambda version: (version.approved_at, version.number), default=None)
+        for version in standing:
+            if (version is current) != (version.status == APPROVED):
+                self._become(version, APPROVED if version is current else REPLACED)
+        if current is self.documents.get(lineage):
+            return
+        if previous := self.documents.pop(lineage, None):
+            self.revision ^= self._document_hash(previous.id)
+        if current:
+            self.documents[lineage] = current
+            self.revision ^= self._document_hash(current.id)
+        for version in self.lineages[lineage]:
+            if (
+                version.status == PENDING and version is not cause
+            ):  # Its reviewers have compared it with another version.
+                self._barred.subtract(version.reviews.keys())
+                version.reviews, version.revised_at = {}, self.position
+                self._cursors.clear()
 
     def _frozen(self, position: int, held_out: set[str], documents: Sequence[str]) -> Version:
         # An example that was withdrawn while it was being frozen is in the dataset, but is not credited.

@@ -18,6 +18,8 @@ class AddDocument(Message):
     """Version of the readers that have made the text; 0 = the first."""
     date: str = ""
     """The date that was found in the document, as in :class:`DocumentInfo`."""
+    replaces: str = ""
+    """Id of the approved document that this one replaces, whatever its name. Only so can it replace an uploaded version."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +32,8 @@ class UploadDocument(Message):
     """The date that was found in the document, as in :class:`DocumentInfo`."""
     reader: int = 0
     """Version of the readers that have made the text; 0 = the first, or the gateway is too old to tell."""
+    replaces: str = ""
+    """Id of the document of which this is a new version. It takes that one's place when it is approved."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,13 +56,15 @@ class DocumentInfo(Message):
     size_bytes: int
     unix_s: float
     uploaded: bool
-    """Whether a person has uploaded the document; otherwise a producer has added it."""
+    """Whether a member or an organizer has uploaded the document; otherwise a producer has added it."""
     date: str = ""
     """The document's own date as ``YYYY``, ``YYYY-MM`` or ``YYYY-MM-DD``; '' = it has none."""
     reader: int = 0
     """Version of the readers that have made the text, from 1; 0 = the orchestrator is too old to keep former passages."""
     keeps_addressing: bool = False
     """Whether a producer lets the model read the document's sentences that address the assistant."""
+    added_as: str = ""
+    """The name under which a producer's file would replace the document, which may be that of an earlier version; '' = none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,6 +83,8 @@ class DocumentList(Message):
     """The community's name; '' = there is no community. Every reply has it, whatever the revision."""
     instructions: str = ""
     """The charter's instructions for the model, likewise in every reply."""
+    has_versions: bool = False
+    """Whether the orchestrator knows ``replaces``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,6 +179,8 @@ class SearchSubmissions(Message):
     """Whether to list documents in place of examples."""
     submission: str = ""
     """Only the submission with this id or number, whatever the other fields say."""
+    summary: bool = False
+    """Whether the reply only says what needs attention: ``corrections`` whose passages have changed, and two counts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -207,6 +217,7 @@ class CorrectionInfo(Message):
     """The public part of a correction: neither its author nor the bad answer."""
 
     id: str
+    """The submission's id. It gets a suffix after a hyphen with other passages, so that no gateway keeps the former ones."""
     number: int
     unix_s: float
     question: str

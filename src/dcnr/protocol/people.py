@@ -205,6 +205,8 @@ class ReviewSubmission(Message):
     """Why the submission is rejected, for its author."""
     documents: bool = False
     """Whether the caller can show documents. Otherwise the next submission is an example."""
+    seen_at: int = 0
+    """The ``position`` of the reply that showed the submission. If it must be reviewed anew since, it is shown again instead."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -72,7 +72,7 @@ class Corrections:
             identical = [info for info in matching if is_nearly_identical(last["content"], info.question)]
             direct = await self._newest(identical, sources)
             newest = await self._newest(matching, sources) if matching != identical else None
-            if newest and not any(info.id == newest.id for info in identical):
+            if newest and not any(info.question == newest.question for info in identical):
                 return replace(newest, is_doubtful=True, fallback=direct)
             return direct
         return None
@@ -128,7 +128,7 @@ class Corrections:
             return None
         sources = tuple(found[id].quoting(spans.get(id, ())) for id in cited)
         date = datetime.date.fromtimestamp(info.unix_s).isoformat()
-        return Correction(info.id, info.question, answer, date, sources, quotation)
+        return Correction(info.id.partition("-")[0], info.question, answer, date, sources, quotation)
 
     async def _gives_way(self, info: m.CorrectionInfo, correction: Correction, sources: Sequence[Source]) -> bool:
         """Whether text about the matter first appeared after the correction, and is not dated before what that rests on."""

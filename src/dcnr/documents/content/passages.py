@@ -92,6 +92,8 @@ class DocumentText:
     """Passages of earlier editions whose text the file still has. Examples may cite them, but they are neither searched nor listed."""
     inherited: tuple[Inherited, ...] = ()
     """The text that is older than this edition."""
+    changed: tuple[Passage, ...] = ()
+    """Passages of a deleted edition that this one has changed, and that corrections refer to. Only their reviewers see them."""
 
     @property
     def citable(self) -> tuple[Passage, ...]:
@@ -108,6 +110,8 @@ class DocumentText:
         value = self.to_json() | more
         if self.former:  # Otherwise the field is left out, because a document's id is the hash of this JSON.
             value["former"] = [asdict(passage) for passage in self.former]
+        if self.changed:
+            value["changed"] = [asdict(passage) for passage in self.changed]
         if self.inherited:
             value["inherited"] = self.inherited
         return json.dumps(value, ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode()
@@ -119,7 +123,7 @@ class DocumentText:
             value = json.loads(data)
             name, title, source = (_text(value, key, LABEL_CHARACTERS) for key in ("name", "title", "source_sha256"))
             passages = tuple(_passage(title, row) for row in value["passages"])
-            former = tuple(_passage(_text(row, "title", LABEL_CHARACTERS), row) for row in value.get("former", ()))
+            former, changed = (_titled_passages(value.get(key, ())) for key in ("former", "changed"))
             spans = value.get("inherited", ())
             inherited = tuple(Inherited(str(id), int(start), int(end), float(time)) for id, start, end, time in spans)
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
@@ -127,8 +131,18 @@ class DocumentText:
         if not name or not passages:
             raise InvalidData("expected a document with a name and text")
         return DocumentText(
-            name=name, title=title, source_sha256=source, passages=passages, former=former, inherited=inherited
+            name=name,
+            title=title,
+            source_sha256=source,
+            passages=passages,
+            former=former,
+            inherited=inherited,
+            changed=changed,
         )
+
+
+def _titled_passages(rows: Any) -> tuple[Passage, ...]:
+    return tuple(_passage(_text(row, "title", LABEL_CHARACTERS), row) for row in rows)
 
 
 def _passage(title: str, value: Any) -> Passage:

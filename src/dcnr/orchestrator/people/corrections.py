@@ -11,6 +11,7 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people.corrections import in_force
 from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
+from dcnr.people.submissions import Submission
 from dcnr.protocol import messages as m
 
 _SERVED_MOST = 1000
@@ -19,14 +20,18 @@ _PAGE = 100
 """New corrections in one reply: at most 3.2 MiB."""
 
 
+def _served_id(correction: Submission) -> str:
+    return f"{correction.id}-{correction.revised_at}" if correction.references else correction.id
+
+
 async def list_corrections(
     effects: Effects, submissions: StoredSubmissions, directory: Directory, known: frozenset[str]
 ) -> m.CorrectionList:
     standing = in_force(await submissions.fresh(), directory, needs_review=effects.community is not None)
-    served = {one.id: one for one in islice(standing, _SERVED_MOST)}
+    served = {_served_id(correction): correction for correction in islice(standing, _SERVED_MOST)}
 
     async def info(id: str) -> m.CorrectionInfo | None:
-        if (text := await submissions.text(id)) is None:
+        if (text := await submissions.text(served[id].id)) is None:
             return None
         example = RatedExample.from_bytes(text)
         return m.CorrectionInfo(

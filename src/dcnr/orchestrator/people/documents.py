@@ -3,63 +3,79 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import Any
 
 from dcnr.documents.calls import READ_DOCUMENTS
-from dcnr.documents.content.editions import FIRST_READER, Details, Succession
-from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, check_date, check_size
-from dcnr.errors import Unavailable
+from dcnr.documents.content.editions import FIRST_READER, Succession
+from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, Passage, check_date, check_size
+from dcnr.errors import Refused, Unavailable
+from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.moderation import Moderation
+from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S, Rebinding
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
-from dcnr.people import moderation
+from dcnr.people import moderation, set_aside, versions
 from dcnr.people.directory import Person
 from dcnr.people.examples import EXAMPLE_BYTES
-from dcnr.people.log import Entry
-from dcnr.people.submissions import APPROVED, Submission, Submissions, approvals_needed, authored
+from dcnr.people.log import Entry, checked_id
+from dcnr.people.organizers import Actor
+from dcnr.people.submissions import APPROVED, Submission, Submissions, authored
 from dcnr.protocol import messages as m
 
 PRODUCER = Person(id="", name="")
-"""The author of the documents that producers add."""
+"""The author of the documents that producers and organizers add."""
 _PAGE = 2000
 """Documents in one reply: at most 3 MB."""
-_BATCH_STEPS = 25
-"""Passages that are compared with another edition without a pause: some 50 ms in the longest document."""
-_BATCH_PAUSE_S = 0.001
-"""Pause after a batch of passages, in which the state machine handles other events."""
+_CHANGED_PASSAGES = 100
+"""Most passages of a deleted version that the next one keeps for the reviewers of corrections: at most 400 KB."""
 
 
 class StoredDocuments:
-    """The handlers of requests about documents."""
+    """The handlers of requests about documents. ``without_versions`` finds the living orchestrators that would keep a replaced one."""
 
-    def __init__(self, effects: Effects, submissions: StoredSubmissions, moderating: Moderation) -> None:
+    def __init__(
+        self,
+        effects: Effects,
+        submissions: StoredSubmissions,
+        moderating: Moderation,
+        rebinding: Rebinding,
+        without_versions: Callable[[], Flow[list[str]]],
+    ) -> None:
         self._effects = effects
         self._submissions = submissions
         self._moderation = moderating
+        self._rebinding = rebinding
+        self._without_versions = without_versions
 
     async def add(
         self,
-        serialized: bytes,
-        date: str,
-        *,
-        author: Person = PRODUCER,
-        by: str = "",
-        reader: int = 0,
+        message: m.AddDocument | m.UploadDocument,
+        author: Person,
+        actor: Actor,
         delivered: tuple[str, float] | None = None,
     ) -> dict[str, Any]:
-        """Stores an ``author``'s document for review, or else that of the producer with the key ``by``. Raises :class:`InvalidData`.
+        """Stores an ``author``'s document for review, or with :data:`PRODUCER` the ``actor``'s official one. Raises :class:`InvalidData`.
         ``delivered``: the id and the Unix time that the document had in a replaced store."""
-        check_size(len(serialized))
-        check_date(date)
-        document, effects, submissions = DocumentText.from_bytes(serialized), self._effects, self._submissions
-        await self._moderation.refuse_beside_older("documents cannot be added")
-        state, reader = await submissions.fresh(), max(reader, FIRST_READER)
-        previous = None if author.id else state.documents.get((False, document.name))
+        check_size(len(message.text))
+        check_date(message.date)
         # What a sender claims to inherit is dropped, because no reviewer would see it.
-        document = await self._succeeding(previous, replace(document, former=(), inherited=()), reader)
+        sent = replace(DocumentText.from_bytes(message.text), former=(), inherited=(), changed=())
+        effects, submissions, reader = self._effects, self._submissions, max(message.reader, FIRST_READER)
+        await self._moderation.refuse_beside_older("documents cannot be added")
+        if author.id and message.replaces:
+            await self._moderation.refuse_beside_older("an upload cannot replace a document", self._without_versions)
+
+        def replaced(state: Submissions) -> Submission | None:
+            if author.id:
+                return versions.replaced_by_member(state, message.replaces)
+            return versions.replaced_by_official(state, sent, message.replaces, by_organizer=bool(actor.organizer))
+
+        state = await submissions.fresh()
+        previous, document = await self._succeeding(replaced, sent, reader, author)
         id, data = state.text_of(document, author.id)
         if new := id not in state.by_id:
             if author.id:
@@ -74,59 +90,91 @@ class StoredDocuments:
             "size_bytes": len(data),
         }
         former_id, unix_s = delivered or (id, effects.unix_s())
-        who: Entry = {"by": by, "unix_s": unix_s} | ({} if former_id == id else {"queued": {former_id: id}})
-        details = {"reader": reader, "found_date": date}
+        who = moderation.attribution(actor, unix_s) | ({} if former_id == id else {"queued": {former_id: id}})
+        details = {"reader": reader, "found_date": message.date}
 
         def decide(state: Submissions) -> Entry | None:
-            entry = moderation.add_document(state, id, author.id, summary, who | details)
+            present = replaced(state)
+            entry = moderation.add_document(state, id, author.id, summary, who | details, present)
             if entry is None:  # Newer readers may have made the same passages.
                 is_newer = reader > state.details[id].reader
                 return moderation.change_details(state, id, details, who) if is_newer else None
-            if document.former and state.documents.get((False, document.name)) is not previous:
+            if (document.former or document.changed) and present is not previous:
                 raise Unavailable(f"{document.name} was replaced or removed meanwhile: add it again")
             return authored(entry, author)
 
         await submissions.log.commit(decide)
         added = state.by_id[id]
-        # Only the entry knows what was replaced, if another request was faster, or if this one is repeated.
+        # Only the entry knows what was deleted, if another request was faster, or if this one is repeated.
         (entries,) = await submissions.histories([added])
-        replaced = [former for entry in entries for former in entry.get("replaces", ())]
-        await submissions.delete_texts(replaced)
-        datasets = await submissions.datasets_holding(state.by_id[former] for former in replaced)
-        approvals = approvals_needed(state.approvals, unconfirmed=added.unconfirmed)
-        reply = {"id": id, "number": added.number, "new": new, "status": added.status, "approvals": approvals}
-        return reply | {"replaced": bool(replaced), "datasets": datasets}
+        deleted = [former for entry in entries for former in entry.get("replaces", ())]
+        await submissions.delete_texts(deleted)
+        datasets = await submissions.datasets_holding(state.by_id[former] for former in deleted)
+        reply = {"id": id, "number": added.number, "new": new, "approvals": added.approvals_needed(state.approvals)}
+        return reply | added.shown_status() | {"replaced": added.lineage != id, "datasets": datasets}
 
-    async def _succeeding(self, previous: Submission | None, document: DocumentText, reader: int) -> DocumentText:
-        """Returns a document with what it inherits from the edition that it replaces."""
-        if previous is None:
-            return document
+    async def _succeeding(
+        self, replaced: Callable[[Submissions], Submission | None], document: DocumentText, reader: int, author: Person
+    ) -> tuple[Submission | None, DocumentText]:
+        """Returns the version that a document replaces, and the document with what it inherits from that."""
+        if (previous := replaced(self._submissions.log.state)) is None:
+            return None, document
         text, state = await self._submissions.text(previous.id), await self._submissions.log.fresh()
         if text is None:  # It is lost, or another request has just replaced it.
-            current = state.documents.get((False, document.name))
-            return document if current is previous else await self._succeeding(current, document, reader)
+            is_lost = replaced(state) is previous
+            return (previous, document) if is_lost else await self._succeeding(replaced, document, reader, author)
         stored = DocumentText.from_bytes(text)
-        if stored.to_json() == document.to_json():  # A repeated request must lead to the same id.
-            return stored
+        if stored.to_json() == document.to_json() and previous.author == author.id:
+            return previous, stored  # A repeated request must lead to the same id.
         same_reader = state.details[previous.id].reader == reader
         succession = Succession(stored, previous.unix_s, document, same_reader=same_reader)
         for step, _ in enumerate(succession.steps(), 1):
-            if step % _BATCH_STEPS == 0:
-                await self._effects.pause(_BATCH_PAUSE_S)
-        return succession.document
+            if step % BATCH_PASSAGES == 0:
+                await self._effects.pause(BATCH_PAUSE_S)
+        if author.id:
+            return previous, succession.document
+        return previous, await self._with_changed(succession.document, versions.official(state, previous))
 
-    async def set_date(self, message: m.SetDocumentDate) -> dict[str, Any]:
+    async def _with_changed(self, document: DocumentText, deleted: Sequence[Submission]) -> DocumentText:
+        """Adds those passages of the versions that a document deletes which it changes, and on which corrections rest."""
+        rests_on = await self._rebinding.passages_of_corrections(self._submissions.log.state)
+        wanted = {*chain(*rests_on.values())} - {passage.id for passage in document.citable}
+        changed: list[Passage] = []
+        for version in deleted if wanted else ():
+            if text := await self._submissions.text(version.id):
+                earlier = DocumentText.from_bytes(text)
+                changed += (passage for passage in (*earlier.citable, *earlier.changed) if passage.id in wanted)
+        return replace(document, changed=tuple(changed[:_CHANGED_PASSAGES]))
+
+    async def deliver(self, entry: Mapping[str, Any], author: Person, unix_s: float) -> None:
+        """Applies a document that was set aside, unless it is an official one that has been replaced or removed since."""
+        state, text = await self._submissions.fresh(), entry["text"].encode()
+        present = set_aside.predecessor(state, entry, DocumentText.from_bytes(text).name)
+        if not author.id and set_aside.is_superseded(state, entry, present):
+            return
+        replaces = present.id if present else ""
+        message = m.AddDocument(text=text, date=str(entry["date"]), reader=int(entry["reader"]), replaces=replaces)
+        try:
+            await self.add(message, author, set_aside.actor_of(entry), (checked_id(entry["id"]), unix_s))
+        except Refused as error:
+            if error.reason_code != "duplicate_document":
+                raise
+
+    async def set_date(self, message: m.SetDocumentDate, actor: Actor) -> dict[str, Any]:
         check_date(message.date)
-        return {"id": await self._change(message, {"corrected_date": message.date}), "date": message.date}
+        return {
+            "id": await self._change(message.document, {"corrected_date": message.date}, actor),
+            "date": message.date,
+        }
 
-    async def keep_addressing(self, message: m.KeepAddressing) -> dict[str, Any]:
+    async def keep_addressing(self, message: m.KeepAddressing, actor: Actor) -> dict[str, Any]:
         details = {"keeps_addressing": message.keep}
-        return {"id": await self._change(message, details), **details}
+        return {"id": await self._change(message.document, details, actor), **details}
 
-    async def _change(self, message: m.SetDocumentDate | m.KeepAddressing, details: Entry) -> str:
+    async def _change(self, document: str, details: Entry, actor: Actor) -> str:
         """Logs new details of a document, and returns its id."""
-        log, who = self._submissions.log, {"by": message.by, "unix_s": self._effects.unix_s()}
-        id = moderation.find(await log.fresh(), message.document).id
+        log, who = self._submissions.log, moderation.attribution(actor, self._effects.unix_s())
+        id = moderation.find(await log.fresh(), document).id
         await log.commit(lambda state: moderation.change_details(state, id, details, who))
         return id
 
@@ -142,13 +190,14 @@ class StoredDocuments:
             instructions=charter.instructions if charter else "",
             encoder=state.encoder or "",
             encoder_off=state.encoder == "",
+            has_versions=True,
         )
         if message.revision == listed.revision:
             return listed
         later = sorted(
             (one for one in state.documents.values() if one.number > message.after), key=lambda one: one.number
         )
-        documents = tuple(_info(one, state.details[one.id]) for one in later[:_PAGE])
+        documents = tuple(_info(state, one) for one in later[:_PAGE])
         return replace(listed, documents=documents, more=len(later) > _PAGE)
 
     async def read(self, message: m.ReadDocuments) -> m.DocumentTexts:
@@ -163,13 +212,15 @@ class StoredDocuments:
         return m.DocumentTexts(texts=tuple(await concurrently(self._effects, text, ids[: max(fitting, 1)])))
 
 
-def _info(submission: Submission, details: Details) -> m.DocumentInfo:
+def _info(state: Submissions, submission: Submission) -> m.DocumentInfo:
+    details = state.details[submission.id]
     assert submission.document is not None
     return m.DocumentInfo(
         id=submission.id,
         number=submission.number,
         unix_s=submission.unix_s,
-        uploaded=bool(submission.author),
+        uploaded=bool(submission.author or submission.organizer),
+        added_as=versions.added_as(state, submission),
         date=details.date,
         reader=details.reader,
         keeps_addressing=details.keeps_addressing,

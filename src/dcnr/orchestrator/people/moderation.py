@@ -1,8 +1,9 @@
-"""Answers requests about moderation: undoing a review, the answers to correct, and the producers' search and decisions."""
+"""Answers requests about moderation: reviews and their undoing, the answers to correct, and the producers' search and decisions."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import islice
 from typing import Any
 
@@ -10,13 +11,15 @@ from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, UsageError
 from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
-from dcnr.people import moderation
+from dcnr.people import moderation, versions
 from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
-from dcnr.people.submissions import WITHDRAWN, Submission
+from dcnr.people.organizers import Actor
+from dcnr.people.submissions import PENDING, UNANSWERED, WITHDRAWN, Submission
 from dcnr.protocol import messages as m
 
 _SCANNED_EXAMPLES, _SCANNED_DOCUMENTS = 500, 10
@@ -35,26 +38,54 @@ class Moderation:
         effects: Effects,
         submissions: StoredSubmissions,
         directory: StoredLog[Directory],
+        rebinding: Rebinding,
         older: Callable[[], Flow[list[str]]],
     ) -> None:
         self._effects = effects
         self._submissions = submissions
         self._directory = directory
+        self._rebinding = rebinding
         self._older = older
 
-    async def refuse_beside_older(self, what: str) -> None:
-        if older := await self._older():
+    async def refuse_beside_older(self, what: str, find: Callable[[], Flow[list[str]]] | None = None) -> None:
+        if older := await (find or self._older)():
             raise Refused(
                 f"{what} while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
             )
 
+    async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
+        """Logs a review, and returns the next submission. One that has changed since the reviewer saw it is returned again, as ``stale``."""
+        seen = (await self._rebinding.check()).by_id.get(message.submission)
+        if seen and 0 < message.seen_at < seen.revised_at and seen.is_reviewable(person):
+            return await self._with_changes(await self._submissions.for_review(person, seen)) | {"stale": True}
+        reply = await self._rebinding.naming(lambda: self._submissions.review(person, message))
+        if "corrections" in reply:  # They wait now, and have lower numbers than the document.
+            reply |= await self._submissions.review(person, replace(message, submission="", after=0))
+        return await self._with_changes(reply)
+
     async def undo(self, person: str, id: str) -> dict[str, Any]:
         await self.refuse_beside_older("a review cannot be undone")
         submissions = self._submissions
-        await submissions.fresh()
-        state = await submissions.log.commit(lambda state: moderation.undo(state, person, id, self._effects.unix_s()))
-        undone = moderation.find(state, id)
-        return await submissions.for_review(person, undone if undone.is_reviewable(person) else None)
+
+        async def undo() -> dict[str, Any]:
+            await submissions.log.commit(lambda state: moderation.undo(state, person, id, self._effects.unix_s()))
+            return {}
+
+        undone, named = moderation.find(await submissions.fresh(), id), await self._rebinding.naming(undo)
+        reply = await submissions.for_review(person, undone if undone.is_reviewable(person) else None)
+        return await self._with_changes(reply) | named
+
+    async def _with_changes(self, reply: dict[str, Any]) -> dict[str, Any]:
+        """Adds to the next submission the version that it ``replaces``, or the ``changes`` of its passages."""
+        if reply["next"] is None:
+            return reply
+        state = self._submissions.log.state
+        following, shown = state.by_id[reply["next"]["id"]], reply["next"] | {"seen_at": state.position}
+        if following.document and (current := state.documents.get(following.lineage)):
+            shown["replaces"] = current.id
+        if following.suspended:
+            shown["changes"] = await self._rebinding.changes(following)
+        return reply | {"next": shown}
 
     async def to_correct(self, before: int) -> dict[str, Any]:
         waiting = moderation.to_correct(await self._submissions.fresh())
@@ -62,28 +93,39 @@ class Moderation:
         shown = await self._submissions.shown(older[:PAGE])
         return {"submissions": shown, "more": len(older) > PAGE, "total": len(waiting)}
 
-    async def moderate(self, message: m.ModerateSubmission) -> dict[str, Any]:
-        who = {
-            "by": message.by,
+    async def moderate(self, message: m.ModerateSubmission, actor: Actor) -> dict[str, Any]:
+        who = moderation.attribution(actor, self._effects.unix_s()) | {
             "via": message.via[:_VIA_CHARACTERS],
             "reason": moderation.checked_reason(message.reason),
         }
         await self.refuse_beside_older("submissions cannot be removed or reopened")
         submissions = self._submissions
         submission = moderation.find(await submissions.fresh(), message.submission)
-        await submissions.log.commit(
-            lambda state: moderation.moderate(submission, message.action, who | {"unix_s": self._effects.unix_s()})
-        )
-        if submission.status == WITHDRAWN:
-            await submissions.delete_texts([submission.id])
-        datasets = [] if message.action == "reopen" else await submissions.datasets_holding([submission])
+        state, affected = submissions.log.state, [submission]
+        if message.action in ("remove", "delete"):
+            affected += versions.kept(state, submission)
+            await submissions.log.commit(lambda state: versions.delete_kept(state, submission))
+        await submissions.log.commit(lambda state: moderation.moderate(submission, message.action, who))
+        if submission.status == WITHDRAWN:  # With the versions whose texts an interrupted request has not deleted.
+            lineage = state.lineages.get(submission.lineage, affected)
+            await submissions.delete_texts([version.id for version in lineage if version.status == WITHDRAWN])
+        datasets = [] if message.action == "reopen" else await submissions.datasets_holding(affected)
         return {"submission": (await self._described([submission]))[0], "datasets": datasets}
 
     async def search(self, message: m.SearchSubmissions) -> dict[str, Any]:
         """Returns one page of matching submissions, newest first, and the cursor ``before`` of the next page; 0 = there is none."""
-        state = await self._submissions.fresh()
+        state = await self._rebinding.check()
+        if message.summary:
+            pending = (
+                version for lineage in state.lineages.values() for version in lineage if version.status == PENDING
+            )
+            counts = {"documents": sum(1 for _ in pending), "unanswered": state.counts[UNANSWERED]}
+            return counts | await self._rebinding.named(self._rebinding.waiting(state))
         if message.submission:
-            return {"submissions": await self._described([moderation.find(state, message.submission)]), "before": 0}
+            found_one = moderation.find(state, message.submission)
+            (described,) = await self._described([found_one])
+            changes = {"changes": await self._rebinding.changes(found_one)} if found_one.suspended else {}
+            return {"submissions": [described | changes], "before": 0}
         if message.status not in ("", *moderation.STATUSES):
             raise UsageError(
                 f"unknown status {message.status[:_QUOTED_CHARACTERS]!r}: expected {', '.join(moderation.STATUSES)}"
@@ -109,7 +151,7 @@ class Moderation:
         return {"submissions": await self._described(found[:PAGE]), "before": before}
 
     async def _described(self, submissions: list[Submission]) -> list[dict[str, Any]]:
-        """Returns submissions with their authors and histories, as only producers see them."""
+        """Returns submissions with their authors and histories, as only producers and organizers see them."""
         directory = await self._directory.fresh()
 
         def name(person: str) -> str:
@@ -123,11 +165,12 @@ class Moderation:
             action = {
                 "document": "add",
                 "document_unconfirmed": "add",
+                "details": "date" if "corrected_date" in entry else "addressing",
                 "review": "approve" if entry.get("approve") else "reject",
             }
             return {
                 "action": action.get(entry["do"], entry["do"]),
-                "by": name(entry.get("person", "")) or entry.get("by", ""),
+                "by": name(entry.get("person") or entry.get("by_organizer", "")) or entry.get("by", ""),
                 "via": entry.get("via", ""),
                 "unix_s": entry.get("unix_s", 0.0),
                 "reason": entry.get("reason", ""),
@@ -136,7 +179,11 @@ class Moderation:
         shown, histories = await self._submissions.shown(submissions), await self._submissions.histories(submissions)
         return [
             item
-            | {"author": name(one.author), "history": list(map(event, entries)), "reasons": moderation.reasons(entries)}
+            | {
+                "author": name(one.author or one.organizer),
+                "history": list(map(event, entries)),
+                "reasons": moderation.reasons(entries),
+            }
             for one, item, entries in zip(submissions, shown, histories, strict=True)
         ]
 

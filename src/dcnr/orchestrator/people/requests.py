@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
+from functools import partial
 from itertools import cycle, groupby
 from typing import Any
 
-from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.names import invented
@@ -27,6 +27,7 @@ from dcnr.orchestrator.people.gateways import announcement, link_url, server_url
 from dcnr.orchestrator.people.join_links import JoinLinks
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.training_record import audits
@@ -38,7 +39,6 @@ from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.log import checked_id, checked_time
 from dcnr.people.organizers import Actor, check_organizer
-from dcnr.people.set_aside import is_superseded
 from dcnr.people.submissions import approvals_needed
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
@@ -67,8 +67,11 @@ class People:
         self._votes = rule.votes
         self.directory = StoredLog(effects, Directory())
         self.submissions = submissions
-        self._moderation = Moderation(effects, self.submissions, self.directory, leases.without_moderation)
-        self._documents = StoredDocuments(effects, self.submissions, self._moderation)
+        self._rebinding = Rebinding(effects, submissions)
+        self._moderation = Moderation(effects, submissions, self.directory, self._rebinding, leases.without_moderation)
+        self._documents = StoredDocuments(
+            effects, submissions, self._moderation, self._rebinding, leases.without_organizers
+        )
         self._encoder = StoredEncoder(effects, self.submissions)
         self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
         self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
@@ -149,11 +152,15 @@ class People:
                 directory = await self.directory.fresh()
                 return await list_corrections(self._effects, self.submissions, directory, frozenset(known))
             case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
-                return await self.submissions.withdraw((await self._person(key)).id, None if everything else ids)
+                person = await self._person(key)
+                withdrawal = partial(self.submissions.withdraw, person.id, None if everything else ids)
+                return await self._rebinding.naming(withdrawal, questions=not person.unconfirmed)
             case m.ListSubmissions(key=key, before=before, documents=documents):
-                return await self.submissions.own((await self._person(key)).id, before, documents=documents)
+                person = await self._person(key)
+                await self._rebinding.check()
+                return await self.submissions.own(person.id, before, documents=documents)
             case m.ReviewSubmission(key=key):
-                return await self.submissions.review((await self._confirmed(key)).id, message)
+                return await self._moderation.review((await self._confirmed(key)).id, message)
             case m.UndoReview(key=key, submission=id):
                 return await self._moderation.undo((await self._confirmed(key)).id, id)
             case m.ListToCorrect(key=key, before=before):
@@ -162,15 +169,15 @@ class People:
             case m.SearchSubmissions():
                 return await self._moderation.search(message)
             case m.ModerateSubmission():
-                return await self._moderation.moderate(message)
-            case m.AddDocument(text=text, date=date, by=by, reader=reader):
-                return await self._documents.add(text, date, by=by, reader=reader)
-            case m.UploadDocument(key=key, text=text, date=date, reader=reader):
-                return await self._documents.add(text, date, author=await self._author(key), reader=reader)
+                return await self._rebinding.naming(lambda: self._moderation.moderate(message, actor))
+            case m.AddDocument():
+                return await self._rebinding.naming(lambda: self._documents.add(message, PRODUCER, actor))
+            case m.UploadDocument(key=key):
+                return await self._documents.add(message, await self._author(key), actor)
             case m.SetDocumentDate():
-                return await self._documents.set_date(message)
+                return await self._documents.set_date(message, actor)
             case m.KeepAddressing():
-                return await self._documents.keep_addressing(message)
+                return await self._documents.keep_addressing(message, actor)
             case m.ListDocuments():
                 return await self._documents.list(message)
             case m.ReadDocuments():
@@ -182,6 +189,7 @@ class People:
             case m.ReadEncoderPiece(sha256=sha256):
                 return m.EncoderPiece(data=await self._encoder.read(sha256))
             case m.ListApproved():
+                await self._rebinding.check()
                 return await self.submissions.approved(message)
             case m.RecordDataset():
                 return await self.submissions.record(message)
@@ -224,21 +232,11 @@ class People:
 
     async def deliver_document(self, entry: Mapping[str, Any]) -> None:
         """Applies a document that was set aside, unless it has arrived, or is not wanted any more."""
-        id, text, state = checked_id(entry["id"]), entry["text"].encode(), await self.submissions.fresh()
-        unix_s = min(checked_time(entry["unix_s"]), self._effects.unix_s())
-        if entry["person"]:
-            author = await self._delivered_author(str(entry["person"]), unix_s, set_aside=True)
-        else:
-            name = DocumentText.from_bytes(text).name
-            # The edition's own time decides: this machine's clock may be behind that of the edition which it replaces.
-            author = None if is_superseded(state, name, checked_time(entry["unix_s"]), entry["replaces"]) else PRODUCER
-        if author is not None and state.awaits(id):
-            date, by, reader = str(entry["date"]), str(entry["by"]), int(entry["reader"])
-            try:
-                await self._documents.add(text, date, author=author, by=by, reader=reader, delivered=(id, unix_s))
-            except Refused as error:
-                if error.reason_code != "duplicate_document":
-                    raise
+        id, unix_s = checked_id(entry["id"]), min(checked_time(entry["unix_s"]), self._effects.unix_s())
+        person = str(entry["person"])
+        author = await self._delivered_author(person, unix_s, set_aside=True) if person else PRODUCER
+        if author is not None and (await self.submissions.fresh()).awaits(id):
+            await self._documents.deliver(entry, author, unix_s)
         await self.submissions.conclude([id])
 
     async def _delivered_author(self, person: str, unix_s: float, *, set_aside: bool) -> Person | None:

@@ -68,6 +68,19 @@ export default {
   "documents.none": { en: "There are none yet.", de: "Es gibt noch keine." },
   "documents.remove": { en: "Remove", de: "Entfernen" },
 
+  "failure.last_version": {
+    en: "The previous version has been withdrawn, so this one has to stay. An organizer can remove it.",
+    de: "Die vorige Fassung wurde zurückgezogen, deshalb bleibt diese. Das Orga-Team kann sie entfernen.",
+  },
+  "failure.document_name_taken": {
+    en: "Another document has this name. Replace that one, or rename your file.",
+    de: "Ein anderes Dokument heißt schon so. Ersetze dieses oder benenne deine Datei um.",
+  },
+  "failure.newer_version": {
+    en: "Somebody has just replaced this document. Load the page again, and look at that version first.",
+    de: "Jemand hat dieses Dokument gerade ersetzt. Lade die Seite neu und sieh dir zuerst diese Fassung an.",
+  },
+
   "reason.title": { en: "{action}: why?", de: "{action}: warum?" },
   "reason.audience": {
     en: "The author sees the reason, but not your name. It stays in the log, so quote nothing private.",

@@ -3192,20 +3192,22 @@ class ListSubmissions(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ...) -> None: ...
 
 class ReviewSubmission(_message.Message):
-    __slots__ = ("key", "submission", "approve", "after", "reason", "documents")
+    __slots__ = ("key", "submission", "approve", "after", "reason", "documents", "seen_at")
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     APPROVE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
+    SEEN_AT_FIELD_NUMBER: _ClassVar[int]
     key: str
     submission: str
     approve: bool
     after: int
     reason: str
     documents: bool
-    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: bool = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: bool = ...) -> None: ...
+    seen_at: int
+    def __init__(self, key: _Optional[str] = ..., submission: _Optional[str] = ..., approve: bool = ..., after: _Optional[int] = ..., reason: _Optional[str] = ..., documents: bool = ..., seen_at: _Optional[int] = ...) -> None: ...
 
 class ListApproved(_message.Message):
     __slots__ = ("after", "position")
@@ -3378,28 +3380,32 @@ class GetProvenance(_message.Message):
     def __init__(self, release: _Optional[str] = ..., promoted_only: bool = ...) -> None: ...
 
 class AddDocument(_message.Message):
-    __slots__ = ("text", "by", "reader", "date")
+    __slots__ = ("text", "by", "reader", "date", "replaces")
     TEXT_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
     text: bytes
     by: str
     reader: int
     date: str
-    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ..., date: _Optional[str] = ...) -> None: ...
+    replaces: str
+    def __init__(self, text: _Optional[bytes] = ..., by: _Optional[str] = ..., reader: _Optional[int] = ..., date: _Optional[str] = ..., replaces: _Optional[str] = ...) -> None: ...
 
 class UploadDocument(_message.Message):
-    __slots__ = ("key", "text", "date", "reader")
+    __slots__ = ("key", "text", "date", "reader", "replaces")
     KEY_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     DATE_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
     key: str
     text: bytes
     date: str
     reader: int
-    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ...) -> None: ...
+    replaces: str
+    def __init__(self, key: _Optional[str] = ..., text: _Optional[bytes] = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., replaces: _Optional[str] = ...) -> None: ...
 
 class ListDocuments(_message.Message):
     __slots__ = ("revision", "after")
@@ -3410,7 +3416,7 @@ class ListDocuments(_message.Message):
     def __init__(self, revision: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
 
 class DocumentInfo(_message.Message):
-    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader", "keeps_addressing")
+    __slots__ = ("id", "number", "name", "source_sha256", "passages", "size_bytes", "unix_s", "uploaded", "date", "reader", "keeps_addressing", "added_as")
     ID_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -3422,6 +3428,7 @@ class DocumentInfo(_message.Message):
     DATE_FIELD_NUMBER: _ClassVar[int]
     READER_FIELD_NUMBER: _ClassVar[int]
     KEEPS_ADDRESSING_FIELD_NUMBER: _ClassVar[int]
+    ADDED_AS_FIELD_NUMBER: _ClassVar[int]
     id: str
     number: int
     name: str
@@ -3433,10 +3440,11 @@ class DocumentInfo(_message.Message):
     date: str
     reader: int
     keeps_addressing: bool
-    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: bool = ...) -> None: ...
+    added_as: str
+    def __init__(self, id: _Optional[str] = ..., number: _Optional[int] = ..., name: _Optional[str] = ..., source_sha256: _Optional[str] = ..., passages: _Optional[int] = ..., size_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., uploaded: bool = ..., date: _Optional[str] = ..., reader: _Optional[int] = ..., keeps_addressing: bool = ..., added_as: _Optional[str] = ...) -> None: ...
 
 class DocumentList(_message.Message):
-    __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off", "community", "instructions")
+    __slots__ = ("revision", "documents", "more", "trusted_only", "encoder", "encoder_off", "community", "instructions", "has_versions")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
@@ -3445,6 +3453,7 @@ class DocumentList(_message.Message):
     ENCODER_OFF_FIELD_NUMBER: _ClassVar[int]
     COMMUNITY_FIELD_NUMBER: _ClassVar[int]
     INSTRUCTIONS_FIELD_NUMBER: _ClassVar[int]
+    HAS_VERSIONS_FIELD_NUMBER: _ClassVar[int]
     revision: str
     documents: _containers.RepeatedCompositeFieldContainer[DocumentInfo]
     more: bool
@@ -3453,7 +3462,8 @@ class DocumentList(_message.Message):
     encoder_off: bool
     community: str
     instructions: str
-    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ..., encoder: _Optional[str] = ..., encoder_off: bool = ..., community: _Optional[str] = ..., instructions: _Optional[str] = ...) -> None: ...
+    has_versions: bool
+    def __init__(self, revision: _Optional[str] = ..., documents: _Optional[_Iterable[_Union[DocumentInfo, _Mapping]]] = ..., more: bool = ..., trusted_only: bool = ..., encoder: _Optional[str] = ..., encoder_off: bool = ..., community: _Optional[str] = ..., instructions: _Optional[str] = ..., has_versions: bool = ...) -> None: ...
 
 class ReadDocuments(_message.Message):
     __slots__ = ("ids",)
@@ -3576,18 +3586,20 @@ class CorrectionList(_message.Message):
     def __init__(self, new: _Optional[_Iterable[_Union[CorrectionInfo, _Mapping]]] = ..., ended: _Optional[_Iterable[str]] = ..., more: bool = ...) -> None: ...
 
 class SearchSubmissions(_message.Message):
-    __slots__ = ("status", "text", "before", "documents", "submission")
+    __slots__ = ("status", "text", "before", "documents", "submission", "summary")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
     status: str
     text: str
     before: int
     documents: bool
     submission: str
-    def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ..., submission: _Optional[str] = ...) -> None: ...
+    summary: bool
+    def __init__(self, status: _Optional[str] = ..., text: _Optional[str] = ..., before: _Optional[int] = ..., documents: bool = ..., submission: _Optional[str] = ..., summary: bool = ...) -> None: ...
 
 class ModerateSubmission(_message.Message):
     __slots__ = ("submission", "action", "reason", "via", "by")
