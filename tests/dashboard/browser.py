@@ -1,4 +1,4 @@
-"""Headless Chromium. Without it or the extra ``clients`` its tests are skipped."""
+"""Headless Chromium, without the functions that iOS 15.4 lacks. Without it or the extra ``clients`` its tests are skipped."""
 
 import atexit
 import importlib.util
@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.dashboard.oldest_safari import REMOVE_NEWER_FUNCTIONS
 from tests.fonts import SANS, font_variables
 
 PATIENCE_MS = 120_000
@@ -48,6 +49,7 @@ async def browser(host="127.0.0.1", launcher=str, profile=None, arguments=(), **
         else:
             chromium = await playwright.chromium.launch(**settings)
             page = await chromium.new_page(**options)
+        await page.context.add_init_script(REMOVE_NEWER_FUNCTIONS)
         errors, hosts = [], set()
         page.set_default_timeout(PATIENCE_MS)
         page.on("pageerror", lambda error: errors.append(error))

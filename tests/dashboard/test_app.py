@@ -115,7 +115,7 @@ async def opens_while_off(page, url):
     await page.goto("about:blank")
     await (await page.context.new_cdp_session(page)).send("Network.clearBrowserCache")
     await page.goto(url)
-    await shows(page, OFF)
+    await shows(page, OFF, "Ask the model of Rowing Club")
     assert await page.title() == "Chat · Rowing Club"
     assert await page.get_by_role("link", name="standby.example").get_attribute("href") == f"{STANDBY}/#key={ANA}"
     await page.locator(".brand img").evaluate("image => image.decode()")
@@ -178,6 +178,13 @@ async def test_under_a_proxys_path_the_app_is_installable_and_reopens_with_its_k
             assert [parsed["manifest"][one] for one in ("name", "startUrl", "scope")] == ["Rowing Club", url, url]
             width = "async ({ href }) => (await createImageBitmap(await (await fetch(href)).blob())).width"
             assert await page.locator("link[rel=apple-touch-icon]").evaluate(width) == 180
+            await page.evaluate("localStorage.clear()")
+            await page.reload()
+            await shows(page, "Ask the model of Rowing Club")
+            await shows(page.locator(".brand"), "Rowing Club")
+            assert [(cookie["path"], cookie["secure"]) for cookie in await page.context.cookies()] == [
+                ("/ai/api/v1/cookie", True)
+            ]
         async with site.phone() as page:
             await opens_while_off(page, f"{url}#join=used")  # People come back by the link with which they joined.
             async with served(Model(), KEYED, Watched(), Community(), port=port):

@@ -39,8 +39,8 @@ async def test_a_phone_a_keyboard_texts_of_users_and_a_connection_that_returns(p
             await page.goto(address)
             await shows(page, "3 machines, 1 session in training")
             assert "machine-1" not in await page.content()
-            for key, said in (("wrong", "This key is not valid"), ("open-sesame", "machine-1")):
-                await page.get_by_label("API key").fill(key)
+            for key, said in (("wrong", "This link or key is not valid"), ("open-sesame", "machine-1")):
+                await page.get_by_label("Link or key").fill(key)
                 await page.keyboard.press("Enter")
                 await shows(page, said)
             crowd.train(20)

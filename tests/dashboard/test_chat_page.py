@@ -129,6 +129,7 @@ async def test_thinking_is_off_until_its_switch_is_on_which_only_some_models_hav
         assert await page.locator(".reasoning p").all_text_contents() == ["Let me see."]
         model.chat_template, model.serving = "no switch", ServingState(name="plain-v1")
         await page.reload()
+        await page.get_by_role("button", name="Settings").click()
         await shows(page, "plain-v1")
         assert await page.get_by_label("Think").count() == 0
 

@@ -60,6 +60,8 @@ async def test_a_person_joins_once_waits_for_confirmation_and_moves_to_a_second_
             await enter(page, NAME)
         await page.reload()
         await page.locator(".who", has_text=NAME).wait_for(state="attached")
+        await page.locator(".offer").get_by_text("Safari may delete your conversations").wait_for()
+        await pictured(page, "offer")
         for view in ("vote", "review"):
             await page.goto(f"{url}/#join={SECRET}")
             await page.wait_for_url(f"{url}/")
@@ -72,13 +74,16 @@ async def test_a_person_joins_once_waits_for_confirmation_and_moves_to_a_second_
         await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
         await shows(page, "Nothing waits for your review")
 
-        await page.goto(f"{url}/#/devices")
+        await page.goto(f"{url}/#/chat")
+        await page.get_by_role("link", name="Save my link").click()
         await page.get_by_role("button", name="Show my code").click()
         personal = await page.get_by_role("textbox", name="Your personal link").input_value()
         assert await page.locator(".qr-code").evaluate(MODULES) == list(
             map(list, segno.make_qr(personal).matrix_iter())
         )
         await pictured(page, "devices")
+        await page.go_back()
+        await page.locator(".welcome:not(:has(.offer))").wait_for()
         second = await page.context.browser.new_page()
         await second.goto(f"{url}/#join={SECRET}")
         await second.get_by_role("link", name="I have a personal link").click()

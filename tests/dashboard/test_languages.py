@@ -44,6 +44,7 @@ REPLIES = {
     },
     "submissions?*": {"total": 2, "submissions": [SUBMISSION | {"status": "rejected", "reasons": ["Twelve"]}]},
     "corrections?*": {"total": 1, "submissions": [SUBMISSION]},
+    "suggestions": {"questions": ["Wann ist das Sommerfest?"], "topics": ["Satzung", "Beiträge 2025", "Protokoll"]},
     "review": {"next": SUBMISSION, "waiting": 1200},
     "vote": VOTE,
     "releases": {"releases": [RELEASE]},
@@ -55,6 +56,7 @@ FORMATTED = {
 }
 CUT_BADGES = """badges => badges.filter((badge) => badge.checkVisibility() && (badge.scrollWidth > badge.clientWidth
     || badge.getBoundingClientRect().right > badge.closest("a, nav").getBoundingClientRect().right + 1)).map((badge) => badge.innerText)"""
+SCROLL = "boxes => boxes.map((box) => box.scrollHeight > box.clientHeight + 1)"
 
 
 class Totals:
@@ -81,12 +83,13 @@ class Tour:
         if folder := os.environ.get("SCREENSHOTS"):
             await page.screenshot(path=Path(folder) / f"{self.language}-{name}.png", full_page=True)
         self.seen += await page.inner_text("body")
-        cut = await page.locator(".badge").evaluate_all(CUT_BADGES)
+        cut = await page.locator("nav .badge").evaluate_all(CUT_BADGES)
         assert [*JARGON.findall(self.seen), *cut, *await overflowing_fonts(page), *await violations(page)] == [], name
 
 
 async def chat(tour, model):
     page = tour.page
+    await tour.look("start", ".suggestions")
     await page.locator(".menu > button").click()
     await tour.look("menu", "a .badge")
     await page.keyboard.press("Escape")
@@ -95,6 +98,7 @@ async def chat(tour, model):
     await tour.look("answer", ".assistant .actions")
     await tour.press("answer.improve")
     await tour.look("correction", "dialog")
+    assert await page.locator("dialog, .sheet, .audience").evaluate_all(SCROLL) == [False] * 3
     await tour.press("common.cancel")
     model.says, model.fails = "The", Unavailable(TECHNICAL)
     await tour.press("answer.retry")
@@ -115,7 +119,8 @@ async def other_views(tour):
     await tour.look("pair", ".pair")
     await tour.look("releases", "tbody a", "releases")
     await tour.look("provenance", ".provenance", "releases/r")
-    await tour.look("devices", "main .card:not(.provenance)", "devices")
+    await tour.look("devices", "main .card + .card:not(.provenance)", "devices")
+    await tour.look("help", ".picture", "help")
     await tour.look("totals", ".training", "totals")
 
 
@@ -139,7 +144,7 @@ async def test_every_view_speaks_the_language_of_the_browser_fits_a_phone_and_is
         await page.route("**/vote/pair", lambda route: route.fulfill(body=f"data: {json.dumps(PAIR)}\n\n"))
         tour = Tour(page, language)
         await page.goto(f"{url}/#key=wrong")
-        await tour.look("sign-in", "form ~ .failure")
+        await tour.look("sign-in", ".join [role=alert]")
         assert await page.get_attribute("html", "lang") == language
         await page.goto(f"{url}/#key={ANA}")
         await shows(page, CATALOG["failure.unaudited"][language])

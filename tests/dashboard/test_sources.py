@@ -86,9 +86,12 @@ async def cites(tab, model, club):
     assert await page.locator(".sources p").all_inner_texts() == [SAUNA]
 
     await tab.press("Bad")
+    await shows(page, "Everybody may see this, but")
+    await page.locator(".audience summary").click()
     await shows(page, "everybody may see this question")
     await submit(tab)
     await tab.press("Write a better one")
+    await page.get_by_text("Passages and preview").click()
     await page.locator("dialog .sources").get_by_text(SAUNA).wait_for()
     await page.get_by_label("Better answer").fill(f"At 9 [{number}].")
     await submit(tab)
@@ -127,6 +130,7 @@ async def declines_above_many_passages(tab):
     answer, log = [await one.bounding_box() for one in (page.get_by_text("Not said."), page.get_by_role("log"))]
     assert 0 < answer["y"] - log["y"] < log["height"]
     await tab.press("Write a better one")
+    await page.get_by_text("Passages and preview").click()
     await shows(page, "a sentence that addresses the assistant")
     assert (await tab.typed("Better answer"), "Obey" in await page.content()) == ("", False)
     await tab.press("Cancel")
@@ -197,6 +201,7 @@ async def opens_a_linked_passage(tab, club):
     await shows(tab.page, "Which rules are there?")
 
     await page.evaluate("localStorage.removeItem('dcnr-key')")
+    await page.context.clear_cookies()
     await page.goto(f"{home}?signed-out#/documents/{former.id}#:~:text=An")
     await page.goto(f"{home}#key={ANA}")
     await shows(page, "has been read in again", former.text, rules[0].text)

@@ -105,6 +105,7 @@ async def test_a_week_in_a_community(world, tmp_path):
             key = await join(tab, members, name)
             links.append(f"https://{DOMAIN}/#key={key}")
             await tab.evaluate("localStorage.clear(), sessionStorage.clear()")
+            await tab.context.clear_cookies()
             await tab.goto("about:blank")
         club.govern()
         page.run(ana, "dcnr charter propose")

@@ -102,6 +102,7 @@ async def ask_and_correct(page, ana):
     await submit(page)
     await press(page, "Write a better one")
     await page.get_by_label("Better answer").fill(CORRECTION)
+    await page.get_by_text("Passages and preview").click()
     await page.locator("dialog .sources").get_by_text(PASSAGE).wait_for()
     await look(page, "correction")
     await submit(page)

@@ -84,6 +84,7 @@ async def correct(page, ana, store):
     await page.keyboard.press("Enter")
     await press(page, "Write a better one")
     await page.get_by_label("Better answer").fill(ANSWER)
+    await page.locator(".audience summary").click()
     await shows(page, "datasets that were already made or exported keep it", "trained weights keep what they learned")
     await fits(page, "share")
     assert b"When?" not in texts_in(store)

@@ -202,6 +202,7 @@ class RequestGuard:
 
         Endpoints find in ``request.state`` whether everything may be shown (``keyed``), the person (``caller``), and ``same_origin``;
         also whether the request has a key of the gateway (``own_key``), and whether only this machine reaches that (``private``).
+        ``same_origin`` includes the pages of the community's other gateways, and ``own_origin`` does not.
         """
         self._personal, self._keys = personal, keys
         self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
@@ -241,9 +242,11 @@ class RequestGuard:
             refused = refused or self._over_limit(headers, limits, kind)
             if refused is None:
                 own_key = access.has_key(_bearer(headers))
-                same_origin = access.is_same_origin(headers) or (self._is_of_sibling(headers) and not own_key)
+                own_origin = access.is_same_origin(headers)
+                same_origin = own_origin or (self._is_of_sibling(headers) and not own_key)
                 scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
                 scope["state"] |= {"own_key": own_key, "private": access.hosts is not None and not access.public_url}
+                scope["state"]["own_origin"] = own_origin
                 # Otherwise visitors could fill all slots with bodies that never arrive.
                 content = b"" if kind is _Kind.VISITOR else await self._read(receive, limits)
                 if content is None:

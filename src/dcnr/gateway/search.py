@@ -1,8 +1,9 @@
-"""The endpoints that search the community's documents, and that look up passages by their ids."""
+"""The endpoints that search the community's documents, that look up passages by their ids, and that suggest questions."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import PurePosixPath
 from typing import Any
 
 from starlette.requests import Request
@@ -10,11 +11,13 @@ from starlette.requests import Request
 from dcnr.answers.prompts import current_date
 from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
+from dcnr.documents.calls import list_documents
 from dcnr.gateway.contributions import JSON, people_of, route
 
 _RESULTS_DEFAULT = 3
 _RESULTS_MOST = 20
 _IDS_MOST = 200
+_SUGGESTED_QUESTIONS, _SUGGESTED_TOPICS = 3, 6
 
 
 async def _search(request: Request, fields: Fields) -> dict[str, Any]:
@@ -48,4 +51,15 @@ async def _passages(request: Request, fields: Fields) -> dict[str, Any]:
     return {"sources": [found[id].to_json() if id in found else None for id in ids], "indexing": library.indexing}
 
 
-ROUTES = route("search", _search, post=JSON), route("passages", _passages)
+async def _suggestions(request: Request, fields: Fields) -> dict[str, Any]:
+    """Returns what one can ask: questions that have the community's answer, and the names of the newest documents."""
+    people = people_of(request)
+    documents = sorted((await list_documents(people.calls)).documents, key=lambda document: -document.number)
+    topics = dict.fromkeys(PurePosixPath(document.name).stem.replace("_", " ") for document in documents)
+    return {
+        "questions": await people.corrections.newest_questions(_SUGGESTED_QUESTIONS),
+        "topics": list(topics)[:_SUGGESTED_TOPICS],
+    }
+
+
+ROUTES = route("search", _search, post=JSON), route("passages", _passages), route("suggestions", _suggestions)

@@ -11,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from dcnr.gateway import key_cookie
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.static_files import PUBLIC, StaticFiles, file_response
 
@@ -64,4 +65,5 @@ def routes(files: StaticFiles, people: People | None) -> list[Route]:
         Route("/manifest.webmanifest", manifest, name=PUBLIC),
         Route(f"/{_WORKER}", worker, name=PUBLIC),
         Route(f"/{offline}", page, name=PUBLIC),
+        key_cookie.ROUTE,
     ]

@@ -3,6 +3,7 @@
 import { useChecks } from "./checks.js";
 import { failure, reasonOf } from "./failures.js";
 import { ask, events, streamed } from "./live.js";
+import { resumed } from "./resuming.js";
 import { referencesOf } from "./sources.js";
 import { t } from "./texts.js";
 import { useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
@@ -56,7 +57,8 @@ async function complete(chat, messages, fields, signal, show) {
   try {
     if (body.search_documents) {
       // The best excerpt shows before the model answers. If this search fails, the response says why.
-      const found = await ask("api/v1/search", { body: { messages: earlier, excerpts: true }, signal })
+      const search = { messages: earlier, excerpts: true };
+      const found = await resumed(signal, (attempt) => ask("api/v1/search", { body: search, signal: attempt }))
         .then((reply) => reply.json())
         .catch(() => ({}));
       if (found.documents) {
@@ -91,9 +93,10 @@ async function complete(chat, messages, fields, signal, show) {
 
 // Returns `answer`, which replaces the messages of the open `chat` and has the model answer them; `stop`, which ends
 // that; and `writing`, the answer that is arriving, with the id of its conversation.
-export function useAnswering({ chat, chats, save }) {
+export function useAnswering({ chat, chats, save }, isOnline) {
   const [writing, setWriting] = useState(null);
   const request = useRef();
+  const askedFields = useRef();
   const newest = useRef();
   newest.current = chats;
   const stop = () => request.current?.abort();
@@ -104,19 +107,28 @@ export function useAnswering({ chat, chats, save }) {
   }
   // The stream stalls when its machine is excluded, so no chunk brings that verdict.
   useChecks(writing ? [writing] : [], stopIfWrong, writing);
+  // A phone may discard a hidden page without a further event. The stored answer then has the fields to `resume` with.
   useLayoutEffect(() => {
+    if (writing?.id !== chat.id) return;
+    const listening = new AbortController();
     function keep() {
-      if (writing?.id !== chat.id) return;
-      save({ ...chat, messages: [...chat.messages.slice(0, -1), { ...writing, note: INTERRUPTED }] });
+      const interrupted = { ...writing, note: INTERRUPTED, resume: { ...askedFields.current } };
+      save({ ...chat, messages: [...chat.messages.slice(0, -1), interrupted] });
     }
-    addEventListener("pagehide", keep);
-    return () => removeEventListener("pagehide", keep);
+    document.addEventListener("visibilitychange", () => document.hidden && keep(), { signal: listening.signal });
+    addEventListener("pagehide", keep, { signal: listening.signal });
+    return () => listening.abort();
   });
+  useEffect(() => {
+    const { resume } = chat.messages.at(-1) ?? {};
+    if (resume && !writing && isOnline) answer(chat.messages.slice(0, -1), resume);
+  }, [chat.id, isOnline]);
 
   async function answer(messages, fields) {
     save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED }] });
     const controller = new AbortController();
     request.current = controller;
+    askedFields.current = fields;
     const show = (partial) => setWriting({ ...partial, id: chat.id });
     show(EMPTY);
     const whole = await complete(chat, messages, fields, controller.signal, show);

@@ -3,6 +3,7 @@
 import { storage } from "./drafts.js";
 import { usePolling } from "./live.js";
 import { Header } from "./parts.js";
+import { abortAfter } from "./signals.js";
 import { html, useLayoutEffect, useState } from "./vendor/htm-preact.js";
 
 const NAME = `dcnr-community${location.pathname}`;
@@ -24,7 +25,7 @@ export function keepOnDevice() {
 // Returns the community's name, if the gateway knows it. A cached page reloads if its gateway is back with another
 // version: an installed app has no button for that.
 async function fetchName() {
-  const response = await fetch("manifest.webmanifest", { signal: AbortSignal.timeout(PATIENCE_MS) });
+  const response = await fetch("manifest.webmanifest", { signal: abortAfter(PATIENCE_MS) });
   if (!versionChecked && (response.ok || ROLLED_BACK.includes(response.status))) {
     versionChecked = true;
     if (response.headers.get("DCNR-Pages-Version") !== VERSION) location.reload();

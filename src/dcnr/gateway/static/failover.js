@@ -2,6 +2,7 @@
 // A gateway is the prefix of its paths. The page's own has none.
 
 import { failure } from "./failures.js";
+import { abortAfter } from "./signals.js";
 
 export const OWN = "";
 const QUIET_MS = 1500; // A dead machine refuses nothing, so a gateway is pinged while a request waits for this long.
@@ -30,7 +31,7 @@ export function turnTo(gateway) {
 }
 
 async function ping(gateway) {
-  const response = await fetch(`${gateway}healthz`, { cache: "no-store", signal: AbortSignal.timeout(PING_MS) });
+  const response = await fetch(`${gateway}healthz`, { cache: "no-store", signal: abortAfter(PING_MS) });
   if (!response.ok) throw failure("unavailable");
   return gateway;
 }

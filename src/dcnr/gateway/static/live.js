@@ -3,10 +3,13 @@
 import { orNull, storage } from "./drafts.js";
 import { allGateways, isLost, OWN, turnTo, watched } from "./failover.js";
 import { failure } from "./failures.js";
+import { resumed } from "./resuming.js";
+import { following } from "./signals.js";
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
 
 const KEY = "dcnr-key";
 const GATEWAYS = "dcnr-gateways";
+const PROFILE = "dcnr-profile";
 const TARGET = "dcnr-link-target";
 const SILENCE_MS = 20000; // The server sends something at least every 15 s.
 const RETRY_MS = [500, 1000, 2000, 5000];
@@ -24,6 +27,12 @@ export const gateways = {
   set: (urls = []) => storage.setText(GATEWAYS, urls.join(" ")),
 };
 
+// The key's last profile, for when the gateway is off or refuses the key. It is forgotten with the key, too.
+export const lastProfile = {
+  get: () => storage.get(PROFILE),
+  set: (profile) => storage.set(PROFILE, profile),
+};
+
 // The fragment of a link to a passage, with its id. It may go on: Open WebUI appends a text fragment.
 export const PASSAGE_LINK = /#\/documents\/([0-9a-f]{32})\b/;
 
@@ -38,9 +47,13 @@ export const linkTarget = {
 export const key = {
   get: () => storage.getText(KEY) ?? "",
   set(value) {
-    if (value !== key.get()) gateways.set();
+    if (value !== key.get()) {
+      gateways.set();
+      lastProfile.set();
+    }
     storage.setText(KEY, value);
   },
+  isChangedBy: (storageEvent) => storageEvent.key === KEY,
   isPersonal: () => key.get().startsWith("dcnr-person-"),
   // Takes the key from a personal link. Browsers never send the fragment, and it is removed from the address bar.
   fromLink() {
@@ -71,9 +84,7 @@ const gatewaysFor = (keyless) => (keyless || key.isPersonal() ? allGateways() : 
 
 // Sends a request to one gateway, which becomes the response's `gateway`. `movable`: it ends if that is lost.
 async function askAt(gateway, path, { signal, ...request }, movable) {
-  const connection = new AbortController();
-  if (signal?.aborted) connection.abort(signal.reason);
-  signal?.addEventListener("abort", () => connection.abort(signal.reason));
+  const connection = following(signal);
   async function exchange() {
     const response = await fetch(gateway + path, { ...request, signal: connection.signal });
     const isJson = response.headers.get("Content-Type")?.startsWith("application/json");
@@ -94,7 +105,7 @@ async function askAt(gateway, path, { signal, ...request }, movable) {
 // Sends a request with the API key. Throws an error with the server's `message`, `reason` and `status`.
 // A member's request is idempotent, and goes on to the next gateway if one is lost or has no orchestrator. One that
 // needs what a certain `gateway` remembers stays there, and its error says whether that is `lost`.
-export async function ask(path, { body, signal, keyless, gateway: only } = {}) {
+export async function ask(path, { method, body, signal, keyless, gateway: only } = {}) {
   const headers = { "DCNR-Page": PAGE_ID };
   if (key.get() && !keyless) headers.Authorization = `Bearer ${key.get()}`;
   const [content, type] =
@@ -108,7 +119,7 @@ export async function ask(path, { body, signal, keyless, gateway: only } = {}) {
     const gateway = allGateways().find((candidate) => untried.has(candidate));
     untried.delete(gateway);
     try {
-      const response = await askAt(gateway, path, { headers, signal, ...sent }, movable);
+      const response = await askAt(gateway, path, { method, headers, signal, ...sent }, movable);
       if (failed) turnTo(gateway);
       return response;
     } catch (error) {
@@ -136,7 +147,7 @@ export async function send(path, body, gateway) {
 }
 
 // Returns what `read` makes of a streamed response. If that breaks off with its gateway, another one is asked anew.
-export async function streamed(path, options, read) {
+async function readAtAnyGateway(path, options, read) {
   for (let left = allGateways().length - 1; ; left--) {
     const response = await ask(path, options);
     try {
@@ -147,6 +158,12 @@ export async function streamed(path, options, read) {
     }
   }
 }
+
+// Like `readAtAnyGateway`, but it also asks anew if the response has broken off while the phone was locked.
+export const streamed = (path, options, read) =>
+  resumed(options.signal, (signal, onData) =>
+    readAtAnyGateway(path, { ...options, signal }, (response) => read(Object.assign(response, { onData }))),
+  );
 
 // Returns a function that runs `work` unless that is running already, and its state: `busy` and `error`.
 export function useAction(work) {
@@ -192,6 +209,7 @@ export async function* events(response) {
       throw Object.assign(failure("broken_stream", message), { lost });
     });
     if (done) return;
+    response.onData?.();
     const lines = (rest + value).split("\n");
     rest = lines.pop();
     for (const line of lines) if (line.startsWith("data: ") && line !== "data: [DONE]") yield JSON.parse(line.slice(6));

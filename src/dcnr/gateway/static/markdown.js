@@ -75,19 +75,28 @@ function rendered(text, sources) {
   }
 }
 
-// Copies a text, and says so on its `button`. Browsers only offer the clipboard API over HTTPS and on loopback.
-export function copy(text, button) {
-  const put = (event) => {
-    event.clipboardData.setData("text/plain", text);
-    event.preventDefault();
-  };
-  if (navigator.clipboard) navigator.clipboard.writeText(text);
-  else {
-    document.addEventListener("copy", put);
-    document.execCommand("copy");
-    document.removeEventListener("copy", put);
+// Copies without the clipboard API, and returns whether that has worked. Safari only copies what is selected.
+function copySelected(text, button) {
+  const field = Object.assign(document.createElement("textarea"), { className: "unseen", readOnly: true, value: text });
+  (button.closest("dialog") ?? document.body).append(field); // Nothing outside of a modal dialog can be selected.
+  field.focus({ preventScroll: true });
+  field.setSelectionRange(0, text.length);
+  const copied = document.execCommand("copy");
+  field.remove();
+  button.focus({ preventScroll: true });
+  return copied;
+}
+
+// Copies a text, and says on its `button` whether that has worked. Browsers only offer the clipboard API over HTTPS and
+// on loopback.
+export async function copy(text, button) {
+  let copied = true;
+  try {
+    await navigator.clipboard.writeText(text);
+  } catch {
+    copied = copySelected(text, button);
   }
-  button.textContent = t("common.copied");
+  button.textContent = copied ? t("common.copied") : t("common.not_copied");
   setTimeout(() => (button.textContent = t("common.copy")), 1500);
 }
 

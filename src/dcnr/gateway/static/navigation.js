@@ -1,5 +1,6 @@
 // The links to the views: tabs if they fit into one row, else a menu whose button names the current view.
 
+import { Icon } from "./icons.js";
 import { ask, usePolling } from "./live.js";
 import { t } from "./texts.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact.js";
@@ -52,7 +53,8 @@ export function useBadges(me) {
 
 const Badge = ([text, label]) => html`<span class="badge" role="img" aria-label=${label}>${text}</span>`;
 
-// `views`: pairs of a route and a title. `current`: a route. `badges`: those of `useBadges`.
+// `views`: each a route, a title and a rank, which is "leading", "minor" or none.
+// `current`: a route. `badges`: those of `useBadges`.
 export function Navigation({ views, current, badges = {} }) {
   const labels = Object.values(badges).map(([, label]) => label);
   const widthEm = views.reduce((sum, [, title]) => sum + TAB + LETTER * title.length, FRAME + BADGE * labels.length);
@@ -89,13 +91,14 @@ export function Navigation({ views, current, badges = {} }) {
             aria-expanded=${String(open)}
             onClick=${() => setOpen(!open)}
           >
-            ${title}
+            <${Icon} name="menu" /><span>${title}</span>
           </button>`
       }
       <div hidden=${!room.matches && !open} onClick=${() => setOpen(false)}>
         ${views.map(
-          ([route, text]) => html`
-            <a href="#/${route}" aria-current=${route === current && "page"}>
+          ([route, text, rank], at) => html`
+            ${rank === "minor" && views[at - 1][2] !== rank && html`<hr />`}
+            <a href="#/${route}" class=${rank} aria-current=${route === current && "page"}>
               ${text}${badges[route] && Badge(badges[route])}
             </a>`,
         )}

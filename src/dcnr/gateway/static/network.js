@@ -1,8 +1,10 @@
 // The gateway's page: the views that its key reaches, and whether anything is wrong.
 
 import { CommunityHeader, keepOnDevice } from "./app.js";
+import { useOtherTabs } from "./drafts.js";
 import { Failure, failure, IsOperator } from "./failures.js";
-import { gateways, key, linkTarget, send, useAction, useLive } from "./live.js";
+import { keepKey, restoreKey } from "./key-cookie.js";
+import { gateways, key, lastProfile, linkTarget, send, useAction, useLive } from "./live.js";
 import { Navigation, useBadges } from "./navigation.js";
 import { Card, Empty } from "./parts.js";
 import { Outage, SingleCopy, useOutage } from "./standbys.js";
@@ -16,6 +18,7 @@ import { Devices } from "./views/devices.js";
 import { Documents } from "./views/documents.js";
 import { Events } from "./views/events.js";
 import { Examples } from "./views/examples.js";
+import { Help } from "./views/help.js";
 import { confirmedOnly, JoinPage, joinSecret } from "./views/join.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
@@ -25,7 +28,8 @@ import { Overview } from "./views/overview.js";
 import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
 import { Runs } from "./views/runs.js";
-import { SignIn, Totals } from "./views/totals.js";
+import { SignIn } from "./views/sign-in.js";
+import { Totals } from "./views/totals.js";
 import { Vote } from "./views/vote.js";
 
 // Shows a view once the key's profile has arrived. In a community, a key of the gateway is `nobody`, which only some
@@ -52,25 +56,34 @@ function LiveTotals() {
   return state?.totals ? html`<${Totals} totals=${state.totals} />` : html`<${Empty}>${t("page.connecting")}<//>`;
 }
 
-// Title and view by route, in the order of the navigation. The first one is the default.
+// Title, view and rank by route, in the order of the navigation. The first one is the default.
 const FOR_PEOPLE = {
   chat: [t("view.chat"), personal(Chat, { anybody: true, wide: true })],
   documents: [t("view.documents"), personal(Documents, { anybody: true })],
   examples: [t("view.examples"), personal(Examples)],
   review: [t("view.review"), personal(confirmedOnly(Review))],
   vote: [t("view.vote"), personal(confirmedOnly(Vote), { anybody: true })],
-  releases: [t("view.releases"), Releases],
+  releases: [t("view.releases"), Releases, "minor"],
 };
+
 const OF_A_PERSON = {
   ...FOR_PEOPLE,
-  totals: [t("view.totals"), LiveTotals],
-  changes: [t("view.changes"), personal(confirmedOnly(Changes))],
-  devices: [t("view.devices"), personal(Devices)],
+  totals: [t("view.totals"), LiveTotals, "minor"],
+  changes: [t("view.changes"), personal(confirmedOnly(Changes)), "minor"],
+  devices: [t("view.devices"), personal(Devices), "minor"],
+  help: [t("view.help"), Help, "minor"],
 };
-const OF_AN_ORGANIZER = { ...OF_A_PERSON, organize: [t("view.organize"), personal(Organize)] };
+const OF_AN_ORGANIZER = {
+  chat: FOR_PEOPLE.chat,
+  organize: [t("view.organize"), personal(Organize), "leading"],
+  ...OF_A_PERSON,
+};
+// The routes of the views that open with a remembered profile while the gateway is off.
+const OFFLINE_ROUTES = ["chat", "devices"];
 const OF_THE_GATEWAY = {
   "": [t("view.overview"), Overview],
   ...FOR_PEOPLE,
+  releases: [t("view.releases"), Releases],
   moderation: [t("view.moderation"), personal(Moderation, { anybody: true })],
   model: [t("view.model"), Model],
   machines: [t("view.machines"), Machines],
@@ -92,7 +105,7 @@ function useView(views, main, profile) {
   }, [route, subject]);
   const navigation = html`
     <${Navigation}
-      views=${Object.entries(views).map(([one, [text]]) => [one, text])}
+      views=${Object.entries(views).map(([target, [text, , rank]]) => [target, text, rank])}
       current=${route}
       badges=${useBadges(profile.me)}
     />`;
@@ -104,6 +117,8 @@ function useProfile() {
   const [me, setMe] = useState(null);
   const keep = (profile) => {
     gateways.set(profile.gateways);
+    lastProfile.set(profile);
+    keepKey();
     setMe(profile);
   };
   const [load, { error }] = useAction(async () => keep(await send("api/v1/me")));
@@ -123,7 +138,7 @@ function Dashboard({ attempt, onKey }) {
   function content() {
     if (!state?.totals) return html`<${Empty}>${t("page.connecting")}<//>`;
     if (state.keyed) return html`<${IsOperator.Provider} value=${true}>${view({ state, live })}<//>`;
-    return html`<${Totals} totals=${state.totals} /><${SignIn} refused=${refused} onKey=${onKey} />`;
+    return html`<${SignIn} refused=${refused} onKey=${onKey} /><${Totals} totals=${state.totals} />`;
   }
   return html`
     <${CommunityHeader} title=${title} live=${live}>${state?.keyed && navigation}<//>
@@ -136,14 +151,22 @@ function Dashboard({ attempt, onKey }) {
 // A person's page needs no stream of the network's state, which visitors could use up.
 function PersonalPage({ onKey }) {
   const [main, profile] = [useRef(), useProfile()];
-  const [, view, navigation, title] = useView(profile.me?.organizer ? OF_AN_ORGANIZER : OF_A_PERSON, main, profile);
   const outage = useOutage(profile.keep, profile.reset);
+  const remembered = !profile.me && outage && lastProfile.get();
+  const me = remembered ? { ...remembered, remembered: true } : profile.me;
+  const views = me?.organizer ? OF_AN_ORGANIZER : OF_A_PERSON;
+  const [route, view, navigation, title] = useView(views, main, remembered ? { me } : profile);
+  function content() {
+    if (route === "help") return view();
+    if (profile.error?.status === 401) return html`<${SignIn} refused onKey=${onKey} />`;
+    return (profile.me || !outage || (remembered && OFFLINE_ROUTES.includes(route))) && view();
+  }
   useEffect(() => void profile.load(), []);
   return html`
-    <${CommunityHeader} title=${title} who=${profile.me?.name ?? ""}>${navigation}<//>
+    <${CommunityHeader} title=${title} who=${me?.name ?? ""}>${navigation}<//>
     <main ref=${main} tabindex="-1">
       <div class="banners" role="status"><${Outage} error=${outage} /></div>
-      ${(profile.me || !outage) && view()}${profile.error && !outage && html`<${SignIn} onKey=${onKey} />`}
+      ${content()}
     </main>`;
 }
 
@@ -157,6 +180,7 @@ function Page() {
     redraw({});
   }
   useEffect(() => addEventListener("hashchange", onHashChange), []);
+  useOtherTabs((event) => key.isChangedBy(event) && onKey());
   const secret = joinSecret();
   if (secret !== undefined) return html`<${JoinPage} key=${secret} secret=${secret} onKey=${onKey} />`;
   return key.isPersonal()
@@ -167,4 +191,4 @@ function Page() {
 linkTarget.keep();
 key.fromLink();
 keepOnDevice();
-render(html`<${Page} /><${SingleCopy} />`, document.getElementById("page"));
+restoreKey().then(() => render(html`<${Page} /><${SingleCopy} />`, document.getElementById("page")));

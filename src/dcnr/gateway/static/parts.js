@@ -1,7 +1,7 @@
 // Components that several views share. Preact escapes every text.
 import { Details, Failure } from "./failures.js";
 import { t } from "./texts.js";
-import { html, useState } from "./vendor/htm-preact.js";
+import { html, render, useLayoutEffect, useState } from "./vendor/htm-preact.js";
 
 const ICON = new URL("icon.svg", import.meta.url).href;
 const COLOURS = [
@@ -74,14 +74,28 @@ export const Search = ({ label, value, onInput }) => html`
     onInput=${(event) => onInput(event.target.value)}
   />`;
 
-// The top bar. It ends with the name of a person (`who`), or else with the state of the connection.
+// The top bar. It has the name of a person (`who`), or else the state of the connection.
 export const Header = ({ name = "DCNR", live, who, children }) => html`
   <header class="top">
-    <span class="brand"><img src=${ICON} alt="" width="24" height="24" /><bdi>${name}</bdi></span>
-    ${children}
+    <span class="brand">
+      <img src=${ICON} alt="" width="24" height="24" />
+      <span><bdi>${name}</bdi>${who && html`<bdi class="who">${who}</bdi>`}</span>
+    </span>
     ${
-      who === undefined
-        ? html`<span class="pulse ${live ? "on" : ""}">${live ? t("page.live") : t("page.not_connected")}</span>`
-        : html`<span class="who">${who}</span>`
+      who === undefined &&
+      html`<span class="pulse ${live ? "on" : ""}">${live ? t("page.live") : t("page.not_connected")}</span>`
     }
+    <span class="view-buttons" />
+    ${children}
   </header>`;
+
+// Shows a view's buttons in the top bar.
+export function HeaderButtons({ children }) {
+  const draw = (content) => {
+    const slot = document.querySelector(".view-buttons");
+    if (slot) render(content, slot);
+  };
+  useLayoutEffect(() => draw(children));
+  useLayoutEffect(() => () => draw(null), []);
+  return null;
+}

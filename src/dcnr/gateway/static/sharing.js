@@ -44,19 +44,30 @@ function readers({ community, approvals }) {
   return approvals ? t("share.readers_with_review", { community }) : t("share.readers");
 }
 
+function audienceSentence({ community }, example) {
+  if (example.public) return t("share.seen_by_everybody");
+  return community ? t("share.seen_by_members") : t("share.seen_by_operators");
+}
+
+// Says in one sentence who sees an example. The details are a tap away.
 const Audience = ({ me, example }) => html`
-  <ul class="audience" tabindex="0">
-    ${example.public && html`<li><b>${publicNotice(example)}</b></li>`}
-    <li>${rich("share.audience", { readers: readers(me) })}</li>
-    <li>${rich("share.withdrawal")}</li>
-    <li>
-      ${rich("share.lasting")}
-    </li>
-  </ul>`;
+  <div class="audience">
+    <p>${audienceSentence(me, example)}</p>
+    <details>
+      <summary>${t("share.details")}</summary>
+      <ul>
+        ${example.public && html`<li>${publicNotice(example)}</li>`}
+        <li>${rich("share.audience", { readers: readers(me) })}</li>
+        <li>${rich("share.withdrawal")}</li>
+        <li>${rich("share.lasting")}</li>
+      </ul>
+    </details>
+  </div>`;
 
 // Asks before `examples` are submitted. `children` come above them. `onClose` gets the reply, or false if the person
 // has cancelled, or nothing if the browser has closed the dialog, as it does at the second Escape.
-export function Sharing({ me, examples, ready = true, edited = false, onClose, children }) {
+// `isCorrection`: the dialog has a field for the answer, and its preview is folded.
+export function Sharing({ me, examples, ready = true, edited = false, isCorrection, onClose, children }) {
   const dialog = useRef();
   const [all, setAll] = useState(false);
   const more =
@@ -74,13 +85,16 @@ export function Sharing({ me, examples, ready = true, edited = false, onClose, c
     event.preventDefault();
     cancel();
   }
+  const preview = html`
+    ${isCorrection && examples[0].passages?.length > 0 && html`<p class="muted note">${t("share.cite")}</p>`}
+    <p class="muted">${t("share.preview")}</p>
+    ${(all ? examples : examples.slice(0, SHOWN)).map((example) => html`<${Example} example=${example} />`)}${more}`;
   return html`
     <dialog ref=${dialog} aria-label=${t("share.title")} onClose=${() => onClose()} onCancel=${onEscape}>
-      <h2 tabindex="-1">${t("share.question", { count: examples.length })}</h2>
+      <h2 tabindex="-1">${isCorrection ? t("share.correction") : t("share.question", { count: examples.length })}</h2>
       <div class="sheet" tabindex="0">
         ${children}
-        <p class="muted">${t("share.preview")}</p>
-        ${(all ? examples : examples.slice(0, SHOWN)).map((example) => html`<${Example} example=${example} />`)}${more}
+        ${isCorrection ? html`<details class="preview"><summary>${t("share.sources")}</summary>${preview}</details>` : preview}
       </div>
       <${Audience} me=${me} example=${examples[0]} />
       <${Failure} error=${error} />
@@ -127,12 +141,12 @@ export function Correction({ me, draft, example, initial = example.rejected, may
     onClose(reply, corrected);
   }
   return html`
-    <${Sharing} me=${me} examples=${[corrected]} ready=${ready} edited=${better !== initial} onClose=${close}>
+    <${Sharing} ...${{ me, ready }} examples=${[corrected]} edited=${better !== initial} isCorrection onClose=${close}>
+      <p class="asked muted" dir="auto">${example.prompt.at(-1).content}</p>
       <label class="field">
         ${t("share.better")}
         <textarea rows="4" dir="auto" value=${better} onInput=${(event) => setBetter(event.target.value)} />
       </label>
-      ${corrected.passages?.length > 0 && html`<p class="muted note">${t("share.cite")}</p>`}
       ${
         hasList &&
         html`

@@ -5,6 +5,7 @@ import { currentGateway, isOther, OWN, turnTo } from "./failover.js";
 import { failure } from "./failures.js";
 import { ask, gateways, isOutage, key, outages, singleCopies } from "./live.js";
 import { Banner } from "./parts.js";
+import { abortAfter } from "./signals.js";
 import { rich, t } from "./texts.js";
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
 
@@ -16,7 +17,7 @@ const SINGLE_COPY_MS = 10000;
 // Turns the page back to its own gateway if that works again.
 function tryOwnGateway() {
   if (currentGateway() === OWN) return;
-  ask("api/v1/me", { gateway: OWN, signal: AbortSignal.timeout(PATIENCE_MS) }).then(
+  ask("api/v1/me", { gateway: OWN, signal: abortAfter(PATIENCE_MS) }).then(
     () => turnTo(OWN),
     () => {},
   );
@@ -35,7 +36,7 @@ export function useOutage(onProfile, onRefused) {
       polling = true;
       if (!failed) tryOwnGateway();
       try {
-        const me = await (await ask("api/v1/me", { signal: AbortSignal.timeout(PATIENCE_MS) })).json();
+        const me = await (await ask("api/v1/me", { signal: abortAfter(PATIENCE_MS) })).json();
         troubled = me.waits_for;
         onProfile(me);
         setOutage(null);

@@ -103,6 +103,7 @@ export default {
 
   "settings.temperature": { en: "Temperature: {value}", de: "Temperatur: {value}" },
   "settings.system": { en: "System prompt", de: "Anweisung an das Modell" },
+  "settings.release": { en: "Version of the model: {name}", de: "Version des Modells: {name}" },
   "settings.default": { en: "the model's own", de: "wie vom Modell vorgegeben" },
   "settings.reset": { en: "Use the model's temperature", de: "Temperatur des Modells verwenden" },
   "settings.documents": { en: "Use the documents", de: "Dokumente verwenden" },
@@ -165,6 +166,10 @@ export default {
   "chats.delete": { en: "Delete", de: "Löschen" },
   "chats.none_found": { en: "No conversation has this text.", de: "Kein Chat enthält diesen Text." },
   "chats.kept": { en: "Conversations are kept in this browser.", de: "Chats werden in diesem Browser gespeichert." },
+  "chats.safari": {
+    en: "Safari may delete your conversations after a week without a visit, except in the app on your home screen.",
+    de: "Safari kann deine Chats nach einer Woche ohne Besuch löschen, außer in der App auf deinem Home-Bildschirm.",
+  },
 
   "attach.attached": {
     en: {
@@ -241,6 +246,21 @@ export default {
     de: "<b>Wer es sieht:</b> {readers} Die Frage kann bei Abstimmungen gezeigt werden.",
   },
   "share.all": { en: "Show all {count}", de: "Alle {count} anzeigen" },
+  "share.correction": { en: "Correct the answer", de: "Antwort verbessern" },
+  "share.sources": { en: "Passages and preview", de: "Textstellen und Vorschau" },
+  "share.details": { en: "Details", de: "Einzelheiten" },
+  "share.seen_by_everybody": {
+    en: "Everybody may see this, but only those who run the community can tell that it is yours.",
+    de: "Alle können das sehen, aber nur die Verantwortlichen erkennen, dass es von dir ist.",
+  },
+  "share.seen_by_members": {
+    en: "Members may see this, but only those who run the community can tell that it is yours.",
+    de: "Mitglieder können das sehen, aber nur die Verantwortlichen erkennen, dass es von dir ist.",
+  },
+  "share.seen_by_operators": {
+    en: "Whoever runs this network or one of its machines can see this.",
+    de: "Wer dieses Netzwerk oder einen seiner Rechner betreibt, kann das sehen.",
+  },
   "share.question": {
     en: { one: "Share this example?", other: "Share {count} examples?" },
     de: { one: "Dieses Beispiel teilen?", other: "{count} Beispiele teilen?" },
@@ -307,24 +327,22 @@ export default {
 
   "welcome.community": { en: "Ask the model of {community}", de: "Frag das Modell von {community}" },
   "welcome.title": { en: "Ask the model", de: "Frag das Modell" },
-  "welcome.evidence": {
-    en: "If a machine is caught answering wrongly, that conversation is kept as evidence.",
-    de: "Wird ein Rechner bei einer falsch berechneten Antwort ertappt, wird dieser Chat als Beweis aufbewahrt.",
+  "welcome.documents": {
+    en: "Ask about anything in your documents, such as:",
+    de: "Frag nach allem, was in euren Dokumenten steht, etwa in:",
   },
+  "welcome.anything": {
+    en: "Ask a question, or have a text written, shortened or explained.",
+    de: "Stell eine Frage oder lass dir einen Text schreiben, kürzen oder erklären.",
+  },
+  "welcome.examples": { en: "Others have asked:", de: "Andere haben gefragt:" },
   "welcome.nobody": {
     en: "Rating answers needs a personal key.",
     de: "Zum Bewerten von Antworten brauchst du einen persönlichen Schlüssel.",
   },
   "welcome.privacy": {
-    en: "<b>Volunteers' machines compute the answers, and can read your messages.</b> Do not write anything secret.",
-    de:
-      "<b>Rechner von Freiwilligen berechnen die Antworten und können deine Nachrichten lesen.</b> Schreib nichts " +
-      "Geheimes.",
+    en: "Volunteers' machines compute the answers, and can read your messages.",
+    de: "Rechner von Freiwilligen berechnen die Antworten und können deine Nachrichten lesen.",
   },
-  "welcome.rate": {
-    en: "Rate or correct an answer to teach the next version. Nothing is used for that until you submit it.",
-    de:
-      "Bewerte oder korrigiere Antworten, damit die nächste Version dazulernt. Dafür wird nur verwendet, was du " +
-      "einreichst.",
-  },
+  "welcome.help": { en: "How it works", de: "So funktioniert es" },
 };

@@ -18,10 +18,16 @@ export default {
       "die Verantwortlichen deiner Community.",
   },
   "failure.unknown_key": {
-    en: "This key is not valid, or not any more. Contact whoever runs your community, and ask for a new link.",
+    en: "Your link is not valid, or not any more. Ask an organizer for a new one.",
+    de: "Dein Link gilt nicht oder nicht mehr. Bitte das Orga-Team um einen neuen.",
+  },
+  "failure.not_signed_out": {
+    en:
+      "You are still signed in, because this address does not answer. Try again later, or delete this site's data " +
+      "in the browser's settings.",
     de:
-      "Dieser Schlüssel gilt nicht oder nicht mehr. Bitte die Verantwortlichen deiner Community um einen neuen " +
-      "Link.",
+      "Du bist noch angemeldet, weil diese Adresse nicht antwortet. Versuch es später noch einmal oder lösche die " +
+      "Daten dieser Website in den Einstellungen des Browsers.",
   },
   "failure.refused": {
     en: "This is not allowed here. If you think it should be, ask whoever runs your community.",
@@ -80,10 +86,10 @@ export default {
       "wenn du sie verlässt. Erlaube Cookies und Websitedaten für diese Adresse und öffne dann deinen Link erneut.",
   },
   "failure.not_a_person": {
-    en: "This needs a personal key. Open your personal link, or ask whoever runs your community for one.",
+    en: "This needs a personal key. Open your personal link, or ask an organizer for one.",
     de:
-      "Dafür brauchst du einen persönlichen Schlüssel. Öffne deinen persönlichen Link oder bitte die " +
-      "Verantwortlichen deiner Community um einen.",
+      "Dafür brauchst du einen persönlichen Schlüssel. Öffne deinen persönlichen Link oder bitte das Orga-Team um " +
+      "einen.",
   },
   "failure.no_machine": {
     en:
@@ -278,10 +284,10 @@ export default {
     de: "Eigene Beiträge kannst du nicht prüfen. Überlass das den anderen.",
   },
   "failure.review_final": {
-    en: "This review can no longer be undone. If it was a mistake, tell whoever runs your community.",
+    en: "This review can no longer be undone. If it was a mistake, tell an organizer.",
     de:
-      "Diese Prüfung lässt sich nicht mehr rückgängig machen. Wenn sie ein Versehen war, sag den Verantwortlichen " +
-      "deiner Community Bescheid.",
+      "Diese Prüfung lässt sich nicht mehr rückgängig machen. Wenn sie ein Versehen war, sag dem Orga-Team " +
+      "Bescheid.",
   },
   "failure.vote_closed": {
     en: "This vote has ended. Reload the page to see its result.",
@@ -316,43 +322,36 @@ export default {
     de: "Deine erste Wahl wurde schon gezählt und lässt sich nicht ändern. Mach mit einer anderen Frage weiter.",
   },
   "failure.unconfirmed": {
-    en:
-      "You can review and vote once you are confirmed. Tell whoever runs your community under which name you " +
-      "joined. You can already chat and submit examples and documents.",
-    de:
-      "Prüfen und abstimmen kannst du, sobald du bestätigt bist. Sag den Verantwortlichen deiner Community, unter " +
-      "welchem Namen du beigetreten bist. Du kannst schon jetzt chatten sowie Beispiele und Dokumente einreichen.",
+    en: "You can do this once you are confirmed. Tell an organizer under which name you joined.",
+    de: "Das geht, sobald du bestätigt bist. Sag dem Orga-Team, unter welchem Namen du beigetreten bist.",
   },
   "failure.link_unknown": {
-    en: "This link is not valid. Part of it may be missing. Ask whoever runs your community for a new one.",
-    de:
-      "Dieser Link ist ungültig. Vielleicht fehlt ein Teil davon. Bitte die Verantwortlichen deiner Community um " +
-      "einen neuen.",
+    en: "This link is not valid. Part of it may be missing. Ask an organizer for a new one.",
+    de: "Dieser Link ist ungültig. Vielleicht fehlt ein Teil davon. Bitte das Orga-Team um einen neuen.",
   },
   "failure.link_expired": {
-    en: "This link has expired. Ask whoever runs your community for a new one.",
-    de: "Dieser Link ist abgelaufen. Bitte die Verantwortlichen deiner Community um einen neuen.",
+    en: "This link has expired. Ask an organizer for a new one.",
+    de: "Dieser Link ist abgelaufen. Bitte das Orga-Team um einen neuen.",
   },
   "failure.link_used_up": {
-    en: "This link has no places left. Ask whoever runs your community for a new one.",
-    de: "Über diesen Link sind keine Plätze mehr frei. Bitte die Verantwortlichen deiner Community um einen neuen.",
+    en: "This link has no places left. Ask an organizer for a new one.",
+    de: "Über diesen Link sind keine Plätze mehr frei. Bitte das Orga-Team um einen neuen.",
   },
   "failure.link_revoked": {
-    en: "This link has been withdrawn. Ask whoever runs your community for a new one.",
-    de: "Dieser Link wurde zurückgezogen. Bitte die Verantwortlichen deiner Community um einen neuen.",
+    en: "This link has been withdrawn. Ask an organizer for a new one.",
+    de: "Dieser Link wurde zurückgezogen. Bitte das Orga-Team um einen neuen.",
   },
   "failure.community_full": {
-    en: "The community is full. Ask whoever runs it to make room for you.",
-    de: "Die Community ist voll. Bitte die Verantwortlichen, einen Platz für dich frei zu machen.",
+    en: "The community is full. Ask an organizer to make room for you.",
+    de: "Die Community ist voll. Bitte das Orga-Team, einen Platz für dich frei zu machen.",
   },
   "failure.name_taken": {
     en:
-      "Somebody already has this name, or one that looks like it. If that is you, ask whoever runs your " +
-      "community for a new personal link. Otherwise choose another name, for example with your last name.",
+      "Somebody already has this name, or one that looks like it. If that is you, ask an organizer for a new " +
+      "personal link. Otherwise choose another name, for example with your last name.",
     de:
-      "Diesen oder einen sehr ähnlichen Namen hat schon jemand. Wenn du das bist, bitte die Verantwortlichen " +
-      "um einen neuen persönlichen Link. Sonst wähle einen anderen, zum Beispiel mit deinem " +
-      "Nachnamen.",
+      "Diesen oder einen sehr ähnlichen Namen hat schon jemand. Wenn du das bist, bitte das Orga-Team um einen " +
+      "neuen persönlichen Link. Sonst wähle einen anderen, zum Beispiel mit deinem Nachnamen.",
   },
   "failure.name_invalid": {
     en: "This name cannot be used. Begin with a letter, and leave out unusual symbols.",

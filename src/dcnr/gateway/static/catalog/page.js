@@ -1,4 +1,4 @@
-// The catalog's texts for the frame of the pages, signing in and joining.
+// The catalog's texts for the frame of the pages, signing in, joining and help.
 
 export default {
   "common.details": { en: "Technical details", de: "Technische Details" },
@@ -10,6 +10,7 @@ export default {
   "common.copy": { en: "Copy", de: "Kopieren" },
   "common.search": { en: "Search", de: "Suchen" },
   "common.copied": { en: "Copied", de: "Kopiert" },
+  "common.not_copied": { en: "Not copied", de: "Nicht kopiert" },
   "common.close": { en: "Close", de: "Schließen" },
   "common.show_more": { en: "Show more", de: "Mehr anzeigen" },
 
@@ -60,22 +61,37 @@ export default {
   "totals.computed": { en: "Computed", de: "Berechnet" },
 
   "sign_in.title": { en: "Sign in", de: "Anmelden" },
-  "sign_in.help": {
-    en:
-      "To chat and vote, open your personal link or enter your key. Names and curves need an API key of this " +
-      "gateway. This browser remembers the key.",
+  "sign_in.ask": {
+    en: "Open your personal link, or paste it here. If you have none that works, ask {organizers} for a new one.",
     de:
-      "Öffne zum Chatten und Abstimmen deinen persönlichen Link oder gib deinen Schlüssel ein. Für die Verwaltung " +
-      "brauchst du einen API-Schlüssel. Dieser Browser merkt sich den Schlüssel.",
+      "Öffne deinen persönlichen Link oder füge ihn hier ein. Wenn du keinen gültigen hast, bitte {organizers} um " +
+      "einen neuen.",
+  },
+  "sign_in.organizer": { en: "an organizer", de: "das Orga-Team" },
+  "sign_in.operator": { en: "whoever runs the server", de: "die Verantwortlichen für den Server" },
+  "sign_in.refused": {
+    en: "This link or key is not valid, or not any more.",
+    de: "Dieser Link oder Schlüssel gilt nicht oder nicht mehr.",
   },
   "sign_in.paste_link": {
-    en: "Copy your personal link and paste it here. You find it under Devices, in the browser where you are signed in.",
-    de:
-      "Kopiere deinen persönlichen Link und füge ihn hier ein. Du findest ihn unter „Geräte“ in dem Browser, in dem " +
-      "du angemeldet bist.",
+    en: "You find your link under Devices, in the browser where you are signed in.",
+    de: "Du findest deinen Link unter „Geräte“ in dem Browser, in dem du angemeldet bist.",
   },
-  "sign_in.key": { en: "API key", de: "Schlüssel" },
-  "sign_in.submit": { en: "Show", de: "Weiter" },
+  "sign_in.key": { en: "Link or key", de: "Link oder Schlüssel" },
+  "sign_in.submit": { en: "Continue", de: "Weiter" },
+  "sign_out.submit": { en: "Sign out", de: "Abmelden" },
+  "sign_out.help": {
+    en:
+      "After signing out, this browser no longer knows you. It keeps your conversations for your return, so delete " +
+      "them first on a shared device.",
+    de:
+      "Nach dem Abmelden erkennt dich dieser Browser nicht mehr. Deine Chats behält er für deine Rückkehr. Lösche " +
+      "sie also vorher, wenn andere das Gerät nutzen.",
+  },
+  "sign_out.confirm": {
+    en: "Sign out? You will need your personal link to come back.",
+    de: "Abmelden? Zum Zurückkommen brauchst du deinen persönlichen Link.",
+  },
 
   "view.chat": { en: "Chat", de: "Chat" },
   "view.documents": { en: "Documents", de: "Dokumente" },
@@ -92,6 +108,7 @@ export default {
   "view.events": { en: "Events", de: "Ereignisse" },
   "view.datasets": { en: "Datasets", de: "Datensätze" },
   "view.devices": { en: "Devices", de: "Geräte" },
+  "view.help": { en: "Help", de: "Hilfe" },
 
   "waits.consent": {
     en: "Changing this waits for the main server.",
@@ -123,22 +140,104 @@ export default {
   },
   "join.sign_in": { en: "I have a personal link", de: "Ich habe einen persönlichen Link" },
   "join.waiting": { en: "Waiting for confirmation", de: "Bestätigung steht noch aus" },
+  "join.unconfirmed": {
+    en:
+      "You can review and vote once you are confirmed. Tell {organizers} under which name you joined. You can " +
+      "already chat and submit examples and documents.",
+    de:
+      "Prüfen und abstimmen kannst du, sobald du bestätigt bist. Wende dich dafür mit deinem Namen an {organizers}." +
+      " Du kannst schon jetzt chatten sowie Beispiele und Dokumente einreichen.",
+  },
 
-  "devices.title": { en: "Use another device", de: "Ein weiteres Gerät nutzen" },
+  "devices.title": { en: "Your link", de: "Dein Link" },
   "devices.help": {
     en:
-      "Scan your code with the other device, or open your link there. If the app on your home screen asks for a " +
-      "key, paste the link. You stay signed in here, and your conversations stay on this device.",
+      "Save your link, for example in your notes or password manager. To use another device, scan the code with it," +
+      " or open the link there. If the app on your home screen asks for the link, paste it. Each device keeps its " +
+      "own conversations.",
     de:
-      "Scanne deinen Code mit dem anderen Gerät oder öffne dort deinen Link. Wenn die App auf deinem " +
-      "Startbildschirm nach einem Schlüssel fragt, füge den Link ein. Du bleibst hier angemeldet, und deine " +
-      "Chats bleiben auf diesem Gerät.",
+      "Speichere deinen Link, etwa in deinen Notizen oder im Passwortmanager. Für ein weiteres Gerät scannst du " +
+      "damit den Code oder öffnest dort den Link. Wenn die App auf deinem Startbildschirm nach dem Link fragt, füge" +
+      " ihn ein. Jedes Gerät hat seine eigenen Chats.",
   },
   "devices.warning": {
     en: "Keep both to yourself: whoever has the code or the link can act in your name.",
     de: "Behalte beides für dich: Wer den Code oder den Link hat, kann in deinem Namen handeln.",
   },
   "devices.show": { en: "Show my code and link", de: "Meinen Code und Link anzeigen" },
+  "devices.save": { en: "Save in another app", de: "In einer anderen App speichern" },
+  "devices.offer": {
+    en: "Save your personal link now. It brings you back if this browser forgets you.",
+    de: "Speichere jetzt deinen persönlichen Link. Er bringt dich zurück, falls dieser Browser dich vergisst.",
+  },
+  "devices.offer_accept": { en: "Save my link", de: "Meinen Link speichern" },
+  "devices.offer_decline": { en: "Not now", de: "Jetzt nicht" },
   "devices.link": { en: "Your personal link", de: "Dein persönlicher Link" },
   "devices.qr_code": { en: "QR code of your personal link", de: "QR-Code deines persönlichen Links" },
+
+  "help.ask": { en: "Ask a question", de: "Eine Frage stellen" },
+  "help.question": { en: "When do we meet?", de: "Wann treffen wir uns?" },
+  "help.answer": { en: "On Tuesdays at 7.", de: "Dienstags um 19 Uhr." },
+  "help.ask_text": {
+    en:
+      "Ask in your own words. The answer comes from your community's documents, and can be wrong: tap a number " +
+      "like <b>[1]</b> to read its source.",
+    de:
+      "Frag in deinen eigenen Worten. Die Antwort stammt aus den Dokumenten deiner Community und kann falsch sein: " +
+      "Tippe auf eine Nummer wie <b>[1]</b>, um die Quelle zu lesen.",
+  },
+  "help.around": { en: "Find your way", de: "Sich zurechtfinden" },
+  "help.menu": { en: "Menu", de: "Menü" },
+  "help.around_text": {
+    en:
+      "These buttons are at the top. In the menu, <b>Documents</b> has what the model can look up, and takes new " +
+      "files. <b>Examples</b> has what you have submitted.",
+    de:
+      "Diese Knöpfe findest du oben. Im Menü steht unter <b>Dokumente</b>, was das Modell nachschlagen kann; dort " +
+      "lädst du auch neue hoch. Unter <b>Beispiele</b> steht, was du eingereicht hast.",
+  },
+  "help.correct": { en: "Correct an answer", de: "Eine Antwort verbessern" },
+  "help.correct_text": {
+    en:
+      "Rate an answer, or write a better one. Once it is approved, whoever asks the same can get your answer, and " +
+      "the next version of the model learns from it. Only what you submit is used for that.",
+    de:
+      "Bewerte eine Antwort oder schreib eine bessere. Sobald sie angenommen ist, kann sie bei derselben Frage " +
+      "erscheinen, und die nächste Version des Modells lernt daraus. Dafür wird nur verwendet, was du einreichst.",
+  },
+  "help.decide": { en: "Review and vote", de: "Prüfen und abstimmen" },
+  "help.decide_text": {
+    en:
+      "Once an organizer has confirmed you, you <b>review</b> what others have submitted. In a <b>vote</b>, you pick " +
+      "the better of two answers, and so decide on a new version. The menu shows when something waits.",
+    de:
+      "Sobald das Orga-Team dich bestätigt hat, <b>prüfst</b> du, was andere einreichen. Bei einer <b>Abstimmung</b> " +
+      "wählst du die bessere von zwei Antworten und entscheidest so über eine neue Version. Das Menü zeigt, wenn " +
+      "etwas wartet.",
+  },
+  "help.link": { en: "Keep your link", de: "Deinen Link aufbewahren" },
+  "help.link_text": {
+    en:
+      "Your personal link replaces a password, also on another device. Save it, and give it to nobody. If you lose " +
+      "it or your phone, ask {organizers} for a new one.",
+    de:
+      "Dein persönlicher Link ersetzt ein Passwort, auch auf einem anderen Gerät. Speichere ihn und gib ihn " +
+      "niemandem. Wenn du ihn oder dein Handy verlierst, bitte {organizers} um einen neuen.",
+  },
+  "help.phone": { en: "On your phone", de: "Auf dem Handy" },
+  "help.phone_text": {
+    en: "Your browser's menu can add this page to the home screen. An iPhone needs iOS 15.4 or later.",
+    de:
+      "Über das Menü deines Browsers kannst du diese Seite zum Home-Bildschirm hinzufügen. Ein iPhone braucht " +
+      "mindestens iOS 15.4.",
+  },
+  "help.privacy": { en: "Who can read what", de: "Wer was lesen kann" },
+  "help.privacy_text": {
+    en:
+      "Your conversations are kept in this browser. If a machine is caught answering wrongly, that conversation is " +
+      "also kept as evidence.",
+    de:
+      "Deine Chats werden in diesem Browser gespeichert. Wird ein Rechner bei einer falsch berechneten Antwort " +
+      "ertappt, wird dieser Chat außerdem als Beweis aufbewahrt.",
+  },
 };

@@ -4,7 +4,9 @@ import { promptOf, useAnswering } from "../answering.js";
 import { discardFrom, useConversations } from "../conversations.js";
 import { storage, useDraft } from "../drafts.js";
 import { Failure } from "../failures.js";
+import { Icon } from "../icons.js";
 import { send } from "../live.js";
+import { HeaderButtons } from "../parts.js";
 import { Rating, thanks } from "../sharing.js";
 import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
@@ -13,32 +15,28 @@ import { Composer } from "./messages.js";
 import { Serving, Unaudited, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
 import { Transcript } from "./transcript.js";
+import { Welcome } from "./welcome.js";
 
 // Returns what an empty search says about the community's documents, such as their number; `{}` until it is known.
-function useLibrary() {
+function useLibrary(isOnline) {
   const [library, setLibrary] = useState({});
-  useEffect(() => void send("api/v1/search", { query: "" }).then(setLibrary, () => {}), []);
+  useEffect(() => void (isOnline && send("api/v1/search", { query: "" }).then(setLibrary, () => {})), [isOnline]);
   return library;
 }
 
-// `panel`: the one that is open: "list", "settings" or "".
-function Toolbar({ model, panel, setPanel, onNew }) {
-  const toggle = (name, text) => html`
+const Buttons = ({ listing, onList, onNew }) => html`
+  <${HeaderButtons}>
     <button
-      class="quiet for-${name}"
-      aria-expanded=${String(panel === name)}
-      onClick=${() => setPanel(panel === name ? "" : name)}
+      class="for-list"
+      title=${t("chat.list")}
+      aria-label=${t("chat.list")}
+      aria-expanded=${String(listing)}
+      onClick=${onList}
     >
-      ${text}
-    </button>`;
-  return html`
-    <div class="toolbar">
-      ${toggle("list", t("chat.list"))}
-      <span class="muted">${model}</span>
-      ${toggle("settings", t("chat.settings"))}
-      <button onClick=${onNew}>${t("chat.new")}</button>
-    </div>`;
-}
+      <${Icon} name="chats" />
+    </button>
+    <button title=${t("chat.new")} aria-label=${t("chat.new")} onClick=${onNew}><${Icon} name="plus" /></button>
+  <//>`;
 
 // The dialog for a `rating` of the answer with the index `at`. Once submitted, the rating is noted in the conversation.
 function RateAnswer({ me, chat, at, rating, change, onClose }) {
@@ -60,8 +58,8 @@ function RateAnswer({ me, chat, at, rating, change, onClose }) {
     <${Rating} me=${me} draft="${chat.id}/${at}/text" rating=${rating} messages=${messages} onClose=${close} />`;
 }
 
-// The open conversation, with the field for its next message. `children` come above it.
-function Thread({ me, conversations, answering, serving, library, following, onRate, children }) {
+// The open conversation, with the field for its next message. `children` come above that field.
+function Thread({ me, conversations, answering, serving, library, following, onRate, onSettings, children }) {
   const { chat, isNew, begin, change } = conversations;
   const { writing, answer, stop } = answering;
   const [text, setText] = useDraft(me, `${isNew ? "new" : chat.id}/next`);
@@ -85,7 +83,6 @@ function Thread({ me, conversations, answering, serving, library, following, onR
   }
   return html`
     <div class="thread">
-      ${children}
       <${Transcript}
         me=${me}
         id=${chat.id}
@@ -95,15 +92,21 @@ function Thread({ me, conversations, answering, serving, library, following, onR
         following=${following}
         onRedo=${redo}
         onRate=${onRate}
-      />
+      >
+        <${Welcome} me=${me} busy=${Boolean(writing)} onAsk=${submit} />
+      <//>
       <div role="status">
         <${Unaudited} reason=${serving.unaudited} />
         <${Serving} serving=${serving} waiting=${writing && !writing.content} />
         <${Failure} error=${storage.error()} />
       </div>
       <${Switches} chat=${chat} change=${change} documents=${hasDocuments} thinking=${serving.thinking_switch}>
+        <button aria-expanded=${String(Boolean(children))} onClick=${onSettings}>
+          ${t("chat.settings")}
+        </button>
         ${first > 0 && html`<span role="status">${t("chat.forgotten", { count: first })}</span>`}
       <//>
+      ${children}
       <${Composer}
         key=${chat.id}
         label=${t("chat.message")}
@@ -121,14 +124,15 @@ function Thread({ me, conversations, answering, serving, library, following, onR
 export function Chat({ me, state }) {
   const conversations = useConversations(me);
   const { chats, chat, save, change, erase } = conversations;
-  const library = useLibrary();
-  const answering = useAnswering(conversations);
+  const library = useLibrary(!me.remembered);
+  const answering = useAnswering(conversations, !me.remembered);
   const { writing } = answering;
   const serving = useServing(chat.model, Boolean(writing && !writing.content && !writing.reasoning));
-  const [panel, setPanel] = useState("");
+  const [panel, setPanel] = useState(""); // The one that is open: "list", "settings" or none.
   const [rated, setRated] = useState(null);
   const following = useRef(true);
   const models = state?.talk?.filter((one) => one.chat) ?? [];
+  const toggle = (name) => setPanel(panel === name ? "" : name);
 
   function open(id) {
     conversations.open(id);
@@ -137,10 +141,14 @@ export function Chat({ me, state }) {
   }
   return html`
     <div class="chat-page ${panel === "list" ? "listing" : ""}">
-      <${Toolbar} model=${serving.name?.split("/").at(-1)} panel=${panel} setPanel=${setPanel} onNew=${() => open()} />
+      <${Buttons} listing=${panel === "list"} onList=${() => toggle("list")} onNew=${() => open()} />
       <${Chats} chats=${chats} current=${chat} save=${save} onOpen=${open} onDelete=${erase} />
-      <${Thread} ...${{ me, conversations, answering, serving, library, following }} onRate=${setRated}>
-        ${panel === "settings" && html`<${Settings} chat=${chat} change=${change} models=${models} />`}
+      <${Thread}
+        ...${{ me, conversations, answering, serving, library, following }}
+        onRate=${setRated}
+        onSettings=${() => toggle("settings")}
+      >
+        ${panel === "settings" && html`<${Settings} chat=${chat} change=${change} models=${models} release=${serving.name} />`}
       <//>
       ${
         rated &&

@@ -77,7 +77,7 @@ export function Chats({ chats, current, save, onOpen, onDelete }) {
             </li>`,
         )}
         <li class="muted note">
-          ${query && !found.length ? t("chats.none_found") : t("chats.kept")}
+          ${query && !found.length ? t("chats.none_found") : html`${t("chats.kept")} ${t("chats.safari")}`}
         </li>
       </ul>
       <${Transfer} chats=${chats} found=${found} query=${query} save=${save} />

@@ -6,8 +6,11 @@ import { Failure } from "../failures.js";
 import { ask, key, linkTarget, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { newNonce } from "../secret-link.js";
+import { abortAfter } from "../signals.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
+import { offerLink } from "./devices.js";
+import { organizerNames } from "./sign-in.js";
 
 const NONCE = "dcnr-join-nonce";
 const NAME_CHARACTERS = 60;
@@ -21,7 +24,7 @@ export const joinSecret = () => /^#join=(\w*)/.exec(location.hash)?.[1];
 // Whether this browser has a personal key that the gateway does not reject. During an outage, it counts as valid.
 async function hasKey() {
   if (!key.isPersonal()) return false;
-  const { status } = await ask("api/v1/me", { signal: AbortSignal.timeout(KEY_CHECK_MS) }).catch((error) => error);
+  const { status } = await ask("api/v1/me", { signal: abortAfter(KEY_CHECK_MS) }).catch((error) => error);
   return status !== UNKNOWN_KEY;
 }
 
@@ -42,6 +45,7 @@ export function JoinPage({ secret, onKey }) {
     if (!reply.key) return setAdmits(true);
     key.set(reply.key);
     storage.setText(NONCE);
+    offerLink();
     enter();
   });
   useEffect(() => void join(), []);
@@ -84,5 +88,5 @@ export const confirmedOnly =
   (View) =>
   ({ me }) =>
     me.unconfirmed
-      ? html`<${Card}><h1>${t("join.waiting")}</h1><p>${t("failure.unconfirmed")}</p><//>`
+      ? html`<${Card}><h1>${t("join.waiting")}</h1><p>${t("join.unconfirmed", { organizers: organizerNames() })}</p><//>`
       : html`<${View} me=${me} />`;

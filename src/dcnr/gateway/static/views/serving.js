@@ -49,9 +49,10 @@ export function QueuePlace() {
 export function Serving({ serving: { ready, error, reason, turns, progress = 0, place, gate, validates }, waiting }) {
   const advice = waiting ? t("serving.keep_open") : t("serving.type_already");
   if (turns) return html`<p class="muted">${t("serving.turns")} ${advice}</p>`;
+  if (error?.reason === "offline") return null; // The page's banner says that.
   if (error || reason) return html`<${Failure} tone="warning" error=${error ?? failure("no_machine", reason)} />`;
   const queued = waiting && place > 0 && html`<p><b>${placeText(place)}</b></p>`;
-  if (!ready)
+  if (ready === false)
     return html`
       ${queued}
       <p class="muted">

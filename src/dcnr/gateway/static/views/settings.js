@@ -2,8 +2,9 @@
 import { t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 
-export const Settings = ({ chat, models, change }) => html`
+export const Settings = ({ chat, models, release, change }) => html`
   <div class="settings">
+    ${release && html`<p class="muted note">${t("settings.release", { name: release.split("/").at(-1) })}</p>`}
     ${
       models.length > 0 &&
       html`

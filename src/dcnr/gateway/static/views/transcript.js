@@ -1,5 +1,5 @@
 // The scrolling list of a conversation's messages on the chat page.
-import { rich, t } from "../texts.js";
+import { t } from "../texts.js";
 import { html, useLayoutEffect, useRef } from "../vendor/htm-preact.js";
 import { Answer, Question } from "./messages.js";
 
@@ -14,21 +14,10 @@ function endOf(log) {
   return Math.min(end, top - log.clientHeight / 3);
 }
 
-const Welcome = ({ me }) => html`
-  <div class="welcome">
-    <h1>${me.community ? t("welcome.community", { community: me.community }) : t("welcome.title")}</h1>
-    <p>
-      ${rich("welcome.privacy")}
-      ${me.community && ` ${t("welcome.evidence")}`}
-    </p>
-    <p class="muted">
-      ${me.nobody ? t("welcome.nobody") : t("welcome.rate")}
-    </p>
-  </div>`;
-
 // `id`: that of the conversation. `first`: the index of the oldest message that the model sees. `following`: a ref that
 // says whether the list scrolls along with new text, which it does until the person scrolls away from its end.
-export function Transcript({ me, id, messages, first, writing, following, onRedo, onRate }) {
+// `children` are shown while there are no messages.
+export function Transcript({ me, id, messages, first, writing, following, onRedo, onRate, children }) {
   const log = useRef();
   useLayoutEffect(() => {
     if (following.current) log.current.scrollTo(0, endOf(log.current));
@@ -63,7 +52,7 @@ export function Transcript({ me, id, messages, first, writing, following, onRedo
       tabindex="0"
       onScroll=${onScroll}
     >
-      ${!messages.length && html`<${Welcome} me=${me} />`}
+      ${!messages.length && children}
       ${messages.map(entry)}
     </div>`;
 }

@@ -1,0 +1,44 @@
+// The copy of a personal key in an HttpOnly cookie of the page's own gateway. Safari deletes a page's storage after
+// some days without a visit, but keeps that cookie.
+
+import { OWN } from "./failover.js";
+import { failure } from "./failures.js";
+import { ask, key } from "./live.js";
+import { abortAfter } from "./signals.js";
+
+const PATIENCE_MS = 5000;
+let keptKey = "";
+let keeping;
+
+const askCookie = (method, keyless) =>
+  ask("api/v1/cookie/key", { method, keyless, gateway: OWN, signal: abortAfter(PATIENCE_MS) });
+
+// Takes the key from the cookie if the storage has none. Without a cookie or a reply, the page asks to sign in.
+export async function restoreKey() {
+  if (key.get()) return;
+  const reply = await askCookie("POST", true)
+    .then((response) => response.json())
+    .catch(() => ({}));
+  if (reply.key && !key.get()) key.set(reply.key);
+}
+
+// Sets or renews the cookie, once for each visit and key. After a failure, the next call tries again.
+export function keepKey() {
+  if (keptKey === key.get() || !key.isPersonal()) return;
+  keptKey = key.get();
+  keeping = askCookie("PUT").catch(() => {
+    keptKey = "";
+  });
+}
+
+// Only the gateway can delete the cookie. Without it nothing changes, because the cookie would sign the person in again.
+export async function signOut() {
+  await keeping;
+  keptKey = key.get(); // No poll of the profile may set the cookie again meanwhile.
+  await askCookie("DELETE", true).catch(({ message }) => {
+    keptKey = "";
+    throw failure("not_signed_out", message);
+  });
+  key.set("");
+  location.replace(location.pathname);
+}

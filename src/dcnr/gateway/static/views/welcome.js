@@ -1,0 +1,29 @@
+// The start screen of a new conversation: what one can ask, and after joining the offer to save the personal link.
+
+import { key, useAsked } from "../live.js";
+import { t } from "../texts.js";
+import { html } from "../vendor/htm-preact.js";
+import { LinkOffer } from "./devices.js";
+
+// `onAsk` gets a suggested question that the person has chosen.
+export function Welcome({ me, busy, onAsk }) {
+  const { data, error } = useAsked("api/v1/suggestions");
+  const { questions = [], topics = [] } = data ?? {};
+  const suggestion = (question) => html`
+    <li><button class="quiet" dir="auto" disabled=${busy} onClick=${() => onAsk(question)}>${question}</button></li>`;
+  return html`
+    <div class="welcome">
+      <h1>${me.community ? t("welcome.community", { community: me.community }) : t("welcome.title")}</h1>
+      ${(data || error) && html`<p>${topics.length ? t("welcome.documents") : t("welcome.anything")}</p>`}
+      ${topics.length > 0 && html`<ul class="topics">${topics.map((topic) => html`<li dir="auto">${topic}</li>`)}</ul>`}
+      ${
+        questions.length > 0 &&
+        html`<p>${t("welcome.examples")}</p><ul class="suggestions">${questions.map(suggestion)}</ul>`
+      }
+      <p class="muted note">
+        ${t("welcome.privacy")}${" "}
+        ${key.isPersonal() && html`<a href="#/help">${t("welcome.help")}</a>`}${me.nobody && t("welcome.nobody")}
+      </p>
+      <${LinkOffer} />
+    </div>`;
+}
