@@ -10,7 +10,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import moment, print_fields, print_json, warn
+from dcnr.cli.show.output import moment, print_fields, print_json, say, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Refused
 from dcnr.people.votes import QUOTA
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
 
 app = typer.Typer(help="Hold a blind vote on whether a candidate replaces the model.", no_args_is_help=True)
+_WAITS = {"vote": "for the end of the open vote", "suspended": "for `dcnr session resume`"}
 
 
 @app.command("open")
@@ -68,6 +69,37 @@ def close(network: NetworkOption = None, json: JsonOption = False) -> None:
         _print(net.close_vote(), json)
 
 
+@app.command("training")
+def training(
+    cancel: Annotated[bool, typer.Option("--cancel", help="End it, and stop its session.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Show the newest training that an organizer has requested, after which the server opens the vote."""
+    with open_client(network) as net:
+        request = net.training_request()
+        if cancel:
+            if request is None or not request["active"]:
+                raise Refused("no training request is active. `dcnr vote close` ends an open vote")
+            request = net.cancel_training(request["number"])
+    if json:
+        print_json({"training": request})
+    elif request is None:
+        say("no organizer has requested a training")
+    else:
+        fields = {
+            "training": f"{request['name']}, requested {moment(request['unix_s'])}",
+            "state": f"vote {request['vote']} was opened"
+            if request["vote"]
+            else request.get("phase", request["outcome"]),
+            "session": request["session"],
+            "step": f"{request['step']:,} of {request['steps']:,}" if "step" in request else "",
+            "waits": _WAITS.get(request.get("waits", ""), request.get("waits_reason", "")),
+            "reason": request["reason"],
+        }
+        print_fields({name: value for name, value in fields.items() if value})
+
+
 def open_after_training(net: Client, run: Run, follow: Callable[[], bool], network: str | None, json: bool) -> None:
     """Follows a session, compares its result with ``current``, and opens the vote. If it ends before that, it names the commands that are
     left. ``follow`` shows the session, and returns False if the user has detached."""
@@ -110,7 +142,7 @@ def _print(tally: dict[str, Any], json: bool) -> None:
         "vote": f"{tally['vote']}, opened {moment(tally['opened_unix_s'])}",
         "candidate": tally["candidate"],
         "against": tally["current"] + (", which is not current any more" if tally["outdated"] else ""),
-        "outcome": tally["outcome"],
+        "outcome": tally["outcome"] + (" by an organizer" if tally.get("closed_by_organizer") else ""),
         "ballots": f"{tally['for_candidate']} for the candidate, {tally['for_current']} against, {tally['ties']} tied; "
         f"{tally['quota']} per person",
         "voters": f"{tally['voters']} of {tally['electorate']}; the quorum is {tally['quorum']}",

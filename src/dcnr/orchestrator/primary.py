@@ -15,6 +15,7 @@ from dcnr.orchestrator.homes import Homes
 from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.withheld import WithheldFindings
 from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.people.trainings import Trainings
 from dcnr.orchestrator.role import DefaultAnswer, Parts
 from dcnr.protocol import messages as m
 
@@ -53,6 +54,10 @@ class PrimaryRole:
             parts.operators.begin()
         if parts.set_aside is not None:
             parts.set_aside.begin()
+
+    @property
+    def trainings(self) -> Trainings:
+        return self._parts.clients.people.trainings
 
     def handle(self, event: Event) -> bool:
         return False

@@ -14,6 +14,8 @@ from dcnr.people.log import Entry
 
 ACTIVE, OPENED, FAILED, CANCELED = "active", "opened", "failed", "canceled"
 NONCE_PREFIX = "training-request-"
+SESSION_SUFFIX = "-session"
+"""Added to the candidate's name, which no session may have."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,7 +26,7 @@ class Training:
     id: str
     """Chosen by the organizer's page, so that a repeated request is recognized."""
     name: str
-    """Name of the session, and of the candidate."""
+    """Name of the candidate."""
     base: str
     """Id of the release that was current at the request."""
     organizer: str
@@ -36,6 +38,10 @@ class Training:
     reason_code: str = ""
     reason: str = ""
     """Why it has failed. It is emptied when an organizer dismisses the failure."""
+
+    @property
+    def session_name(self) -> str:
+        return self.name + SESSION_SUFFIX
 
     @property
     def nonce(self) -> str:

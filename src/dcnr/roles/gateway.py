@@ -9,8 +9,9 @@ import ssl
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from dcnr.errors import DCNRError, StoreUnavailable, Unavailable
@@ -118,7 +119,9 @@ async def serve_gateway(
     ):
         library = Library(client, options.home / "search", options.network)
         limits = within_descriptors(client.limits)
-        people = People(client, _read_examples, limits, library, options.home / "gate")
+        people = People(
+            client, _read_examples, limits, library, options.home / "gate", partial(_forecast_training, client)
+        )
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
@@ -200,6 +203,12 @@ async def _report_domain(client: Requests, certificate: ManagedCertificate, anno
         with suppress(TimeoutError):
             async with asyncio.timeout(m.DOMAIN_REPORT_S):
                 await certificate.changed.wait()
+
+
+async def _forecast_training(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
+    from dcnr.planning.community_training import forecast  # It loads the placement search.
+
+    return await forecast(client, release, examples, mean_characters)
 
 
 def _read_examples(name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:

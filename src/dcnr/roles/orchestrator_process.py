@@ -24,7 +24,7 @@ from dcnr.orchestrator.placement.search import solve
 from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.platform import processes
 from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
-from dcnr.roles import last_store, succession
+from dcnr.roles import last_store, succession, training_requests
 from dcnr.roles.joining import found_or_find, has_charter, record_of
 from dcnr.roles.orchestrator_options import OrchestratorOptions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring, default_commands_address
@@ -111,7 +111,8 @@ class OrchestratorProcess:
         listens(hub.commands)
         if not supervised():
             options.ready(hub.commands or hub.descriptor.addresses[0])
-        wiring.make_machine(PrimaryRole(split_for_speed=options.split_for_speed), store.shared, store.lineage)
+        role = PrimaryRole(split_for_speed=options.split_for_speed)
+        wiring.make_machine(role, store.shared, store.lineage)
         states, single_copy = None, None
         if standbys is not None:
             standbys.ready = lambda: wiring.machine.ready
@@ -120,7 +121,7 @@ class OrchestratorProcess:
             wiring.measure(options.metrics, store.plain, store.mirror, states, single_copy)
         sampler = ThreadWorker(SamplingExecutor(self._driver.table))
         return await wiring.run_machine(
-            self._background(store, standbys), workers=(sampler,), plan=solve, delete_dataset=data.delete_dataset
+            self._background(store, standbys, role), workers=(sampler,), plan=solve, delete_dataset=data.delete_dataset
         )
 
     # --- the store ------------------------------------------------------------------------------------------
@@ -219,13 +220,18 @@ class OrchestratorProcess:
         return hub
 
     @contextlib.asynccontextmanager
-    async def _background(self, store: _OpenedStore, standbys: WithStandbys | None) -> AsyncIterator[None]:
+    async def _background(
+        self, store: _OpenedStore, standbys: WithStandbys | None, role: PrimaryRole
+    ) -> AsyncIterator[None]:
         """Runs the tasks beside the state machine during the block."""
+        hub = self._wiring.hub
+        commands = hub.commands or hub.descriptor.addresses[0]
+        requested = training_requests.carry_out(role.trainings, self._driver.clients, store.plain, commands)
         async with (
-            _on_lan(store.security, self._wiring.hub),
+            _on_lan(store.security, hub),
             self._mapper.renewed(),
             _copying(store.mirror),
-            _running(self._community_tasks(store, standbys)),
+            _running([*self._community_tasks(store, standbys), requested]),
         ):
             yield
 

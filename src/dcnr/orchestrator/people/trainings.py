@@ -18,7 +18,7 @@ from dcnr.orchestrator.requests.releases.promotion import Promotion
 from dcnr.people import trainings
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
-from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, Training
+from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX, Training
 from dcnr.people.votes import QUOTA, WON, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
@@ -136,7 +136,7 @@ class Trainings:
 
     def _free_name(self, votes: Votes) -> str:
         taken = {release.name for release in self._releases.readable.values()}
-        taken |= {owner.record.name for owner in self._sessions.owners.values()}
+        taken |= {owner.record.name.removesuffix(SESSION_SUFFIX) for owner in self._sessions.owners.values()}
         taken |= {training.name for training in votes.trainings}
         return next(name for number in count(len(votes.trainings) + 1) if (name := f"training-{number}") not in taken)
 
@@ -148,7 +148,8 @@ class Trainings:
         reply: dict[str, Any] = {"training": None, "strays": self._strays(), "unix_s": self._effects.unix_s()}
         if votes.trainings:
             newest = votes.trainings[-1]
-            reply["training"] = asdict(newest) | {"nonce": newest.nonce, "active": newest.outcome == ACTIVE} | progress
+            derived = {"session_name": newest.session_name, "nonce": newest.nonce, "active": newest.outcome == ACTIVE}
+            reply["training"] = asdict(newest) | derived | progress
         if message.overview:
             reply |= await self._overview(votes)
         if message.measure:

@@ -1,0 +1,26 @@
+"""Takes the next step of a training request with the calls of ``dcnr train current --data community --lora`` and ``dcnr vote open``."""
+
+from __future__ import annotations
+
+from dcnr.client.community_data import APPROVED_EXAMPLES
+from dcnr.client.connect import AsyncClient
+from dcnr.model.lora import LoRA
+from dcnr.protocol import messages as m
+
+
+async def advance(client: AsyncClient) -> None:
+    """Stops sessions that nobody wants any more, and creates the request's session or opens its vote. It may be killed at any point, and
+    may run on two servers at once. Raises the errors of those calls."""
+    reply = await client.document(m.GetTraining())
+    for session in reply["strays"]:
+        await (await client.session(session)).stop()
+    match reply["training"]:
+        case {"phase": "preparing", "number": number, "session_name": name, "base": base, "nonce": nonce}:
+            run = await client.train(base, APPROVED_EXAMPLES, lora=LoRA(), name=name, nonce=nonce, told=_ignore)
+            await client.document(m.ReportTraining(training=number, session=run.id))
+        case {"phase": "opening", "waits": "", "number": number, "name": name, "session": session}:
+            await client.open_vote(session, name=name, training=number)
+
+
+def _ignore(remark: str) -> None:
+    """Drops a remark about the examples, which may quote one, and so must not reach the server's log."""

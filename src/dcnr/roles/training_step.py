@@ -1,0 +1,46 @@
+"""The child process of :mod:`dcnr.roles.training_requests`. Its argument is the address for commands, and its one line of output has its
+failure as JSON, or is ``{}``."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Iterator
+
+from dcnr.errors import DCNRError, InvalidData, NoCapacity
+from dcnr.platform import processes
+from dcnr.roles.child import json_lines
+
+_REASON_CHARACTERS = 2000
+"""Length limit of the reason, which the votes' log keeps for ever."""
+
+
+async def _advance(address: str) -> None:
+    from dcnr.client.connect import AsyncClient
+    from dcnr.client.requested_training import advance
+    from dcnr.roles.client import TOOLKIT
+
+    async with AsyncClient(address, TOOLKIT) as client:
+        await advance(client)
+
+
+@json_lines
+def main() -> Iterator[dict[str, str]]:
+    processes.lower_priority()  # Members' questions go first.
+    try:
+        asyncio.run(_advance(sys.argv[1]))
+    except DCNRError as error:
+        reason_code = "training_failed"
+        reason = str(error)
+        if isinstance(error, NoCapacity):
+            reason_code = "no_training_memory"
+        elif isinstance(error, InvalidData):
+            reason_code = "unusable_examples"
+            reason = reason.partition(". ")[0]  # The rest may quote an example, which nobody could erase from the log.
+        yield {"reason_code": reason_code, "reason": reason[:_REASON_CHARACTERS]}
+    else:
+        yield {}
+
+
+if __name__ == "__main__":
+    main()
