@@ -25,7 +25,7 @@ async def visit(tab, link, view):
     await tab.goto("about:blank")
     await tab.goto(link)
     if tab.viewport_size == PHONE:
-        await tab.locator("header button[aria-expanded]").click()
+        await tab.locator("header nav button").click()
     await tab.get_by_role("link", name=view).click()
 
 
