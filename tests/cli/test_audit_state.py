@@ -24,7 +24,7 @@ def nodes(monkeypatch):
         crowd.servings[number] = (m.ServingState(serving=auditor_id("id"), state=state, name="small"),)
     status, nodes = asyncio.run(crowd.status()), asyncio.run(crowd.nodes())
     status = replace(status, replica_warnings=(f"The split has failed because of {nodes[3].descriptor.peer[:12]}",))
-    net = SimpleNamespace(status=lambda: status, nodes=lambda: nodes, sessions=tuple)
+    net = SimpleNamespace(status=lambda people: status, nodes=lambda: nodes, sessions=tuple)
     for command in ("status", "nodes"):
         monkeypatch.setattr(f"dcnr.cli.{command}.open_client", lambda _: nullcontext(net))
     return nodes

@@ -14,10 +14,10 @@ import pytest
 
 from dcnr.cli.explain import _explain_pnode
 from dcnr.cli.nodes import _credit, _drained, node_state, nodes
-from dcnr.cli.status import _pnode_warnings
+from dcnr.cli.show.health import warnings
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.membership.names import invented
-from dcnr.protocol.messages import Capabilities, ContributorState, Credit, CreditList, Descriptor, NodeInfo
+from dcnr.protocol.messages import Capabilities, ContributorState, Credit, CreditList, Descriptor, NodeInfo, Status
 
 
 def node(peer: str = "p", name: str = "", **changed: Any) -> NodeInfo:
@@ -110,8 +110,10 @@ def test_explain_shows_the_same_state(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_status_warns_of_distrusted_and_quarantined_pnodes() -> None:
     settled = [node(), node(quarantine="wrong", excluded=True)]
-    assert _pnode_warnings(settled) == []
-    (warning,) = _pnode_warnings([*settled, node(distrust="differs"), node(quarantine="wrong")])
+    counts = dict.fromkeys(("uptime_s", "nodes", "sessions_running", "sessions", "resident_bytes"), 0)
+    status = Status(descriptor=node().descriptor, store="", is_standby=True, **counts)
+    assert warnings(status, settled) == []
+    (warning,) = warnings(status, [*settled, node(distrust="differs"), node(quarantine="wrong")])
     assert warning.startswith("2 PNodes are distrusted or quarantined")
 
 

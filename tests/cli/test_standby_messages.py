@@ -7,8 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from dcnr.cli.show.standbys import advise_founder, warnings
+from dcnr.cli.show.health import warnings
+from dcnr.cli.show.standbys import advise_founder
 from dcnr.client.people import PersonalKey
+from dcnr.config import VERSION
 from dcnr.errors import Unavailable
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import parse_invite
@@ -19,10 +21,23 @@ from tests.cli.test_nodes import node
 from tests.cli.test_usage import dcnr
 
 FRESH = m.StandbyState(
-    peer="a" * 40, addresses=("a.org:1",), url="https://a.org", behind_s=2, age_s=1, silent_s=1, confirmed=True
+    version=VERSION,
+    peer="a" * 40,
+    addresses=("a.org:1",),
+    url="https://a.org",
+    behind_s=2,
+    age_s=1,
+    silent_s=1,
+    confirmed=True,
 )
 HIDDEN = m.StandbyState(
-    peer="b" * 40, addresses=("relay/b",), age_s=7200, waiting=3, silent_s=600, problem="its disk is \x1b[2J full"
+    version=VERSION,
+    peer="b" * 40,
+    addresses=("relay/b",),
+    age_s=7200,
+    waiting=3,
+    silent_s=600,
+    problem="its disk is \x1b[2J full",
 )
 
 
@@ -30,11 +45,13 @@ HIDDEN = m.StandbyState(
 def net(monkeypatch):
     """A community with the ``standbys`` that a test sets. ``parts``: those of the store for which commands have waited."""
 
-    def status(mirrored=""):
+    def status(mirrored="", people=False):
         net.parts.append(mirrored)
         counts = dict.fromkeys(("uptime_s", "sessions_running", "sessions", "resident_bytes"), 0) | {"nodes": 1}
         descriptor = node("f" * 40, "founder").descriptor
-        return m.Status(descriptor=descriptor, store="", community=net.community, standbys=net.standbys, **counts)
+        return m.Status(
+            descriptor=descriptor, store="", version=VERSION, community=net.community, standbys=net.standbys, **counts
+        )
 
     net = SimpleNamespace(
         community="c" * 64,
@@ -110,7 +127,7 @@ def test_an_orchestrator_that_is_still_reading_its_store_gives_an_invite(net):
     [
         ((), [False, False, True]),
         ((m.StandbyState(peer="a" * 40, copy_only=True),), [False, True, True]),
-        ((m.StandbyState(peer="a" * 40, copy_only=True, silent_s=1),), [True, False, False]),
+        ((m.StandbyState(peer="a" * 40, copy_only=True, silent_s=1, version=VERSION),), [True, False, False]),
     ],
     ids=["none", "invited", "downloading"],
 )

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show import standbys
-from dcnr.cli.show.invitations import unconfirmed_warnings
+from dcnr.cli.show import health, standbys
+from dcnr.cli.show.invitations import organizer_warnings, unconfirmed_warnings
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size, warn
 from dcnr.errors import Unavailable, Unreachable
@@ -18,32 +18,28 @@ from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.protocol.messages import DomainState, NodeInfo, Status
+    from dcnr.protocol.messages import StandbyState, Status
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Show the orchestrator's state, and why sessions wait.
+    """Show the orchestrator's state, version and disk, and why sessions wait.
 
     Also shows the addresses of the other orchestrators on its store, and the state of each standby.
     """
     from dcnr.client.requests import ENDED_STATES
+    from dcnr.membership.health import domains as domains_of
     from dcnr.membership.names import Names
 
     with _advising_on_loss(network), open_client(network) as net:
-        now = net.status()
+        now = net.status(people=True)
         problems: dict[str, str] = {}
         with suppress(Unavailable):  # Its start is slow, and it does not know its sessions yet.
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
         nodes = net.nodes()
         missing_servers = _server_warnings(net, now)
     names = Names(nodes, ids=Verbose.on)
-    domains = [*now.domains, *(domain for one in now.standbys for domain in one.domains)]
-    warnings = [*standbys.warnings(now), *_pnode_warnings(nodes), *unconfirmed_warnings(now.unconfirmed_people)]
-    if now.community and not now.nodes:
-        warnings.append(
-            "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
-        )
-    warnings += [_renewal_warning(domain, now.unix_s) for domain in domains if domain.problem]
+    domains = domains_of(now)
+    warnings = [*health.warnings(now, nodes), *unconfirmed_warnings(now.unconfirmed_people), *organizer_warnings(now)]
     warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
     warnings += [*map(printable, now.training_warnings), *missing_servers]
     auditors = [
@@ -57,6 +53,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         "sessions_running": now.sessions_running,
         "sessions": now.sessions,
         "store": now.store,
+        "version": now.version or None,
+        "disk": None if now.disk is None else asdict(now.disk),
         "mirror": asdict(now.mirror[0]) if now.mirror else None,
         "resident_bytes": now.resident_bytes,
         "others": now.others,
@@ -80,6 +78,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         print_fields(
             {
                 "orchestrator": now.descriptor.peer[:12] + (", a standby" if now.is_standby else ""),
+                "version": printable(now.version or health.UNKNOWN),
                 "addresses": " ".join(now.descriptor.addresses),
                 "up for": duration(now.uptime_s),
                 "pnodes": now.nodes,
@@ -87,15 +86,22 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
                 "store": now.store,
                 "memory": size(now.resident_bytes),
             }
+            | ({} if now.store.startswith("s3:") else {"disk": health.described_disk(now.disk)})
             | ({"mirror": f"{now.mirror[0].url}, {lag(now.mirror[0])}"} if now.mirror else {})
             | ({"auditors": ", ".join(map(names.of, auditors))} if auditors else {})
             | ({"others": " ".join(now.others)} if now.others else {})
             | ({"waits for": now.waits_for} if now.waits_for else {})
-            | {f"standby {one.peer[:12]}": standbys.described(one) for one in now.standbys}
+            | {f"standby {one.peer[:12]}": _described(one) for one in now.standbys}
             | {printable(one.name): f"certificate until {moment(one.expires_unix_s)}" for one in domains}
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
         standbys.warn_of(warnings)
+
+
+def _described(standby: StandbyState) -> str:
+    if standby.version:
+        return f"{standbys.described(standby)}, version {printable(standby.version)}, disk {health.described_disk(standby.disk)}"
+    return standbys.described(standby)
 
 
 @contextmanager
@@ -123,20 +129,3 @@ def _server_warnings(net: Client, now: Status) -> list[str]:
         "the community's other server does not run, so it now depends on this one. Start that server, or set it up with:  "
         f"dcnr init --store {quote(now.store)} --as-server NAME"
     ]
-
-
-def _renewal_warning(domain: DomainState, unix_s: float) -> str:
-    left_s = domain.expires_unix_s - unix_s
-    expiry = f"expires in {duration(left_s)}" if left_s > 0 else "has expired"
-    return printable(
-        f"the certificate of {domain.name} {expiry}. Its renewal has failed, and is retried: {domain.problem}"
-    )
-
-
-def _pnode_warnings(nodes: Sequence[NodeInfo]) -> list[str]:
-    """Returns a warning if PNodes are distrusted or quarantined."""
-    count = sum(1 for info in nodes if (info.distrust or info.quarantine) and not info.excluded)
-    if not count:
-        return []
-    subject = "1 PNode is" if count == 1 else f"{count} PNodes are"
-    return [f"{subject} distrusted or quarantined. `dcnr nodes` says why, and until when"]

@@ -1,4 +1,4 @@
-"""``dcnr store``: check and repair a store, and compare two."""
+"""``dcnr store``: check, repair and clean a store, and compare two."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.cli.cleanup import clean
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.set_aside import accept
@@ -23,13 +24,14 @@ if TYPE_CHECKING:
     from dcnr.store.mirror.checking import Finding
 
 app = typer.Typer(
-    help="Check, repair, compare or take over a store. A store holds checkpoints, logs and datasets.",
+    help="Check, repair, clean, compare or take over a store. A store holds checkpoints, logs and datasets.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
 
 app.command("take-over")(take_over)
 app.command("accept")(accept)
+app.command("clean")(clean)
 
 _QUIET_S = 10.0
 """``dcnr store check --repair`` stops waiting for PNodes to upload missing VNode states after this long without one."""

@@ -229,6 +229,8 @@ class Client(Blocking[AsyncClient]):
         return self._loop.run(self._wrapped.data.columns(ref))
 
     status = waits(AsyncClient.status)
+    plan_cleanup = waits(AsyncClient.plan_cleanup)
+    clean_up = waits(AsyncClient.clean_up)
     memory_fit = waits(AsyncClient.memory_fit)
     set_aside = waits(AsyncClient.set_aside)
     accept_set_aside = waits(AsyncClient.accept_set_aside)

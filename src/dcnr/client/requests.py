@@ -150,10 +150,19 @@ class Requests:
         """The certificates that the community's operators have issued for PNodes."""
         return await self.expect(m.ListCertificates(), m.CertificateList)
 
-    async def status(self, mirrored: str = "") -> m.Status:
+    async def status(self, mirrored: str = "", *, people: bool = False) -> m.Status:
         """The orchestrator's state. With ``mirrored``, it first waits a few seconds until the mirror and the standbys have that part of the
-        store: ``community``, ``people``, ``current`` or ``work``. Those of its ``standbys`` that have it are then ``confirmed``."""
-        return await self.expect(m.GetStatus(mirrored=mirrored), m.Status)
+        store: ``community``, ``people``, ``current`` or ``work``. Those of its ``standbys`` that have it are then ``confirmed``.
+        With ``people``, it first reads their directory, unless the store has stalled."""
+        return await self.expect(m.GetStatus(mirrored=mirrored, people=people), m.Status)
+
+    async def plan_cleanup(self, *, unreleased: bool = False) -> dict[str, Any]:
+        """What no release or rollback needs, as ``items``. ``unreleased``: with the sessions and datasets of which no release was made."""
+        return await self.document(m.PlanCleanup(unreleased=unreleased))
+
+    async def clean_up(self, items: Sequence[str]) -> list[str]:
+        """Delete the items of :meth:`plan_cleanup` with these ids, as far as they are still unneeded. Returns the ids of the deleted ones."""
+        return list((await self.document(m.CleanUp(items=tuple(items))))["deleted"])
 
     async def set_aside(self) -> tuple[m.SetAsideDecision, ...]:
         """The decisions that a takeover or restore has missed, and that wait for a governor."""

@@ -22,6 +22,7 @@ from dcnr.gateway import (
     dashboard,
     directory,
     documents,
+    health,
     joining,
     models,
     moderation,
@@ -69,7 +70,7 @@ def application(
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
         personal += trainings.ROUTES
-        personal += [*directory.ROUTES, *moderation.ROUTES]
+        personal += [*directory.ROUTES, *health.ROUTES, *moderation.ROUTES]
         personal += documents.routes(read_document, reader_version) if read_document else ()
     routes = [*personal, *monitoring.ROUTES]
     if watched is not None:

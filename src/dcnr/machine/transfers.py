@@ -166,6 +166,10 @@ class HomeScanned(Event):
     """Why the PNode's home folder cannot be written; '' = it can."""
     limit_bytes: int = 0
     """The disk limit of the home."""
+    used_bytes: int = 0
+    disk_free_bytes: int = 0
+    disk_bytes: int = 0
+    """Size of the home's file system; 0 = it is not known."""
     room_bytes: int = 1 << 62
     """Bytes that new work may take within the disk limit, if all caches are evicted; negative = the home holds too much."""
     session_bytes: Mapping[SessionId, int] = field(default_factory=dict)

@@ -43,6 +43,7 @@ class Node:
     """Whether the PNode's volunteer has paused it."""
     home_problem: str = ""
     """Why the PNode cannot write to its home, from its newest heartbeat."""
+    disk: m.DiskSpace | None = None
     secret: bytes = field(default=b"", repr=False)
     """Key of the upload grants for the PNode (:mod:`dcnr.session.grants`); empty = it is too old for them."""
     inventory_at: Instant = Instant(0.0)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Limits
+from dcnr.config import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, VERSION, Limits
 from dcnr.errors import Refused, UsageError
 from dcnr.ids import AUDIT, SERVING, Incarnation, PeerId, SessionId
 from dcnr.machine import (
@@ -487,7 +487,9 @@ class OrchestratorMachine:
                 return self._pnodes.recall(message)
             case m.ReportDomain(state=state):
                 return self._domains.report(state, self._effects.now)
-            case m.GetStatus(peer=peer):
+            case m.GetStatus(peer=peer, people=people):
+                if people:
+                    await self._clients.read_people()
                 return self._status(peer)
             case m.Join() | m.CreateInvite() | m.RevokeInvite() | m.BlockPeer() | m.PublishCharter() | m.ListCredit():
                 return await self._govern(message)
@@ -568,6 +570,9 @@ class OrchestratorMachine:
             replica_warnings=self._models.replica_warnings(),
             domains=self.domains(),
             unconfirmed_people=self._clients.people.unconfirmed,
+            lacks_organizer=not peer and self._clients.people.lacks_organizer,
+            version=VERSION,
+            charter_expires_unix_s=self.charter_expiry() or 0,
             set_aside=0 if self._set_aside is None else self._set_aside.waiting,
             # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
             expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),

@@ -314,6 +314,7 @@ class PNodes:
         node.memory_free_bytes, node.budget = message.memory_free_bytes, message.budget
         node.paused = message.paused
         node.home_problem = message.home_problem[: self.effects.limits.address_characters]
+        node.disk = message.disk or node.disk
         if message.inventory:
             self.hosting.inventory_reported(peer, node, message.inventory[0])
         if message.restart:
@@ -483,6 +484,9 @@ class PNodes:
             upload_source=upload.source,
             computed_flops=self.effects.nodes.computed.get(peer, 0.0),
             idle=idle,
+            disk=node.disk,
+            home_problem=node.home_problem,
+            trusted_until_unix_s=node.trusted_until_unix_s,
         )
 
     def find(self, name: str) -> PeerId:

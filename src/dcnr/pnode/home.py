@@ -44,6 +44,7 @@ class HomeCollector:
         self._report_at = Instant(0.0)
         self._reports = 0
         self._due: tuple[m.Inventory, ...] = ()
+        self._is_disk_due = False
         self._dormant: dict[SessionId, set[PeerId]] = {}
         """Per session with files here, the orchestrators that say it is not running. Old files are deleted when all agree."""
         self._reserved: dict[SessionId, int] = {}
@@ -97,13 +98,14 @@ class HomeCollector:
 
     def link_up(self, now: Instant) -> None:
         """Schedules the report of the home's unused files again, because an orchestrator that has not seen it has connected."""
-        self._report_at = now
+        self._report_at, self._is_disk_due = now, True
         self._report(now)
 
     def scanned(self, now: Instant, scan: HomeScanned) -> None:
         if now >= self._refusal[1] or scan.room_bytes > self._scan.room_bytes:
             self._refusal = "", now
         self._scan, self._scan_at = scan, Instant(now + self._limits.home_scan_s)
+        self._is_disk_due = True
         if scan.refused:
             self._refuse(f"{DISK_LIMIT} of {mb(scan.limit_bytes)} has no room for further files")
         for name in scan.sessions:
@@ -130,6 +132,18 @@ class HomeCollector:
         """Returns the list of the home's unused sessions and objects for the next heartbeat, if one is due, and only once."""
         due, self._due = self._due, ()
         return due
+
+    def take_disk(self) -> m.DiskSpace | None:
+        """Returns the disk space for the next heartbeat, once after each scan and each new link."""
+        scan, is_due, self._is_disk_due = self._scan, self._is_disk_due, False
+        if not is_due or not scan.disk_bytes:
+            return None
+        return m.DiskSpace(
+            free_bytes=scan.disk_free_bytes,
+            size_bytes=scan.disk_bytes,
+            used_bytes=scan.used_bytes,
+            limit_bytes=scan.limit_bytes,
+        )
 
     def unneeded(self, peer: PeerId, message: m.Unneeded) -> None:
         """Deletes the files that an orchestrator has declared unneeded, unless they have come into use again."""

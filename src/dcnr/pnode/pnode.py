@@ -439,6 +439,7 @@ class PNodeMachine:
             continuation=self._continuation.statement if complete or self._heartbeats % _COMPLETE_EVERY == 0 else (),
             restart=self._restart if self._now - self._restart_at < self.limits.red_most_s else (),
             inventory=self._home.take_inventory(),
+            disk=self._home.take_disk(),
             home_problem=self._home.problem,
             packed=tuple(file.report(user) for file, user in reserving.items() if file.stage is None),
             budget=self._memory.report(),

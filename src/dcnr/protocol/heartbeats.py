@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from dcnr.ids import AUDIT, Epoch, LogIndex, NetworkId, PeerId, SessionId, Sha256
 from dcnr.inference_types import GpuState
 from dcnr.protocol.base import Message, Signed
+from dcnr.protocol.health import DiskSpace
 from dcnr.reason_codes import WithReasonCode
 
 
@@ -188,3 +189,5 @@ class Heartbeat(Message):
     packed: tuple[PackedWeights, ...] = ()
     budget: tuple[MemoryGrant, ...] = ()
     """The division of the PNode's memory. Older PNodes send none."""
+    disk: DiskSpace | None = None
+    """The disk of the PNode's home: sent on a new link, and after each scan."""

@@ -18,6 +18,7 @@ from dcnr.protocol.domains import *
 from dcnr.protocol.forward_passes import *
 from dcnr.protocol.frames import *
 from dcnr.protocol.gossip import *
+from dcnr.protocol.health import *
 from dcnr.protocol.heartbeats import *
 from dcnr.protocol.hosting import *
 from dcnr.protocol.inference import *

@@ -9,6 +9,7 @@ from typing import get_args, get_type_hints
 from dcnr.errors import NotInThisVersion
 from dcnr.protocol.base import CallerKey, Message
 from dcnr.protocol.documents import AddDocument, KeepAddressing, ModerateSubmission, SearchSubmissions, SetDocumentDate
+from dcnr.protocol.health import CleanUp, PlanCleanup
 from dcnr.protocol.people import ChangePerson, CloseVote, CreateJoinLink, ListJoinLinks, ListPeople, RevokeJoinLink
 from dcnr.protocol.releases import PromoteSession, RollBackModel
 from dcnr.protocol.trainings import CancelTraining, GetTraining, RequestTraining
@@ -33,6 +34,11 @@ class ListPeopleChanges(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CheckOrganizer(Message):
+    """Inside :class:`AsOrganizer`, only has the key checked, before a gateway shows what it may read with its own roles."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class AsOrganizer(Message):
     """One request in the name of the organizer with the personal ``key``. Answered by a :class:`~.people.Document` with that request's reply.
 
@@ -47,6 +53,9 @@ class AsOrganizer(Message):
     close_vote: CloseVote | None = None
     promote_session: PromoteSession | None = None
     roll_back_model: RollBackModel | None = None
+    check_organizer: CheckOrganizer | None = None
+    plan_cleanup: PlanCleanup | None = None
+    clean_up: CleanUp | None = None
     list_people: ListPeople | None = None
     change_person: ChangePerson | None = None
     list_join_links: ListJoinLinks | None = None

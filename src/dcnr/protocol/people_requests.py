@@ -2,6 +2,7 @@
 
 from dcnr.protocol import people
 from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
+from dcnr.protocol.health import CleanupRequest
 from dcnr.protocol.organizers import OrganizerRequest
 from dcnr.protocol.trainings import TrainingRequest
 
@@ -27,6 +28,7 @@ PeopleRequest = (
     | people.PrepareBallot
     | people.CastBallot
     | people.GetProvenance
+    | CleanupRequest
     | DocumentRequest
     | ModerationRequest
     | CorrectionRequest

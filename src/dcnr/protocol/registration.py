@@ -76,6 +76,8 @@ class Capabilities(Message):
     pinned_cores: tuple[int, ...] = ()
     """The logical cores of the PNode's CPU affinity; empty = it may use all of its machine."""
     serving_gpu: ServingGpu | None = None
+    version: str = ""
+    """The PNode's version of DCNR; '' = 0.5 or older."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

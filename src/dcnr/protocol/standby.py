@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from dcnr.ids import PeerId, SessionId
 from dcnr.protocol.base import CallerKey, CallerPeer, Message
 from dcnr.protocol.domains import DomainState
+from dcnr.protocol.health import DiskSpace
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +39,9 @@ class StandbyState(Message):
     """The certificate of the standby's ``--domain``; empty if it has none."""
     copy_only: bool = False
     """Whether the standby only keeps a copy beside a PNode, and serves nobody (``dcnr invite --copy``)."""
+    version: str = ""
+    """The standby's version of DCNR; '' = 0.5 or older, or it has not reported."""
+    disk: DiskSpace | None = None
 
     @property
     def direct(self) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from dcnr.ids import PeerId
 from dcnr.protocol.base import Message
 from dcnr.protocol.data_parallel import ContributorState
 from dcnr.protocol.domains import DomainState
+from dcnr.protocol.health import DiskSpace
 from dcnr.protocol.heartbeats import MemoryGrant, PackedWeights, ServingState
 from dcnr.protocol.registration import CannotReach, Capabilities, Descriptor
 from dcnr.protocol.standby import SingleCopy, StandbyState
@@ -75,6 +76,12 @@ class NodeInfo(Message):
     """The division of the PNode's memory."""
     next_turn: str = ""
     """The work that waits for the PNode's memory, and gets it next."""
+    disk: DiskSpace | None = None
+    """The disk of the PNode's home; ``None`` = it has not reported that."""
+    home_problem: str = ""
+    """Why the PNode's home cannot be written, or has no room for new work."""
+    trusted_until_unix_s: int = 0
+    """When the trust in the PNode ends, or has ended; 0 = no operator has certified it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,6 +132,10 @@ class GetStatus(Message):
     and the standbys before it answers."""
     peer: PeerId = PeerId("")
     """The calling PNode, if it asks why it is not used."""
+    people: bool = False
+    """Whether to read the directory of people first. The orchestrator waits briefly for that, and not at all for a stalled store."""
+    of_store: bool = False
+    """Whether a standby passes the request on to the store's orchestrator."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -221,6 +232,14 @@ class Status(Message):
     """What only the store has; ``None`` = nothing, or this is a standby or an older orchestrator."""
     set_aside: int = 0
     """Number of decisions that were set aside after a takeover or restore, and wait for a governor."""
+    version: str = ""
+    """The orchestrator's version of DCNR; '' = 0.5 or older."""
+    disk: DiskSpace | None = None
+    """The disk of the store, or of a standby's mirror; ``None`` = it is a bucket, or does not answer."""
+    charter_expires_unix_s: int = 0
+    """When the charter expires; 0 = never."""
+    lacks_organizer: bool = False
+    """Whether the community has people, and none of them is an organizer."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

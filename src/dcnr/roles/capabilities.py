@@ -8,7 +8,7 @@ import platform
 import socket
 
 from dcnr.compute.environment import measure_kernels, variables
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, VERSION
 from dcnr.errors import Unavailable
 from dcnr.installation import has_torch, torch_command
 from dcnr.platform.cores import pinned_cores
@@ -70,6 +70,7 @@ def measure_capabilities(threads: int, memory_bytes: int | None, portable: bool)
         features=(*(name for name in FEATURES if name not in lacking), constraints_feature()),
         contributing_class=numeric_class if threads == 1 else "",
         libraries=() if light else _libraries(),
+        version=VERSION,
     )
 
 

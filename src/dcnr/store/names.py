@@ -24,6 +24,6 @@ def checked(key: str) -> str:
 def full(where: str, reason: str) -> StoreFull:
     """The error for a full store; ``where`` identifies the store."""
     return StoreFull(
-        f"store {where} is full: {reason}. Free space there: `dcnr data delete` and `dcnr session gc` delete unused "
-        "data"
+        f"store {where} is full: {reason}. Free space there: `dcnr store clean`, `dcnr data delete` and `dcnr session gc` "
+        "delete unused data"
     )

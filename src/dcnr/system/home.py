@@ -50,6 +50,7 @@ from dcnr.membership.identity import PEER_CHARACTERS, peer_of
 from dcnr.model.weight_formats import GGUF_COPY, PACKED
 from dcnr.platform import files
 from dcnr.platform.durable import Content, pieces, portable_name, read_file, remove, replace_durably, replacing
+from dcnr.system.disk import disk_space
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
 from dcnr.system.home_lock import lock_home
 from dcnr.system.home_space import HomeSpace
@@ -268,12 +269,16 @@ class HomeFolder:
             )
             for kind in CACHES
         )
+        disk = disk_space(self.path)
         return HomeScanned(
             sessions=ages_s,
             weights=weights,
             shards=shards,
             problem=self._problem(),
             limit_bytes=space.effective_limit_bytes,
+            used_bytes=space.used_bytes,
+            disk_free_bytes=disk.free_bytes if disk else 0,
+            disk_bytes=disk.size_bytes if disk else 0,
             room_bytes=room_bytes,
             session_bytes=session_bytes,
             refused=refused,

@@ -11,21 +11,27 @@ _WARNING_S = 30 * _DAY_S
 _RENEWAL_DAYS = 365
 
 
-def trust_warning(machines: str, subject: str, until_unix_s: int, now_unix_s: float) -> str:
-    """Returns the warning about the ``machines`` that a certificate for ``subject`` covers; '' = none is due.
+def is_trust_ending(until_unix_s: int, now_unix_s: float) -> bool:
+    """Whether a warning about a certificate is due. It ends a month after the expiry, which the operator may have intended."""
+    return bool(until_unix_s) and abs(until_unix_s - now_unix_s) <= _WARNING_S
 
-    It ends a month after the expiry, which the operator may have intended.
-    """
-    left_s = until_unix_s - now_unix_s
-    if not until_unix_s or abs(left_s) > _WARNING_S:
+
+def is_charter_ending(expires_unix_s: int, now_unix_s: float) -> bool:
+    return expires_unix_s - now_unix_s <= _WARNING_S
+
+
+def trust_warning(machines: str, subject: str, until_unix_s: int, now_unix_s: float) -> str:
+    """Returns the warning about the ``machines`` that a certificate for ``subject`` covers; '' = none is due."""
+    if not is_trust_ending(until_unix_s, now_unix_s):
         return ""
+    left_s = until_unix_s - now_unix_s
     command = f"dcnr trust issue {subject} --days {_RENEWAL_DAYS}"
     return f"the trust in {machines} {_expires(left_s)}. An operator renews it with `{command}`"
 
 
 def charter_warning(expires_unix_s: int | None, now_unix_s: float) -> str:
     """Returns the warning about a charter that expires soon or has expired; '' = none is due."""
-    if expires_unix_s is None or expires_unix_s - now_unix_s > _WARNING_S:
+    if expires_unix_s is None or not is_charter_ending(expires_unix_s, now_unix_s):
         return ""
     renewed_until = datetime.fromtimestamp(now_unix_s + _RENEWAL_DAYS * _DAY_S, UTC)
     command = f"dcnr charter propose --expires {renewed_until:%Y-%m-%d}"

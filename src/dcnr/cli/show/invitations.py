@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from dcnr.cli.show.output import moment, out, print_json, print_table
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import InviteInfo, JoinLinkInfo
+    from dcnr.protocol.messages import InviteInfo, JoinLinkInfo, Status
 
 
 def print_qr_code(text: str) -> None:
@@ -57,5 +57,14 @@ def unconfirmed_warnings(count: int) -> list[str]:
     subject = "1 person has" if count == 1 else f"{count} people have"
     return [
         f"{subject} joined by a link, and cannot review or vote yet. `dcnr people list` shows who. "
-        "Confirm those whom you know:  dcnr people confirm NAME"
+        "Confirm those whom you know on the organizers' page, or with:  dcnr people confirm NAME"
+    ]
+
+
+def organizer_warnings(status: Status) -> list[str]:
+    """Returns the advice for a community whose people have no organizer, as after an upgrade."""
+    if not status.lacks_organizer:
+        return []
+    return [
+        "nobody can run this community from a browser. To give somebody the organizers' page:  dcnr people organizer NAME"
     ]

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 from dcnr.cli.show.output import duration, moment, printable, warn
 
 if TYPE_CHECKING:
-    from dcnr.protocol.messages import SingleCopy, StandbyState, Status
+    from dcnr.membership.health import Finding
+    from dcnr.protocol.messages import StandbyState, Status
 
 FOUNDER_ADVICE = """\
 You govern with your key. Keep a copy on another machine or a USB stick:  dcnr identity backup FILE
@@ -19,8 +20,6 @@ ADVISED = "founder-advised"
 """The file in a home that records that its user has been given :data:`FOUNDER_ADVICE`."""
 _FIRST_COPY = "still downloading"
 _REST_OF_COPY = "has people's data and the current model, still comparing or downloading the rest"
-_SILENT_S = 15.0
-"""Time without a report after which a standby is shown as silent. It spans several reporting intervals."""
 
 
 def advise_founder(home: Path) -> None:
@@ -33,11 +32,13 @@ def advise_founder(home: Path) -> None:
 
 def described(state: StandbyState) -> str:
     """One line about a standby's lag, the age of its copy, its queue and its reachability."""
+    from dcnr.membership.health import SILENT_S
+
     if state.silent_s < 0:
         if state.copy_only:
             return "a copy, which has not reported since the orchestrator started"
         return "has not reported since the orchestrator started" if state.addresses else "has not reported yet"
-    silence = f"silent for {duration(state.silent_s)}" if state.silent_s > _SILENT_S else ""
+    silence = f"silent for {duration(state.silent_s)}" if state.silent_s > SILENT_S else ""
     lag = "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind"
     if state.copy_only:
         if state.behind_s < 0:
@@ -56,48 +57,53 @@ def described(state: StandbyState) -> str:
 
 
 def reachability_warnings(status: Status) -> list[str]:
-    """Warnings for a community that has standbys, but none that machines reach, or none that people reach. Copies serve nobody."""
-    serving = [state for state in status.standbys if not state.copy_only]
-    if serving and not any(state.direct for state in serving):
-        return [
-            "no standby is directly reachable, so PNodes and people elsewhere cannot use one while the store is away: forward the "
-            "ports of a standby's --listen and --http in its router's settings"
-        ]
-    if serving and not any(state.url for state in serving):
-        return ["no standby has a gateway that others reach: start one with --http 0.0.0.0:8000 or --public-url URL"]
-    return []
+    """Warnings for a community that has standbys, but none that machines reach, or none that people reach."""
+    from dcnr.membership.health import reachability_findings
+
+    return [warning(finding, status) for finding in reachability_findings(status)]
 
 
-def warnings(status: Status) -> list[str]:
-    """All warnings about the standbys of a network, and about what they lack."""
-    found = []
-    if status.single_copy is not None and not (status.single_copy.everything and status.mirror):
-        found.append(_single_copy_warning(status, status.single_copy))
-    elif status.community and not status.standbys:
-        found.append(
-            "this community has no standby, so its model stops answering while the store's machine is off. On another member's "
-            "machine:  dcnr standby INVITE"
-        )
-    if status.set_aside:
-        subject = "1 decision" if status.set_aside == 1 else f"{status.set_aside} decisions"
-        found.append(
-            f"a takeover or restore has missed {subject}. A governor sees and accepts them with:  dcnr store accept"
-        )
-    return found + reachability_warnings(status)
+def warning(finding: Finding, status: Status) -> str:
+    """Words a finding about the standbys of a network, or about what they lack; '' = it is another one."""
+    match finding.kind:
+        case "no_copy" | "uncopied":
+            return _single_copy_warning(finding, status)
+        case "no_standby":
+            return (
+                "this community has no standby, so its model stops answering while the store's machine is off. On another member's "
+                "machine:  dcnr standby INVITE"
+            )
+        case "copy_old":
+            return (
+                f"standby {finding.names[0]} has copied nothing since {moment(finding.unix_s)} or earlier: turn it on"
+            )
+        case "set_aside":
+            subject = "1 decision" if finding.count == 1 else f"{finding.count} decisions"
+            return (
+                f"a takeover or restore has missed {subject}. A governor sees and accepts them with:  dcnr store accept"
+            )
+        case "standby_unreachable":
+            return (
+                "no standby is directly reachable, so PNodes and people elsewhere cannot use one while the store is away: forward the "
+                "ports of a standby's --listen and --http in its router's settings"
+            )
+        case "standby_without_gateway":
+            return "no standby has a gateway that others reach: start one with --http 0.0.0.0:8000 or --public-url URL"
+        case _:
+            return ""
 
 
-def _single_copy_warning(status: Status, single: SingleCopy) -> str:
+def _single_copy_warning(finding: Finding, status: Status) -> str:
     place = "in the bucket only" if status.store.startswith("s3:") else "on one machine only"
-    since = f"since {moment(single.since_unix_s)}"
-    reporting = [state.peer[:12] for state in status.standbys if 0 <= state.silent_s <= _SILENT_S]
-    if single.everything:
+    since, reporting = f"since {moment(finding.unix_s)}", finding.names
+    if finding.kind == "no_copy":
         lack = f"everything is {place}, {since}: this community has no standby with a copy"
         if reporting:
             return f"{lack}. Standby {reporting[0]} is making its first"
         if any(state.copy_only for state in status.standbys):  # As after `dcnr init`, until its command is typed.
             lack += ". The machine that was invited to keep one is off, or has yet to use its invite"
         return f"{lack}. {_how_to_copy(status)}"
-    lack = f"{'1 change is' if single.changes == 1 else f'{single.changes} changes are'} {place}, {since}"
+    lack = f"{'1 change is' if finding.count == 1 else f'{finding.count} changes are'} {place}, {since}"
     if reporting:
         return f"{lack}, until standby {reporting[0]} has caught up"
     return f"{lack}, because no standby is on. Turn one on, or add another. {_how_to_copy(status)}"

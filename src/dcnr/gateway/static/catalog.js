@@ -3,6 +3,7 @@
 
 import chat from "./catalog/chat.js";
 import failures from "./catalog/failures.js";
+import health from "./catalog/health.js";
 import organize from "./catalog/organize.js";
 import page from "./catalog/page.js";
 import submissions from "./catalog/submissions.js";
@@ -14,6 +15,7 @@ export const LANGUAGES = ["en", "de"];
 export const CATALOG = {
   ...chat,
   ...failures,
+  ...health,
   ...organize,
   ...page,
   ...submissions,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -12,6 +12,7 @@ from itertools import cycle, groupby
 from typing import Any
 
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
+from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
@@ -79,11 +80,23 @@ class People:
         self.trainings = Trainings(effects, self.voting, sessions, promotion)
         self._invites: dict[str, str] = {}
         """Cache of the invite with which each PNode has joined."""
+        self.clean_up: Callable[[m.CleanupRequest], Flow[dict[str, Any]]]
+        """The handler of requests to free space, which needs the sessions."""
 
     @property
     def unconfirmed(self) -> int:
         """Number of unconfirmed people at the last request about people. It needs no store, which a status must not wait for."""
         return sum(person.unconfirmed for person in self.directory.state.people.values())
+
+    @property
+    def lacks_organizer(self) -> bool:
+        """Whether a community has people but no organizer, as far as the directory has been read."""
+        people = self.directory.state.people.values()
+        return self._effects.community is not None and bool(people) and not any(person.organizer for person in people)
+
+    async def read_directory(self) -> None:
+        with suppress(Unavailable):
+            await self.directory.fresh()
 
     async def follow(self) -> None:
         """Replays the logs as they grow, so that a standby has its states and their snapshots before anybody asks it."""
@@ -207,6 +220,10 @@ class People:
                 return await self.voting.prepare((await self._confirmed(key)).id, message)
             case m.CastBallot(key=key):
                 return await self.voting.cast((await self._confirmed(key)).id, message)
+            case m.CheckOrganizer():
+                return {}
+            case m.PlanCleanup() | m.CleanUp():
+                return await self.clean_up(message)
             case m.GetProvenance():
                 return await self._provenance(message)
             case _:

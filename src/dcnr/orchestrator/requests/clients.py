@@ -44,6 +44,7 @@ from dcnr.orchestrator.requests.creation import Creation
 from dcnr.orchestrator.requests.fit import fit_of_model, fit_of_session
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.inference_targets import InferenceTargets
+from dcnr.orchestrator.requests.releases.cleanup import Cleanup
 from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
 from dcnr.orchestrator.steps.targets import load_targets
@@ -93,6 +94,17 @@ class Clients:
             sessions,
             self.release_requests.promotion,
         )
+        self.people.clean_up = Cleanup(
+            effects=effects,
+            sessions=sessions,
+            leases=leases,
+            releases=self.releases,
+            deletion=self.release_requests.deletion,
+            votes=rule.votes,
+            submissions=submissions,
+            as_owner=self._as_owner,
+            delete_session=self._delete_session,
+        ).answer
         effects.model_name = self.releases.model_of_session
         self._creation = Creation(effects, sessions, self.releases)
         self.targets = InferenceTargets(effects, sessions, self.releases)
@@ -252,6 +264,11 @@ class Clients:
                 raise UsageError(f"an orchestrator does not answer {type(message).__name__}")
         return None
 
+    async def read_people(self) -> None:
+        """Reads the directory of people for a status, which must not wait for a stalled store."""
+        if not self._leases.store_health.in_doubt:
+            await self._wait_briefly(self.people.read_directory())
+
     async def _read_missing_releases(self) -> None:
         """Read the releases if a session began with one that is not known yet, as after a restart."""
         if self.releases.lacks_bases():
@@ -318,11 +335,7 @@ class Clients:
             case "extend":
                 await self._resume(owner, _extension(owner, message))
             case "delete":
-                if owner.state.audits.verdicts:
-                    await self.releases.fresh()
-                    await self.releases.unchecked.outlast(owner)
-                await owner.control.delete()
-                await self._wait_briefly(self._sessions.remove(owner))
+                await self._delete_session(owner)
             case action:
                 raise UsageError(f"unknown action {action!r}: expected stop, suspend, resume, extend or delete")
         self._effects.respond(request, m.Controlled(session=owner.id, state=owner.status))
@@ -332,6 +345,13 @@ class Clients:
         elif message.action in ("resume", "extend"):
             owner.placing.place()
         return None
+
+    async def _delete_session(self, owner: Owner) -> None:
+        if owner.state.audits.verdicts:
+            await self.releases.fresh()
+            await self.releases.unchecked.outlast(owner)
+        await owner.control.delete()
+        await self._wait_briefly(self._sessions.remove(owner))
 
     async def _resume(self, owner: Owner, extension: Extension | None = None) -> None:
         check_charter(self._effects, owner.network.id, owner.record.dataset)

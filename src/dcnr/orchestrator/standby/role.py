@@ -43,6 +43,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "a change of the current model": (m.PromoteSession, m.RollBackModel),
     "training": (m.CreateNetwork, m.CreateSession, m.ControlSession, m.SessionQuery, m.FollowSession, m.ListApproved),
     "an organizer's request": (m.AsOrganizer,),
+    "freeing space": (m.PlanCleanup, m.CleanUp),
     "recording a verification": (m.RecordVerification,),
     "admitting a new member": (m.Join, m.CreateInvite, m.CreateCopyInvite, m.JoinByLink, m.CreateJoinLink),
 }

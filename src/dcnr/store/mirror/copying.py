@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from dcnr.config import LIMITS, Limits
+from dcnr.documents.encoder_pieces import DELETED_ENCODERS, ENCODERS
 from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
 from dcnr.ids import SessionId, Sha256
 from dcnr.people.log import LABELS, SNAPSHOTS, TEXT_PREFIXES, submission_of, tombstone_key
@@ -120,6 +121,7 @@ class Copier:
                 self._problems.append(f"session {session[:12]}: {error}")
         with suppress(ProtocolError, NotFound):  # Nothing is deleted unless it is known what is still needed.
             await self._remove_deleted(keys)
+            await self._remove_encoders(keys)
             await self._remove_evidence(keys)
         return list(dict.fromkeys(self._problems))
 
@@ -306,6 +308,13 @@ class Copier:
         for key in sorted(key for key in self.mirrored if key.startswith(layout.SERIES)):
             series.setdefault(key.rpartition("/")[0], []).append(key)
         await self._delete([key for each in series.values() for key in each[:-_TRIMMED_KEPT] if key not in keys])
+
+    async def _remove_encoders(self, keys: set[str]) -> None:
+        """Delete the pieces of encoders that the store lacks, if a tombstone names them."""
+        if lacking := {key for key in self.mirrored - keys if key.startswith(ENCODERS)}:
+            for tombstone in sorted(key for key in self.mirrored if key.startswith(DELETED_ENCODERS)):
+                named = (await self._mirror.get(tombstone)).decode(errors="replace").split()
+                await self._delete(lacking.intersection(named, self.mirrored))
 
     async def _remove_evidence(self, keys: set[str]) -> None:
         """Delete the evidence that the store lacks, if the retention limits explain that (:mod:`dcnr.orchestrator.audit.evidence`)."""

@@ -21,7 +21,7 @@ _DECISIONS = (
     *(m.OpenVote, m.CloseVote, m.CastBallot, m.AcceptSetAside),
     *(m.RequestTraining, m.CancelTraining, m.ReportTraining),
 )
-_RELEASE_DECISIONS = m.PromoteSession, m.RollBackModel, m.DeleteRelease, m.RecordVerification
+_RELEASE_DECISIONS = m.PromoteSession, m.RollBackModel, m.DeleteRelease, m.RecordVerification, m.CleanUp
 
 
 def feed_for(request: m.Message) -> str:

@@ -58,6 +58,9 @@ class StandbyCalls:
                 return await self.takeover.inspect()
             case m.TakeOver():
                 return await self.takeover.take_over(message)
+            case m.GetStatus(of_store=True):
+                status: m.Message = await follower.call(message)
+                return status
             case m.GetStatus():
                 return await self._status(message)
             case m.ReadEncoderPiece():  # A piece never changes, so the mirror's copy saves the store's uplink.

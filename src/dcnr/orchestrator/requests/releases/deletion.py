@@ -23,12 +23,19 @@ class ReleaseDeletion:
     ) -> None:
         self._effects, self._sessions, self._releases = effects, sessions, releases
         self._state = releases.state
-        self._is_served = is_served
+        self.is_served = is_served
         self._busy_until = effects.awake
         """Time until which no weights are deleted, because a release that is being created may share some that are already stored."""
         self._is_removing = False
         """Whether a flow removes objects. There is only one, because new releases may postpone it for a long time."""
         self._may_have_unneeded = False
+        self._removal_at = effects.awake
+        """Time at which the objects of the release that was deleted last may be removed."""
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether weights that no release has must stay for now, because one is being created, or has just been deleted."""
+        return not self._effects.reached(max(self._busy_until, self._removal_at))
 
     def postpone(self) -> None:
         """Postpones the deletion of weights until the next object of a release can have arrived: each is uploaded with its own token."""
@@ -36,7 +43,7 @@ class ReleaseDeletion:
 
     async def shares_weights(self, release: Release) -> bool:
         """Whether a release has weights in common with a deleted one."""
-        return any((await self._of_deleted(_keys([release]))).values())
+        return any((await self._of_deleted(weight_keys([release]))).values())
 
     async def delete(self, id: str) -> m.ReleaseDeleted:
         await self._sessions.all_fresh()
@@ -53,7 +60,7 @@ class ReleaseDeletion:
             if users := self._releases.users(id):
                 sessions = "sessions" if len(users) > 1 else "session"
                 raise Refused(f"release {name!r} is in use: {sessions} {', '.join(users)} began with it")
-            if self._is_served(id):
+            if self.is_served(id):
                 raise Refused(f"release {name!r} is in use: it serves inference requests")
             for model, releases in self._state.promoted.items():
                 if releases[-1] == id:
@@ -64,6 +71,7 @@ class ReleaseDeletion:
                     )
             await self._releases.append("delete", release=id)
         if id in self._state.deleted:
+            self._removal_at = Instant(self._effects.awake + self._effects.limits.request_timeout_s)
             self._effects.flows.start(self._remove())
         return m.ReleaseDeleted(release=id)
 
@@ -93,26 +101,34 @@ class ReleaseDeletion:
         weights = await self._of_deleted({*await self._effects.listed(WEIGHTS)})
         await self._releases.fresh()
         unneeded = {training_key(id) for id in self._state.deleted}.intersection(records)
-        if self._state.known.keys() <= self._releases.described.keys():  # An unreadable release may need any weights.
-            # A session may have been created while its release was deleted.
-            used = _keys(self._releases.readable.values()).union(
-                *(weights[id] for id in weights if self._releases.users(id))
-            )
-            unneeded |= {key for keys in weights.values() for key in keys} - used
-        return tuple(sorted(unneeded))
+        return tuple(sorted(unneeded | self._unused({key for keys in weights.values() for key in keys}, weights)))
+
+    async def orphans(self) -> set[str]:
+        """Keys of the weights that nothing uses: those of deleted releases, and of releases whose creation was interrupted."""
+        stored = {*await self._effects.listed(WEIGHTS)}
+        of_deleted = await self._of_deleted(stored)
+        await self._releases.fresh()
+        return self._unused(stored, of_deleted)
+
+    def _unused(self, keys: set[str], of_deleted: dict[str, set[str]]) -> set[str]:
+        if not self._state.known.keys() <= self._releases.described.keys():
+            return set()  # An unreadable release may need any weights.
+        # A session may have been created while its release was deleted.
+        begun_with = (of_deleted[id] for id in of_deleted if self._releases.users(id))
+        return keys.difference(weight_keys(self._releases.readable.values()), *begun_with)
 
     async def _of_deleted(self, keys: set[str]) -> dict[str, set[str]]:
         """Returns for each deleted release which of ``keys`` are its weights. The descriptions are read anew, or they would fill the memory."""
 
         async def among(id: str) -> set[str]:
             with suppress(ProtocolError):  # A store that was a mirror lacks it.
-                return keys & _keys([await self._releases.read(id)])
+                return keys & weight_keys([await self._releases.read(id)])
             return set()
 
         ids = sorted(self._state.deleted)
         return dict(zip(ids, await concurrently(self._effects, among, ids), strict=True))
 
 
-def _keys(releases: Iterable[Release]) -> set[str]:
+def weight_keys(releases: Iterable[Release]) -> set[str]:
     """Store keys of all weights of these releases."""
     return {weights_key(one.sha256) for release in releases for one in release.weights.values()}

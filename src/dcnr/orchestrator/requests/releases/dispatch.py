@@ -32,8 +32,8 @@ class ReleaseRequests:
         ledger: StoredLedger | None,
     ) -> None:
         self._effects, self._releases, self._rule = effects, releases, rule
-        self._deletion = ReleaseDeletion(effects, sessions, releases, is_served)
-        self._creation = ReleaseCreation(effects, sessions, releases, self._deletion)
+        self.deletion = ReleaseDeletion(effects, sessions, releases, is_served)
+        self._creation = ReleaseCreation(effects, sessions, releases, self.deletion)
         self._checkpoints = CheckpointReleases(effects, releases, self._creation, evaluate, ledger)
         self.promotion = Promotion(effects, releases, rule)
 
@@ -51,7 +51,7 @@ class ReleaseRequests:
                 return m.ReleasePrepared(token="")
             case m.PrepareRelease(name=name, network=network):
                 await self._creation.check_new(name, network)
-                self._deletion.postpone()
+                self.deletion.postpone()
                 return m.ReleasePrepared(token=self._effects.token(UPLOAD))
             case m.CreateRelease(description=description):
                 return await self._creation.create(request, description)
@@ -60,7 +60,7 @@ class ReleaseRequests:
             case m.RollBackModel():
                 return await self.promotion.roll_back(message)
             case m.DeleteRelease(release=id):
-                return await self._deletion.delete(id)
+                return await self.deletion.delete(id)
             case _:
                 raise AssertionError(f"not a request about releases: {type(message).__name__}")
 

@@ -70,7 +70,7 @@ class StepMicrobatch(_message.Message):
     def __init__(self, step: _Optional[int] = ..., microbatch: _Optional[int] = ...) -> None: ...
 
 class Capabilities(_message.Message):
-    __slots__ = ("cores", "memory_bytes", "architecture", "numeric_class", "class_facts", "gflops", "threads", "workers", "accelerator", "catalogue", "hostname", "node_types", "features", "data_from", "name", "contributing_class", "upload_limit_bytes_per_s", "member_bytes", "member_threads", "portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes", "often_away", "pinned_cores", "serving_gpu")
+    __slots__ = ("cores", "memory_bytes", "architecture", "numeric_class", "class_facts", "gflops", "threads", "workers", "accelerator", "catalogue", "hostname", "node_types", "features", "data_from", "name", "contributing_class", "upload_limit_bytes_per_s", "member_bytes", "member_threads", "portable_class", "portable_gflops", "libraries", "accelerator_gflops", "accelerator_bytes", "often_away", "pinned_cores", "serving_gpu", "version")
     CORES_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     ARCHITECTURE_FIELD_NUMBER: _ClassVar[int]
@@ -98,6 +98,7 @@ class Capabilities(_message.Message):
     OFTEN_AWAY_FIELD_NUMBER: _ClassVar[int]
     PINNED_CORES_FIELD_NUMBER: _ClassVar[int]
     SERVING_GPU_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     cores: int
     memory_bytes: int
     architecture: str
@@ -125,7 +126,8 @@ class Capabilities(_message.Message):
     often_away: bool
     pinned_cores: _containers.RepeatedScalarFieldContainer[int]
     serving_gpu: ServingGpu
-    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ..., often_away: bool = ..., pinned_cores: _Optional[_Iterable[int]] = ..., serving_gpu: _Optional[_Union[ServingGpu, _Mapping]] = ...) -> None: ...
+    version: str
+    def __init__(self, cores: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., numeric_class: _Optional[str] = ..., class_facts: _Optional[_Iterable[str]] = ..., gflops: _Optional[float] = ..., threads: _Optional[int] = ..., workers: _Optional[int] = ..., accelerator: _Optional[str] = ..., catalogue: _Optional[str] = ..., hostname: _Optional[str] = ..., node_types: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ..., data_from: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., contributing_class: _Optional[str] = ..., upload_limit_bytes_per_s: _Optional[float] = ..., member_bytes: _Optional[_Iterable[int]] = ..., member_threads: _Optional[int] = ..., portable_class: _Optional[str] = ..., portable_gflops: _Optional[float] = ..., libraries: _Optional[_Iterable[str]] = ..., accelerator_gflops: _Optional[float] = ..., accelerator_bytes: _Optional[int] = ..., often_away: bool = ..., pinned_cores: _Optional[_Iterable[int]] = ..., serving_gpu: _Optional[_Union[ServingGpu, _Mapping]] = ..., version: _Optional[str] = ...) -> None: ...
 
 class ServingGpu(_message.Message):
     __slots__ = ("name", "memory_bytes", "unified", "gflops", "failure")
@@ -582,7 +584,7 @@ class Unneeded(_message.Message):
     def __init__(self, ended: _Optional[_Iterable[_Union[EndedSession, _Mapping]]] = ..., dormant: _Optional[_Iterable[str]] = ..., objects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
-    __slots__ = ("sequence", "memory_free_bytes", "progress", "leaving", "unreachable", "reasons", "stopped", "servings", "lines", "paused", "continuation", "restart", "inventory", "home_problem", "packed", "budget")
+    __slots__ = ("sequence", "memory_free_bytes", "progress", "leaving", "unreachable", "reasons", "stopped", "servings", "lines", "paused", "continuation", "restart", "inventory", "home_problem", "packed", "budget", "disk")
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     MEMORY_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
@@ -599,6 +601,7 @@ class Heartbeat(_message.Message):
     HOME_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     PACKED_FIELD_NUMBER: _ClassVar[int]
     BUDGET_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
     sequence: int
     memory_free_bytes: int
     progress: _containers.RepeatedCompositeFieldContainer[Progress]
@@ -615,7 +618,8 @@ class Heartbeat(_message.Message):
     home_problem: str
     packed: _containers.RepeatedCompositeFieldContainer[PackedWeights]
     budget: _containers.RepeatedCompositeFieldContainer[MemoryGrant]
-    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ...) -> None: ...
+    disk: DiskSpace
+    def __init__(self, sequence: _Optional[int] = ..., memory_free_bytes: _Optional[int] = ..., progress: _Optional[_Iterable[_Union[Progress, _Mapping]]] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reasons: _Optional[_Iterable[str]] = ..., stopped: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., lines: _Optional[_Iterable[_Union[LineSpeed, _Mapping]]] = ..., paused: bool = ..., continuation: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., restart: _Optional[_Iterable[_Union[WorkerRestart, _Mapping]]] = ..., inventory: _Optional[_Iterable[_Union[Inventory, _Mapping]]] = ..., home_problem: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ...) -> None: ...
 
 class NewAddresses(_message.Message):
     __slots__ = ("peer", "addresses")
@@ -1548,7 +1552,7 @@ class ListNodes(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked", "responses_wrong", "budget", "next_turn")
+    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked", "responses_wrong", "budget", "next_turn", "disk", "home_problem", "trusted_until_unix_s")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
     COLOUR_FIELD_NUMBER: _ClassVar[int]
@@ -1579,6 +1583,9 @@ class NodeInfo(_message.Message):
     RESPONSES_WRONG_FIELD_NUMBER: _ClassVar[int]
     BUDGET_FIELD_NUMBER: _ClassVar[int]
     NEXT_TURN_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
+    HOME_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    TRUSTED_UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     capabilities: Capabilities
     colour: str
@@ -1609,7 +1616,10 @@ class NodeInfo(_message.Message):
     responses_wrong: int
     budget: _containers.RepeatedCompositeFieldContainer[MemoryGrant]
     next_turn: str
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ...) -> None: ...
+    disk: DiskSpace
+    home_problem: str
+    trusted_until_unix_s: int
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., home_problem: _Optional[str] = ..., trusted_until_unix_s: _Optional[int] = ...) -> None: ...
 
 class RecallStates(_message.Message):
     __slots__ = ("session", "objects", "token")
@@ -1686,12 +1696,16 @@ class NodeList(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ...) -> None: ...
 
 class GetStatus(_message.Message):
-    __slots__ = ("mirrored", "peer")
+    __slots__ = ("mirrored", "peer", "people", "of_store")
     MIRRORED_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
+    PEOPLE_FIELD_NUMBER: _ClassVar[int]
+    OF_STORE_FIELD_NUMBER: _ClassVar[int]
     mirrored: str
     peer: str
-    def __init__(self, mirrored: _Optional[str] = ..., peer: _Optional[str] = ...) -> None: ...
+    people: bool
+    of_store: bool
+    def __init__(self, mirrored: _Optional[str] = ..., peer: _Optional[str] = ..., people: bool = ..., of_store: bool = ...) -> None: ...
 
 class MirrorState(_message.Message):
     __slots__ = ("url", "behind_s", "problem", "copied_bytes")
@@ -1713,8 +1727,32 @@ class UnauditedModel(_message.Message):
     reason: str
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
+class DiskSpace(_message.Message):
+    __slots__ = ("free_bytes", "size_bytes", "used_bytes", "limit_bytes")
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    USED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    free_bytes: int
+    size_bytes: int
+    used_bytes: int
+    limit_bytes: int
+    def __init__(self, free_bytes: _Optional[int] = ..., size_bytes: _Optional[int] = ..., used_bytes: _Optional[int] = ..., limit_bytes: _Optional[int] = ...) -> None: ...
+
+class PlanCleanup(_message.Message):
+    __slots__ = ("unreleased",)
+    UNRELEASED_FIELD_NUMBER: _ClassVar[int]
+    unreleased: bool
+    def __init__(self, unreleased: bool = ...) -> None: ...
+
+class CleanUp(_message.Message):
+    __slots__ = ("items",)
+    ITEMS_FIELD_NUMBER: _ClassVar[int]
+    items: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, items: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class Status(_message.Message):
-    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings", "single_copy", "set_aside")
+    __slots__ = ("descriptor", "uptime_s", "nodes", "sessions_running", "sessions", "store", "resident_bytes", "unix_s", "others", "community", "mirror", "idle", "group_idle", "features", "standbys", "is_standby", "waits_for", "splits", "unaudited", "replica_warnings", "domains", "unconfirmed_people", "expiry_warnings", "training_warnings", "single_copy", "set_aside", "version", "disk", "charter_expires_unix_s", "lacks_organizer")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -1741,6 +1779,10 @@ class Status(_message.Message):
     TRAINING_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
     SET_ASIDE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
+    CHARTER_EXPIRES_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    LACKS_ORGANIZER_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     uptime_s: float
     nodes: int
@@ -1767,7 +1809,11 @@ class Status(_message.Message):
     training_warnings: _containers.RepeatedScalarFieldContainer[str]
     single_copy: SingleCopy
     set_aside: int
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ...) -> None: ...
+    version: str
+    disk: DiskSpace
+    charter_expires_unix_s: int
+    lacks_organizer: bool
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., uptime_s: _Optional[float] = ..., nodes: _Optional[int] = ..., sessions_running: _Optional[int] = ..., sessions: _Optional[int] = ..., store: _Optional[str] = ..., resident_bytes: _Optional[int] = ..., unix_s: _Optional[float] = ..., others: _Optional[_Iterable[str]] = ..., community: _Optional[str] = ..., mirror: _Optional[_Iterable[_Union[MirrorState, _Mapping]]] = ..., idle: _Optional[str] = ..., group_idle: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ..., standbys: _Optional[_Iterable[_Union[StandbyState, _Mapping]]] = ..., is_standby: bool = ..., waits_for: _Optional[str] = ..., splits: _Optional[_Iterable[_Union[SplitComparison, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[UnauditedModel, _Mapping]]] = ..., replica_warnings: _Optional[_Iterable[str]] = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., unconfirmed_people: _Optional[int] = ..., expiry_warnings: _Optional[_Iterable[str]] = ..., training_warnings: _Optional[_Iterable[str]] = ..., single_copy: _Optional[_Union[SingleCopy, _Mapping]] = ..., set_aside: _Optional[int] = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., charter_expires_unix_s: _Optional[int] = ..., lacks_organizer: bool = ...) -> None: ...
 
 class DomainState(_message.Message):
     __slots__ = ("name", "expires_unix_s", "problem")
@@ -3616,7 +3662,7 @@ class ModerateSubmission(_message.Message):
     def __init__(self, submission: _Optional[str] = ..., action: _Optional[str] = ..., reason: _Optional[str] = ..., via: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
 
 class StandbyState(_message.Message):
-    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only")
+    __slots__ = ("peer", "addresses", "url", "behind_s", "age_s", "problem", "waiting", "silent_s", "confirmed", "domains", "copy_only", "version", "disk")
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
@@ -3628,6 +3674,8 @@ class StandbyState(_message.Message):
     CONFIRMED_FIELD_NUMBER: _ClassVar[int]
     DOMAINS_FIELD_NUMBER: _ClassVar[int]
     COPY_ONLY_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
     url: str
@@ -3639,7 +3687,9 @@ class StandbyState(_message.Message):
     confirmed: bool
     domains: _containers.RepeatedCompositeFieldContainer[DomainState]
     copy_only: bool
-    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: bool = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: bool = ...) -> None: ...
+    version: str
+    disk: DiskSpace
+    def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., behind_s: _Optional[float] = ..., age_s: _Optional[float] = ..., problem: _Optional[str] = ..., waiting: _Optional[int] = ..., silent_s: _Optional[float] = ..., confirmed: bool = ..., domains: _Optional[_Iterable[_Union[DomainState, _Mapping]]] = ..., copy_only: bool = ..., version: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ...) -> None: ...
 
 class HeldCheckpoint(_message.Message):
     __slots__ = ("session", "step")
@@ -3869,6 +3919,10 @@ class TakeOver(_message.Message):
     catch_up: bool
     def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., catch_up: bool = ...) -> None: ...
 
+class CheckOrganizer(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class SetOrganizer(_message.Message):
     __slots__ = ("name", "organizer", "by")
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -3888,7 +3942,7 @@ class ListPeopleChanges(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
 class AsOrganizer(_message.Message):
-    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "list_people", "change_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
+    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
     KEY_FIELD_NUMBER: _ClassVar[int]
     GET_TRAINING_FIELD_NUMBER: _ClassVar[int]
     REQUEST_TRAINING_FIELD_NUMBER: _ClassVar[int]
@@ -3896,6 +3950,9 @@ class AsOrganizer(_message.Message):
     CLOSE_VOTE_FIELD_NUMBER: _ClassVar[int]
     PROMOTE_SESSION_FIELD_NUMBER: _ClassVar[int]
     ROLL_BACK_MODEL_FIELD_NUMBER: _ClassVar[int]
+    CHECK_ORGANIZER_FIELD_NUMBER: _ClassVar[int]
+    PLAN_CLEANUP_FIELD_NUMBER: _ClassVar[int]
+    CLEAN_UP_FIELD_NUMBER: _ClassVar[int]
     LIST_PEOPLE_FIELD_NUMBER: _ClassVar[int]
     CHANGE_PERSON_FIELD_NUMBER: _ClassVar[int]
     LIST_JOIN_LINKS_FIELD_NUMBER: _ClassVar[int]
@@ -3913,6 +3970,9 @@ class AsOrganizer(_message.Message):
     close_vote: CloseVote
     promote_session: PromoteSession
     roll_back_model: RollBackModel
+    check_organizer: CheckOrganizer
+    plan_cleanup: PlanCleanup
+    clean_up: CleanUp
     list_people: ListPeople
     change_person: ChangePerson
     list_join_links: ListJoinLinks
@@ -3923,4 +3983,4 @@ class AsOrganizer(_message.Message):
     keep_addressing: KeepAddressing
     search_submissions: SearchSubmissions
     moderate_submission: ModerateSubmission
-    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...

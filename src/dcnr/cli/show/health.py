@@ -1,0 +1,62 @@
+"""Words disk space, and the findings of :mod:`dcnr.membership.health`, for operators."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dcnr.cli.show import standbys
+from dcnr.cli.show.output import duration, printable, size
+
+if TYPE_CHECKING:
+    from dcnr.membership.health import Finding
+    from dcnr.protocol.messages import DiskSpace, NodeInfo, Status
+
+UNKNOWN = "unknown"
+"""What is shown for the version or the disk of a machine that is too old to report them."""
+_NAMES_MOST = 5
+
+
+def described_disk(disk: DiskSpace | None) -> str:
+    if disk is None:
+        return UNKNOWN
+    home = f", and its home takes {size(disk.used_bytes)} of the allowed {size(disk.limit_bytes)}"
+    return f"{size(disk.free_bytes)} of {size(disk.size_bytes)} free{home if disk.limit_bytes else ''}"
+
+
+def warnings(status: Status, nodes: Sequence[NodeInfo] = ()) -> list[str]:
+    """Returns the warnings about a network, except those that its orchestrator words itself, or that a standby's line has."""
+    from dcnr.membership.health import findings
+
+    worded = (standbys.warning(finding, status) or _warning(finding, status) for finding in findings(status, nodes))
+    return [printable(text) for text in worded if text]
+
+
+def _warning(finding: Finding, status: Status) -> str:
+    match finding.kind:
+        case "barred":
+            subject = "1 PNode is" if finding.count == 1 else f"{finding.count} PNodes are"
+            return f"{subject} distrusted or quarantined. `dcnr nodes` says why, and until when"
+        case "no_pnode":
+            return "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
+        case "certificate":
+            left_s = finding.unix_s - status.unix_s
+            expiry = f"expires in {duration(left_s)}" if left_s > 0 else "has expired"
+            return f"the certificate of {finding.names[0]} {expiry}. Its renewal has failed, and is retried: {finding.details}"
+        case "home":
+            return f"PNode {finding.names[0]} takes no new work, because {finding.details}"
+        case "disk":
+            advice = "" if finding.role == "pnode" else ". To delete what no release needs:  dcnr store clean"
+            return f"the disk of {_subject(finding)} has only {size(finding.count)} free{advice}"
+        case "older":
+            return f"an older version of DCNR runs on {_subject(finding)}: see docs/guides/upgrading.md"
+        case _:
+            return ""
+
+
+def _subject(finding: Finding) -> str:
+    if finding.role == "server":
+        return "the server"
+    role = ("PNode" if finding.role == "pnode" else finding.role) + ("s" if len(finding.names) > 1 else "")
+    more = len(finding.names) - _NAMES_MOST
+    return f"{role} {', '.join(finding.names[:_NAMES_MOST])}" + (f" and {more} more" if more > 0 else "")

@@ -1,0 +1,52 @@
+"""The endpoints with which organizers see the community's health, and free space in its store."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from starlette.requests import Request
+
+from dcnr.completions.fields import Fields
+from dcnr.gateway.contributions import JSON, people_of
+from dcnr.gateway.organizers import as_organizer, organizer_route
+from dcnr.membership import health
+from dcnr.membership.names import name_of
+from dcnr.protocol import messages as m
+
+
+async def _health(request: Request, fields: Fields) -> dict[str, Any]:
+    await as_organizer(request, m.CheckOrganizer())
+    calls = people_of(request).calls
+    status = await calls.expect(m.GetStatus(of_store=True), m.Status)
+    nodes = (await calls.expect(m.ListNodes(), m.NodeList)).nodes
+    older = set(health.older(status, nodes))
+    trusted_until = [info.trusted_until_unix_s for info in health.present(nodes) if not info.untrusted]
+    return {
+        "unix_s": status.unix_s,
+        "findings": list(map(asdict, health.findings(status, nodes))),
+        "serving": list(map(name_of, health.serving(nodes))),
+        "copies_behind_s": [
+            *(mirror.behind_s for mirror in status.mirror),
+            *(copy.behind_s for copy in status.standbys),
+        ],
+        "in_bucket": status.store.startswith("s3:"),
+        "machines": [asdict(machine) | {"is_older": machine in older} for machine in health.machines(status, nodes)],
+        "domains": [{"name": domain.name, "unix_s": domain.expires_unix_s} for domain in health.domains(status)],
+        "trusted_until_unix_s": min(filter(None, trusted_until), default=0),
+    }
+
+
+async def _plan(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.PlanCleanup(unreleased=bool(fields.integer("unreleased", 0, 0, 1))))
+
+
+async def _clean_up(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.CleanUp(items=tuple(item.text("id") for item in fields.objects("items"))))
+
+
+ROUTES = (
+    organizer_route("health", _health),
+    organizer_route("cleanup", _plan),
+    organizer_route("cleanup/delete", _clean_up, post=JSON),
+)
