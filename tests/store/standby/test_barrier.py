@@ -24,6 +24,7 @@ UNACKNOWLEDGED = {
     # These write nothing.
     *("Register", "Introduce", "DrainNode", "Locate", "Generate", "Forward", "ValidateSession", "SessionQuery"),
     *("CheckFit", "PrepareBallot", "SearchSubmissions", "InspectStandby", "CompareStore", "TakeOver"),
+    "PlanCleanup",
 }
 
 
@@ -35,6 +36,7 @@ def test_every_request_that_may_write_is_a_decision_or_known_not_to_be():
         )
         for kind in writing
     }
+    requests["AsOrganizer"] = m.AsOrganizer.of("key", requests["ChangePerson"])
     unmarked = {name for name, request in requests.items() if not feed_for(request)}
     assert unmarked == UNACKNOWLEDGED
     assert not feed_for(m.ReviewSubmission(key="k"))
