@@ -14,7 +14,7 @@ from dcnr.config import LIMITS
 from dcnr.dataservice.service import DataService
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.role import Role
-from dcnr.protocol.messages import Message, SingleCopy, StandbyState, Status
+from dcnr.protocol.messages import DiskSpace, Message, SingleCopy, StandbyState, Status
 from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.joining import presence
 from dcnr.roles.process import (
@@ -29,8 +29,10 @@ from dcnr.runtime.tensors import CountedTable, NumpyBackend
 from dcnr.runtime.worker import ThreadWorker
 from dcnr.session.lineage import Lineage
 from dcnr.store.mirror.mirror import Mirror
+from dcnr.store.opening import folder_of
 from dcnr.system import clock
 from dcnr.system.addresses import is_local
+from dcnr.system.disk import DiskWatch
 from dcnr.system.home import HomeFolder
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.link import BandwidthLimits
@@ -56,6 +58,7 @@ class OrchestratorWiring:
         self.driver = Driver(CountedTable(NumpyBackend()), LIMITS)
         self.secret = secrets.token_bytes(_SECRET_BYTES)
         """The key with which the state machine signs data tokens, and the data service checks them."""
+        self._disk: DiskWatch | None = None
         self._metrics_server: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
 
     async def listen(
@@ -89,6 +92,8 @@ class OrchestratorWiring:
         """Makes the state machine, with the addresses that the server has now."""
         folder, security = self._folder, self._security
         self._store = store
+        if store.url.startswith("file:"):
+            self._disk = DiskWatch(folder_of(store.url))
         self.machine = OrchestratorMachine(
             role=role,
             peer=folder.peer,
@@ -136,7 +141,7 @@ class OrchestratorWiring:
             home=self._folder,
             sink=self._sink,
             check_frame=self.machine.check_frame,
-            complete=_complete_status,
+            complete=self._complete_status,
             store=self._store,
             refuses=refuses,
             workers=workers,
@@ -148,15 +153,19 @@ class OrchestratorWiring:
         async with self._metrics_server, background:
             return await self.driver.run(self.machine, ports)
 
+    def disk_space(self) -> DiskSpace | None:
+        """The disk of the store or mirror; ``None`` = it is a bucket, or does not answer."""
+        return None if self._disk is None else self._disk.space()
+
+    def _complete_status(self, message: Message) -> Message:
+        """Adds the process's resident memory, its wall clock and its disk to a ``Status``."""
+        if not isinstance(message, Status):
+            return message
+        resident_bytes = psutil.Process().memory_info().rss
+        return replace(message, resident_bytes=resident_bytes, unix_s=clock.unix_s(), disk=self.disk_space())
+
 
 def default_commands_address(listen: str) -> str:
     """The loopback address for commands: with the port of ``listen``, or with any free one if ``listen`` is on loopback itself."""
     port = "0" if is_local(listen) else listen.rpartition(":")[2]
     return f"127.0.0.1:{port}"
-
-
-def _complete_status(message: Message) -> Message:
-    """Adds the process's resident memory and its wall clock to a ``Status``."""
-    if not isinstance(message, Status):
-        return message
-    return replace(message, resident_bytes=psutil.Process().memory_info().rss, unix_s=clock.unix_s())

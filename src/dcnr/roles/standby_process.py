@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, VERSION
 from dcnr.dataservice.pacer import Pacer
 from dcnr.dataservice.service import DataService
 from dcnr.errors import Unreachable
@@ -283,6 +283,7 @@ class StandbyProcess:
 
     def own_state(self) -> m.StandbyState:
         state = m.StandbyState(peer=self._folder.peer, addresses=self._addresses, age_s=self.role.age_s)
+        state = replace(state, version=VERSION, disk=self._wiring.disk_space())
         gateway = self._options.gateway
         if gateway.certificate is not None:
             state = replace(state, domains=(gateway.certificate.state,))
