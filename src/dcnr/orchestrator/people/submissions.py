@@ -29,7 +29,6 @@ from dcnr.people.submissions import (
     PENDING,
     REJECTED,
     REMOVED,
-    UNANSWERED,
     Submission,
     Submissions,
     approvals_needed,
@@ -83,8 +82,11 @@ class StoredSubmissions:
         await concurrently(self._effects, lambda key: self._effects.write(key, by_key[key]), list(by_key))
 
     async def text(self, id: str) -> bytes | None:
-        """Reads a submission's text; ``None`` = it is missing or damaged."""
-        return await self.stored_text(id)
+        """Reads a submission's text, with the passages that a correction has got since; ``None`` = it is missing or damaged."""
+        data, submission = await self.stored_text(id), self.log.state.by_id.get(id)
+        if data is None or submission is None or submission.references is None:
+            return data
+        return RatedExample.from_bytes(data).with_references(submission.references).to_bytes()
 
     async def stored_text(self, id: str) -> bytes | None:
         data = await self._effects.read(self._text_key(id))
@@ -239,10 +241,7 @@ class StoredSubmissions:
         by_id = {one.id: one for one in submissions}
 
         async def item(id: str) -> dict[str, Any]:
-            shown = _shown(by_id[id], await self.text(id), passages=1)
-            if by_id[id].status == UNANSWERED:  # The pages of version 0.4 fail on a status that they do not know.
-                return shown | {"status": PENDING, UNANSWERED: True}
-            return shown | {"status": by_id[id].status}
+            return _shown(by_id[id], await self.text(id), passages=1) | by_id[id].shown_status()
 
         return await concurrently(self._effects, item, list(by_id))
 
@@ -270,7 +269,7 @@ class StoredSubmissions:
     async def for_review(self, person: str, following: Submission | None) -> dict[str, Any]:
         state = self.log.state
         shown = None if following is None else _shown(following, await self.text(following.id))
-        approvals = approvals_needed(state.approvals, unconfirmed=following is not None and following.unconfirmed)
+        approvals = following.approvals_needed(state.approvals) if following else state.approvals
         return {"next": shown, "waiting": state.waiting_for(person), "approvals": approvals}
 
     async def approved(self, message: m.ListApproved) -> m.ApprovedList:
