@@ -59,7 +59,7 @@ def test_only_a_new_person_uses_a_place_and_two_orchestrators_give_the_last_one_
     one, other = Orchestrator(objects), Orchestrator(objects)
     assert one.ask(link(uses=2)).links == other.ask(link(uses=2)).links
     assert one.ask(replace(join("Eve"), check_only=True)) == {"name": ""}
-    one.killed_during(join("Eve"), 1)
+    one.killed_during(join("Eve"), 2)  # The name, and the entry.
     assert other.ask(replace(join("Eve"), name="Another")) == {"name": "Eve"}
     racing = {each: each.send(join(name)) for each, name in ((one, "Max"), (other, "Zoe"))}
     while one.out and other.out:

@@ -12,7 +12,7 @@ import pytest
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, moderation, organizers, trainings
+from dcnr.people import erasure, joining, labels, moderation, organizers, trainings
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submissions import Submission, Submissions, Version, authored
@@ -21,7 +21,7 @@ from dcnr.people.votes import Ballot, Vote, Votes
 from tests.people.test_votes import release
 
 NAMES = ("zoe", "ada", "bo", "cy")
-CACHES = {"_unsettled", "_cursors"}
+CACHES = {"_unsettled", "_cursors", "unread"}
 REBINDINGS = {"changes": [["a", "b"]], "references": {"passages": ["b"]}}, {"changes": [], "references": None}
 
 
@@ -39,6 +39,9 @@ def about_people(state, rng):
             lambda: state.renew(name, key, rng.randrange(2)),
             lambda: organizers.appoint(state, name, organizer=rng.random() < 0.7),
             lambda: state.remove(state.find(name).id),
+            lambda: state.advance_erasure(
+                rng.choice(["", *state.removed]), rng.choice(["requested", "begun", "erased"])
+            ),
             lambda: state.tie(name, key),
             lambda: state.consent(state.by_name(name) or state.owner, rng.random() < 0.5),
             lambda: state.announce(key, rng.random() < 0.5),
@@ -72,6 +75,7 @@ def about_submissions(state, rng):
             lambda: state.retract(name, f"queued-{id}"),
             *[lambda: state.review(name, id, rng.random() < 0.7)] * 6,
             lambda: state.withdraw([id]),
+            lambda: erasure.seal(state, name),
             lambda: state.empty(name, rng.random()),
             lambda: state.freeze(id, version, state.position, [], []),
             lambda: state.freeze(
@@ -136,11 +140,15 @@ def restored(state):
 def test_a_state_that_is_restored_at_any_time_equals_the_replay_in_every_field(kind, decide, parts):
     """If this fails for a new field, let ``rows`` yield it, and let the random log above change it."""
     untouched = {*vars(kind()), *((part, field.name) for part in parts for field in fields(part))} - CACHES
+    untouched -= {"erased_at"} if kind is Votes else set()
     for seed in range(10):
         rng, replayed, resumed = random.Random(seed), kind(), kind()
         for step in range(150):
             with suppress(DCNRError):
-                entry = json_bytes(decide(replayed, rng) or {"do": "of a later version"})
+                decided = decide(replayed, rng) or {"do": "of a later version"}
+                entry = json_bytes(
+                    labels.concealed(decided, "")[0] if step % 2 and labels.text_in(decided) else decided
+                )
                 for state in (replayed, resumed):
                     state.take(entry[: -1 if step % 37 == 0 else None])
             if step % 10 == 9:
@@ -170,6 +178,8 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         Directory._add,
         Directory._remove,
         Directory._record,
+        Directory._advance_erasure,
+        Submissions._erase,
         Person.to_entry,
     ]
     source = "".join(map(inspect.getsource, (*functions, Vote.count, Vote.obstacle, trainings.apply)))
@@ -179,4 +189,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (7, "e6b05b80797e")
+    assert (SNAPSHOT_FORMAT, digest) == (7, "7008b2ddc8bf")

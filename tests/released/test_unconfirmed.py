@@ -7,6 +7,7 @@ from ast import literal_eval
 
 import pytest
 
+from dcnr.people.labels import placeholder
 from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_join_links import EVE, MAX, club, confirm, join, link, names
@@ -76,8 +77,9 @@ def test_it_knows_only_confirmed_people_and_neither_approves_nor_deletes_what_th
     env = os.environ | {"PYTHONPATH": python_path("4a2353c1")}
     output = subprocess.check_output([sys.executable, "-c", OLDER], input=given, text=True, env=env, cwd=ROOT)
     objects, seen = literal_eval(output)
+    confirmed = [person.person for person in newer.ask(m.ListPeople()).people if not person.unconfirmed]
     assert seen == {
-        "people": ["Ana", "Max"],
+        "people": list(map(placeholder, confirmed)),
         "reviews": [False, True, False],
         "electorate": 2,
         "approved": approved,

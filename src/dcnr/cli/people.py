@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.erasure import erase
 from dcnr.cli.gateway import parse_url, warn_of_plain_http
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
@@ -24,6 +25,7 @@ _BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcn
 
 app = typer.Typer(help="Add and remove the people who chat, correct and vote.", no_args_is_help=True)
 app.command("block")(block)
+app.command("erase")(erase)
 link_app = typer.Typer(invoke_without_command=True)
 app.add_typer(link_app, name="link")
 
@@ -146,15 +148,20 @@ def organizer(
 @app.command("remove")
 def remove(
     name: NameArgument,
-    withdraw: Annotated[bool, typer.Option("--withdraw", help="Also delete all of the person's submissions.")] = False,
+    withdraw: Annotated[
+        bool, typer.Option("--withdraw", help="Also withdraw the person's submissions. Frozen datasets keep them.")
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
     """Remove a person. The key stops working within seconds at every gateway; the person's machines stay members."""
     with open_client(network) as net:
         removed = net.remove_person(name, withdraw=withdraw)
-        submissions = "are deleted" if withdraw else "stay"
+        submissions = "are withdrawn" if withdraw else "stay"
         print_result(json, {"removed": removed}, f"{removed} is removed; the submissions {submissions}")
+        if withdraw:
+            warn("The name, the reasons of reviews, and the texts in frozen datasets and trained releases remain.")
+            warn("To see which, and to delete the name, the reasons and the datasets:  dcnr people erase NAME")
         tell_mirrored(net, "people", _BLOCK)
 
 

@@ -12,6 +12,7 @@ from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
 from dcnr.errors import NoCapacity, NotInThisVersion, UnknownName, UsageError
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
+from dcnr.people.erasure import Plan
 from dcnr.people.joining import DAY_S, DAYS, USES
 from dcnr.people.links import SECRET_BYTES
 from dcnr.people.votes import QUOTA
@@ -71,6 +72,20 @@ class PeopleRequests(DocumentRequests):
         """Remove a person, whose key stops working, and return the name. ``withdraw``: also delete the person's submissions."""
         request = m.ChangePerson(action="purge" if withdraw else "remove", name=name)
         return (await self.expect(request, m.PersonList)).people[0].name
+
+    async def erasable_people(self) -> list[dict[str, Any]]:
+        """The present and the removed people, each with the ``stage`` of the erasure: '', ``requested`` or ``begun``."""
+        return list((await self.document(m.ListErasable()))["people"])
+
+    async def plan_erasure(self, name: str) -> Plan:
+        """What erasing a present or removed person would delete, what must end first, and what would remain."""
+        return Plan.from_json(await self.document(m.GetErasurePlan(name=name)))
+
+    async def erase_person(self, plan: Plan) -> Plan:
+        """Carry out a plan of :meth:`plan_erasure`, and return what was deleted and what remains. Raises :class:`~dcnr.errors.Refused`
+        if something must end first, or if it would delete a dataset or an approved document that the plan lacks."""
+        request = m.ErasePerson(person=plan.person, confirmed=(*plan.documents, *plan.datasets))
+        return Plan.from_json(await self.document(request))
 
     async def confirm_person(self, name: str) -> str:
         """Let a person who has joined by a link review and vote, and return the name. Raises :class:`UnknownName`."""

@@ -22,6 +22,7 @@ from dcnr.gateway import (
     dashboard,
     directory,
     documents,
+    erasure,
     health,
     joining,
     models,
@@ -70,7 +71,7 @@ def application(
     if people is not None:
         personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
         personal += trainings.ROUTES
-        personal += [*directory.ROUTES, *health.ROUTES, *moderation.ROUTES]
+        personal += [*directory.ROUTES, *erasure.ROUTES, *health.ROUTES, *moderation.ROUTES]
         personal += documents.routes(read_document, reader_version) if read_document else ()
     routes = [*personal, *monitoring.ROUTES]
     if watched is not None:

@@ -64,6 +64,7 @@ MEMBER_CALLS = frozenset(
     | {"ListCorrections"}
     # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
     | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
+    | {"GetOwnData", "RequestErasure"}
     | {"UndoReview", "ListToCorrect", "UploadDocument", "SubmitQuestion", "JoinByLink"}
     | {"AsOrganizer", "ListPeopleChanges"}
 )

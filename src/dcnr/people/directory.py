@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 
 from dcnr.documents.language.folding import fold_case as folded
 from dcnr.errors import NotAdmitted, Refused, UnknownName, UsageError
 from dcnr.ids import is_sha256
+from dcnr.people.labels import placeholder
 from dcnr.people.log import Entry, LogState
 
 KEY_PREFIX = "dcnr-person-"
@@ -21,6 +22,8 @@ PEOPLE_MOST = 1000
 """Most people of a network. Every gateway fetches all their key hashes every few seconds, about 100 KB."""
 _SUFFIX_DIGITS = 6
 """Digits of a person's id that tell two equal names apart."""
+REQUESTED, BEGUN, ERASED = "requested", "begun", "erased"
+"""The stages of a person's erasure."""
 UNKNOWN_KEY = "this personal key is unknown, or its person was removed: ask for a new link"
 
 
@@ -46,17 +49,21 @@ class Person:
     organizer: bool = False
     barred_vote: int = 0
     """Number of the vote that was open when an organizer renewed the key, and in which that key cannot vote; 0 = none."""
+    label: str = ""
+    """Id of the label that has the name; '' = an older version has written the name into the log, or it is erased."""
+    erasure: str = ""
+    """The stage of the person's erasure; '' = nobody wants one."""
 
     def to_entry(self) -> Entry:
         """Returns the log entry that adds this person."""
         return {
             "do": "join" if self.unconfirmed else "add",
             "person": self.id,
-            "name": self.name,
+            "name": placeholder(self.id) if self.label else self.name,
             "key_sha256": self.key_sha256,
             "unix_s": self.added_unix_s,
             "link": self.link,
-        }
+        } | ({"label": self.label} if self.label else {})
 
 
 @dataclass(slots=True, kw_only=True)
@@ -75,7 +82,7 @@ class Change:
     """A decision about a person, which all confirmed people can see."""
 
     action: str
-    """``add``, ``confirm``, ``renew``, ``remove``, ``appoint`` (as an organizer) or ``dismiss``."""
+    """``add``, ``confirm``, ``renew``, ``remove``, ``appoint`` (as an organizer), ``dismiss`` or ``erase``."""
     person: str
     organizer: str
     """Id of the organizer who has decided; '' = a producer or governor has."""
@@ -110,9 +117,17 @@ class Directory(LogState):
     def get(self, id: str) -> Person | None:
         return self.owner if id == OWNER else self.people.get(id)
 
+    def present_or_removed(self, id: str) -> Person | None:
+        return self.people.get(id) or self.removed.get(id)
+
     def by_name(self, name: str) -> Person | None:
         """Finds a person by name, whatever its letter case and Unicode form."""
         return next((one for one in self.people.values() if folded(one.name) == folded(name.strip())), None)
+
+    def all_named(self, name: str) -> list[Person]:
+        """Returns the person with this name, and then the removed ones who had it."""
+        wanted, everybody = folded(name.strip()), (*self.people.values(), *self.removed.values())
+        return [person for person in everybody if wanted and folded(person.name) == wanted]
 
     def by_key(self, key: str) -> Person | None:
         digest = key_sha256(key)
@@ -133,7 +148,7 @@ class Directory(LogState):
 
     def find_removable(self, name: str) -> list[Person]:
         """Finds the person with this name, or else all removed ones who had it. Raises :class:`UnknownName`."""
-        former = [one for one in self.removed.values() if folded(one.name) == folded(name.strip())]
+        former = self.all_named(name)
         return former if former and self.by_name(name) is None else [self.find(name)]
 
     def authenticate(self, key: str, *, community: bool) -> Person:
@@ -208,6 +223,27 @@ class Directory(LogState):
             return None
         return {"do": "gateway", "url": url, "public": True, "server": server}
 
+    def advance_erasure(self, id: str, stage: str) -> Entry | None:
+        """Moves a person's erasure to a stage. Only a request can be taken back."""
+        person, order = self.present_or_removed(id), ("", REQUESTED, BEGUN, ERASED)
+        if person is None or person.erasure == stage:
+            return None
+        if person.erasure != REQUESTED and order.index(stage) < order.index(person.erasure):
+            return None
+        return {"do": "erasure", "person": id, "stage": stage}
+
+    # --- names, snapshots and entries -----------------------------------------------------------------------
+
+    def reveal(self, texts: Mapping[str, str]) -> None:
+        super().reveal(texts)
+        taken = {folded(person.name) for person in self.people.values()}
+        for id, name in texts.items():
+            if id in self.removed:
+                self.removed[id].name = name
+            else:  # An older version sees only the placeholder, and may have given the name away.
+                self.people[id].name = f"{name} {id[:_SUFFIX_DIGITS]}" if folded(name) in taken else name
+                taken.add(folded(name))
+
     def rows(self) -> Iterator[Entry]:
         for server, url in self.servers.items():
             yield {"do": "gateway", "url": url, "public": True, "server": server}
@@ -225,10 +261,13 @@ class Directory(LogState):
                 entries.append({"do": "organizer", "organizer": True})
             if one.barred_vote:
                 entries.append({"do": "renew", "key_sha256": one.key_sha256, "barred_vote": one.barred_vote})
+            if one.erasure:
+                entries.append({"do": "erasure", "stage": one.erasure})
             if one.id in self.removed:
                 entries.append({"do": "remove"})
             yield from (entry | {"person": one.id} for entry in entries)
         yield from ({"do": "change", "change": asdict(change)} for change in self.changes)
+        yield {"do": "erased_at", "position": self.erased_at}
 
     def _apply(self, entry: Entry) -> None:
         person = self.get(entry.get("person", ""))
@@ -255,7 +294,11 @@ class Directory(LogState):
             case "organizer" if person:
                 person.organizer = bool(entry["organizer"])
                 self._record("appoint" if person.organizer else "dismiss", person.id, entry)
-            case "change":  # Only snapshots have it.
+            case "erasure" if known := self.present_or_removed(entry["person"]):
+                self._advance_erasure(known, entry)
+            case "erased_at":  # Only snapshots have this and the next.
+                self.erased_at = entry["position"]
+            case "change":
                 self.changes.append(Change(**entry["change"]))
             case "tie" if person:
                 person.invites += (str(entry["invite"]),)
@@ -270,6 +313,15 @@ class Directory(LogState):
         self.removed[id] = self.people.pop(id)
         self._record("remove", id, entry)
 
+    def _advance_erasure(self, person: Person, entry: Entry) -> None:
+        person.erasure = str(entry["stage"])
+        if person.erasure == BEGUN:
+            self._record("erase", person.id, entry)
+        if person.erasure == ERASED:
+            person.name = person.label = ""
+            self.unread.pop(person.id, None)
+            self.erased_at = self.position
+
     def _record(self, action: str, person: str, entry: Entry) -> None:
         if "changed_unix_s" in entry:
             organizer, unix_s = str(entry["by_organizer"]), float(entry["changed_unix_s"])
@@ -283,9 +335,13 @@ class Directory(LogState):
             added_unix_s=float(entry["unix_s"]),
             link=str(entry.get("link", "")),
             unconfirmed=entry["do"] == "join",
+            label=str(entry.get("label", "")),
         )
-        if not person.link:  # Version 0.4 does not know the unconfirmed people, and may give away their names.
+        if person.label:
+            self.unread[person.id] = person.label
+        else:  # Older versions may give away the names in labels, and version 0.4 those of unconfirmed people.
             for other in self.people.values():
-                if other.unconfirmed and folded(other.name) == folded(person.name):
+                is_hidden = other.label or (other.unconfirmed and not person.link)
+                if is_hidden and folded(other.name) == folded(person.name):
                     other.name += f" {other.id[:_SUFFIX_DIGITS]}"
         self.people[person.id] = person

@@ -12,6 +12,7 @@ from dcnr.documents.language.folding import fold_case
 from dcnr.errors import Refused, UnknownName, UsageError
 from dcnr.ids import is_sha256
 from dcnr.people.directory import NAME_CHARACTERS, OWNER, PEOPLE_MOST, Directory, JoinLink, key_sha256
+from dcnr.people.labels import placeholder
 from dcnr.people.log import Entry
 
 USES, DAYS = 50, 7.0
@@ -106,7 +107,7 @@ def join(directory: Directory, secret: str, name: str, key: str, unix_s: float) 
 
 def confirm(directory: Directory, name: str) -> Entry | None:
     person = directory.find(name)
-    return person.to_entry() | {"do": "add"} if person.unconfirmed else None
+    return person.to_entry() | {"do": "add", "name": placeholder(person.id)} if person.unconfirmed else None
 
 
 def revoke(directory: Directory, id: str, *, people: bool) -> Entry | None:

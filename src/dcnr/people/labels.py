@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 
 from dcnr.ids import sha256_of
-from dcnr.people.log import DOCUMENT, LABEL, Entry
+from dcnr.people.log import DAMAGED, DOCUMENT, LABEL, Entry
 
 _ID = re.compile(rf"{LABEL}([0-9a-z]{{1,32}})-([0-9a-f]{{64}})")
 _PRODUCER = "producer"
@@ -29,18 +30,34 @@ def author_of(entry: Entry) -> str:
     return str(entry.get("person") or entry.get("by_organizer") or "")
 
 
+def _has_name(entry: Entry) -> bool:
+    """Whether an entry adds or confirms a person."""
+    return entry.get("do") in ("add", "join") and "person" in entry
+
+
 def text_in(entry: Entry) -> str:
     """Returns the personal text that an entry has in place of a placeholder; '' = none."""
-    if entry.get("do") in ("add", "join"):
+    if _has_name(entry):
         return "" if entry["name"] == placeholder(entry["person"]) else str(entry["name"])
     if "document" in entry and entry.get("person"):
         return "" if entry["document"]["name"] == placeholder(entry["id"]) else str(entry["document"]["name"])
     return str(entry.get("reason", ""))
 
 
+def unlabeled(data: bytes) -> list[str]:
+    """Returns the ids of the people and the submissions whose personal texts a logged entry has itself, as older versions write them."""
+    if b'"name"' not in data and b'"reason"' not in data:
+        return []
+    with suppress(*DAMAGED):
+        entry = json.loads(data)
+        decisions = [decision for decision in entry.get("decisions", [entry]) if text_in(decision)]
+        return [str(id) for decision in decisions for id in (author_of(decision), decision.get("id")) if id]
+    return []
+
+
 def with_text(entry: Entry, text: str) -> Entry:
     """Returns an entry with this personal text; '' = with the placeholder."""
-    if entry.get("do") in ("add", "join"):
+    if _has_name(entry):
         return entry | {"name": text or placeholder(entry["person"])}
     if "document" in entry:
         return entry | {"document": entry["document"] | {"name": text or placeholder(entry["id"])}}

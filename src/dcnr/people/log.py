@@ -29,6 +29,8 @@ TOMBSTONE = b"{}"
 SNAPSHOTS = "snapshots/"
 SNAPSHOT_FORMAT = 7
 """Version of the snapshots. Increment it when a state's fields or an entry's effect change: a snapshot lacks what its writer did not understand."""
+DAMAGED = ValueError, TypeError, LookupError, AttributeError, RecursionError
+"""What reading a damaged entry can raise."""
 
 Entry = dict[str, Any]
 """A log entry: a JSON object whose field ``do`` names the change."""
@@ -95,7 +97,7 @@ class LogState(ABC):
     def take(self, data: bytes) -> bool:
         """Applies the next log entry. One that a later version wrote is skipped, and so is a damaged one, for which it returns ``False``."""
         self.position += 1
-        with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        with suppress(*DAMAGED):
             self._apply(json.loads(data))
             return True
         return False

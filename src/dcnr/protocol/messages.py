@@ -15,6 +15,7 @@ from dcnr.protocol.community import *
 from dcnr.protocol.data_parallel import *
 from dcnr.protocol.documents import *
 from dcnr.protocol.domains import *
+from dcnr.protocol.erasure import *
 from dcnr.protocol.forward_passes import *
 from dcnr.protocol.frames import *
 from dcnr.protocol.gossip import *

@@ -9,6 +9,7 @@ from typing import get_args, get_type_hints
 from dcnr.errors import NotInThisVersion
 from dcnr.protocol.base import CallerKey, Message
 from dcnr.protocol.documents import AddDocument, KeepAddressing, ModerateSubmission, SearchSubmissions, SetDocumentDate
+from dcnr.protocol.erasure import ErasePerson, GetErasurePlan, ListErasable
 from dcnr.protocol.health import CleanUp, PlanCleanup
 from dcnr.protocol.people import ChangePerson, CloseVote, CreateJoinLink, ListJoinLinks, ListPeople, RevokeJoinLink
 from dcnr.protocol.releases import PromoteSession, RollBackModel
@@ -58,6 +59,9 @@ class AsOrganizer(Message):
     clean_up: CleanUp | None = None
     list_people: ListPeople | None = None
     change_person: ChangePerson | None = None
+    list_erasable: ListErasable | None = None
+    get_erasure_plan: GetErasurePlan | None = None
+    erase_person: ErasePerson | None = None
     list_join_links: ListJoinLinks | None = None
     create_join_link: CreateJoinLink | None = None
     revoke_join_link: RevokeJoinLink | None = None

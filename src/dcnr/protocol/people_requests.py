@@ -2,6 +2,7 @@
 
 from dcnr.protocol import people
 from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
+from dcnr.protocol.erasure import ErasureRequest
 from dcnr.protocol.health import CleanupRequest
 from dcnr.protocol.organizers import OrganizerRequest
 from dcnr.protocol.trainings import TrainingRequest
@@ -30,6 +31,7 @@ PeopleRequest = (
     | people.GetProvenance
     | CleanupRequest
     | DocumentRequest
+    | ErasureRequest
     | ModerationRequest
     | CorrectionRequest
     | OrganizerRequest

@@ -38,7 +38,7 @@ SINGLE_COPY = f"{PREFIX}single-copy"
 FINDING, RETRACT, SUBMIT = "finding", "retract", "submit"
 ASIDE = f"{PREFIX}aside/"
 ASIDE_QUEUE = "aside"
-DECISION, DOCUMENT, ERASE, REFUSE = "decision", "document", "erase", "refuse"
+DECISION, DOCUMENT, ERASE, LABEL, REFUSE = "decision", "document", "erase", "label", "refuse"
 
 
 def queue_key(kind: str, id: str) -> str:

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 
 from dcnr.devtools.sim.violation import Violation
 from dcnr.people.directory import Directory, key_sha256
-from dcnr.people.log import PREFIX, LogState
+from dcnr.people.labels import text_of
+from dcnr.people.log import PREFIX, LogState, text_key
 from dcnr.people.set_aside import _no_key
 from dcnr.people.submissions import Submissions, texts_of
 from dcnr.session.standby import QUEUE
@@ -34,6 +35,8 @@ class Acknowledged:
 def replayed(state: LogState, objects: Objects):
     for key in sorted(key for key in objects if key.startswith(state.prefix())):
         state.take(objects[key])
+    texts = {id: text_of(label, objects.get(text_key(label))) for id, label in state.unread.items()}
+    state.reveal({id: text for id, text in texts.items() if text})
     return state
 
 

@@ -2,6 +2,7 @@
 // by the value `count`. `failure.REASON` explains an error with that reason, and says what to do or whom to ask.
 
 import chat from "./catalog/chat.js";
+import erasure from "./catalog/erasure.js";
 import failures from "./catalog/failures.js";
 import health from "./catalog/health.js";
 import organize from "./catalog/organize.js";
@@ -14,6 +15,7 @@ export const LANGUAGES = ["en", "de"];
 
 export const CATALOG = {
   ...chat,
+  ...erasure,
   ...failures,
   ...health,
   ...organize,

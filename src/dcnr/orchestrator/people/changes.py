@@ -72,7 +72,7 @@ class PeopleChanges:
         running = (await self.votes.fresh()).running if actor.organizer else None
         if running is None:
             return 0
-        await self._refuse_beside_older("an organizer cannot renew a key during a vote")
+        await self.refuse_beside_older("an organizer cannot renew a key during a vote")
         return running.number
 
     async def _remove(self, message: m.ChangePerson, actor: Actor) -> Person:
@@ -90,13 +90,13 @@ class PeopleChanges:
 
     async def set_organizer(self, message: m.SetOrganizer, actor: Actor) -> Person:
         if message.organizer:
-            await self._refuse_beside_older("nobody can become an organizer")
+            await self.refuse_beside_older("nobody can become an organizer")
         directory = await self.commit(
             actor, lambda directory: organizers.appoint(directory, message.name, organizer=message.organizer)
         )
         return directory.find(message.name)
 
-    async def _refuse_beside_older(self, what: str) -> None:
+    async def refuse_beside_older(self, what: str) -> None:
         if older := await self.older():
             raise Refused(
                 f"{what} while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"

@@ -24,6 +24,8 @@ from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.corrections import list_corrections
 from dcnr.orchestrator.people.documents import PRODUCER, StoredDocuments
 from dcnr.orchestrator.people.encoder import StoredEncoder
+from dcnr.orchestrator.people.erasure import Erasure
+from dcnr.orchestrator.people.erasure_plans import ErasurePlans
 from dcnr.orchestrator.people.gateways import announcement, link_url, server_urls
 from dcnr.orchestrator.people.join_links import JoinLinks
 from dcnr.orchestrator.people.moderation import Moderation
@@ -75,6 +77,8 @@ class People:
         )
         self._encoder = StoredEncoder(effects, self.submissions)
         self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
+        plans = ErasurePlans(effects, self.directory, self.submissions, rule.votes, releases, sessions)
+        self.erasure = Erasure(plans, self._changes, self._person)
         self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
         self.voting = Voting(effects, rule.votes, self.directory, self.submissions, releases)
         self.trainings = Trainings(effects, self.voting, sessions, promotion)
@@ -151,6 +155,8 @@ class People:
             case m.AnnounceGateway():
                 await self.directory.commit(lambda directory: announcement(self._effects, directory, message))
                 return await self._list([])
+            case _ if isinstance(message, m.ErasureRequest):
+                return await self.erasure.answer(message, actor)
             case m.GetProfile(key=key):
                 return self._profile(await self._person(key))
             case m.SetConsent(key=key, named=named):
@@ -294,6 +300,7 @@ class People:
             "named": person.named,
             "community": "" if community is None else community.charter.name,
             "approvals": approvals_needed(by_charter, unconfirmed=person.unconfirmed),
+            "erasure": person.erasure,
             "unconfirmed": person.unconfirmed,
             "organizer": person.organizer,
             "organizers": self.directory.state.organizer_names(),

@@ -1,6 +1,6 @@
 """Keeps a state machine of :mod:`dcnr.people` in step with its log in the store, and appends its decisions.
 
-A snapshot is a cache of a replay. Its first line has format, position and witnesses, and the others have the state's rows.
+A snapshot is a cache of a replay. Its first line has format, position, witnesses and the unlabeled entries, and the others have the state's rows.
 *Witnesses* are the hashes of the newest and of the damaged entries. The log has others if it was replaced, cut short or repaired since.
 """
 
@@ -10,6 +10,7 @@ import json
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Generic, TypeVar
 
@@ -19,7 +20,9 @@ from dcnr.ids import sha256_of
 from dcnr.machine import StoreCreate, StoreCreated, StoreDelete
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.labels import discard_label, read_label, store_label
 from dcnr.orchestrator.shared_log import SharedLog
+from dcnr.people import labels
 from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS, Entry, LogState
 
 S = TypeVar("S", bound=LogState)
@@ -66,29 +69,55 @@ class StoredLog(Generic[S]):
         self._newest: deque[tuple[int, str]] = deque(maxlen=effects.limits.log_reads)
         self._damaged: list[tuple[int, str]] = []
         self._saving = self._encoding = False
+        self.unlabeled: dict[str, list[int]] = {}
+        """Numbers of the entries in which older versions have written personal texts, by the ids of :func:`~.labels.unlabeled`."""
 
     async def fresh(self) -> S:
         """Returns the state after all entries that the store has. Only a long replay waits for an append, which a full store stalls."""
         for _ in range(_UNLOCKED_READS):
             number = self._log.known + 1
             data = await self._effects.read(self.state.key(number))
-            if data is None:
+            if data is None and len(self.state.unread) <= _UNLOCKED_READS:
+                await self._read_labels()
                 return self.state
-            if self._encoding:
+            if data is None or self._encoding:
                 break
             self._log.apply(number, data)
         return await self.commit(lambda state: None)
 
     async def commit(self, decide: Callable[[S], Entry | None]) -> S:
-        """Appends the entry that ``decide`` returns, if any, and decides again if another orchestrator was faster. Raises its errors."""
+        """Appends the entry that ``decide`` returns, if any, and decides again if another orchestrator was faster. Raises its errors.
+        A personal text in the entry is stored as a label."""
         await self._lock()
         try:
             await self._catch_up()
-            while (entry := decide(self.state)) is not None and not await self._log.append(json_bytes(entry)):
+            while (entry := decide(self.state)) is not None and not await self._append(entry):
                 await self._catch_up()
+            await self._read_labels()
         finally:
             self._unlock()
         return self.state
+
+    async def _append(self, entry: Entry) -> bool:
+        """Returns whether the entry directly follows the state from which it was decided. Otherwise it is not logged."""
+        self.state.check(entry)
+        if not labels.text_in(entry):
+            return await self._log.append(json_bytes(entry))
+        decided_at = self._log.known
+        entry = await store_label(self._effects, entry)
+        if self._log.known == decided_at and await self._log.append(json_bytes(entry)):
+            return True
+        await discard_label(self._effects, entry["label"])
+        return False
+
+    async def _read_labels(self) -> None:
+        """Gives the state the texts that it lacks. A missing one is tried again with the next request, because a mirror may get it later."""
+        state, texts = self.state, dict[str, str]()
+        while wanted := [label for label in state.unread.values() if label not in texts]:
+            read = await concurrently(self._effects, partial(read_label, self._effects), wanted)
+            texts.update(zip(wanted, read, strict=True))
+        if found := {id: texts[label] for id, label in state.unread.items() if texts[label]}:
+            state.reveal(found)
 
     def _unlock(self) -> None:
         self._locked = bool(self._waiting)
@@ -112,6 +141,7 @@ class StoredLog(Generic[S]):
             entries = await concurrently(self._effects, self._effects.read, [self.state.key(n) for n in numbers])
             for number, data in zip(numbers, entries, strict=True):
                 if data is None:
+                    await self._read_labels()
                     return
                 self._log.apply(number, data)
             ahead = min(2 * ahead, 8 * self._effects.limits.log_reads)
@@ -120,18 +150,24 @@ class StoredLog(Generic[S]):
         self._newest.append((self._log.known, sha256_of(data)))
         if not self.state.take(data):
             self._damaged.append(self._newest[-1])
-        if self._log.known >= self._snapshot_at + _SNAPSHOT_ENTRIES and not self._saving:
+        for id in labels.unlabeled(data):
+            self.unlabeled.setdefault(id, []).append(self._log.known)
+        self._save_if_due()
+
+    def _save_if_due(self) -> None:
+        is_outdated = 0 < self._snapshot_at < self.state.erased_at
+        if (is_outdated or self._log.known >= self._snapshot_at + _SNAPSHOT_ENTRIES) and not self._saving:
             self._saving = True
             self._effects.flows.start(self._save())
 
     async def _save(self) -> None:
         """Writes a snapshot in one attempt. It replaces those listed before it began, so two writers never delete each other's."""
-        effects, state = self._effects, self.state
+        effects, state, previous_at = self._effects, self.state, self._snapshot_at
         older = await effects.listed(self._prefix)
         with suppress(Unavailable):
             await self._lock()
             self._encoding, self._snapshot_at, rows = True, state.position, state.rows()
-            lines = [json_bytes([SNAPSHOT_FORMAT, state.position, list(self._newest), self._damaged])]
+            lines = [json_bytes([SNAPSHOT_FORMAT, state.position, list(self._newest), self._damaged, self.unlabeled])]
             while some := list(islice(rows, _LINE_ROWS)):
                 # The keys are not sorted, because their order is part of the state.
                 lines.append(json.dumps(some, separators=(",", ":")).encode())
@@ -143,6 +179,8 @@ class StoredLog(Generic[S]):
             if isinstance(await effects.asked(lambda id: StoreCreate(id=id, key=key, data=data)), StoreCreated):
                 effects.out.append(StoreDelete(keys=older))
         self._saving = False
+        if self._snapshot_at > previous_at:  # An erasure may have come while it was written.
+            self._save_if_due()
 
     async def _load(self) -> None:
         """Skips to the newest snapshot that is intact, has this version's format, and agrees with the log on the entries whose hashes it lists."""
@@ -151,7 +189,7 @@ class StoredLog(Generic[S]):
             if not key.endswith(f"-{sha256_of(body)}.jsonl") or not body.startswith(b"[%d," % SNAPSHOT_FORMAT):
                 continue
             lines, state = map(json.loads, body.splitlines()), type(self.state)()
-            _, state.position, newest, damaged = next(lines)
+            _, state.position, newest, damaged, unlabeled = next(lines)
             witnesses = {state.key(number): sha256 for number, sha256 in (*newest, *damaged)}
             entries = await concurrently(self._effects, self._effects.read, list(witnesses))
             if [None if data is None else sha256_of(data) for data in entries] != list(witnesses.values()):
@@ -164,5 +202,5 @@ class StoredLog(Generic[S]):
                 vars(self.state).update(vars(state))  # In place, because running requests refer to the state.
                 self._log.known = self._snapshot_at = state.position
                 self._newest.extend(newest)
-                self._damaged = damaged
+                self._damaged, self.unlabeled = damaged, unlabeled
             return

@@ -18,8 +18,9 @@ from dcnr.ids import sha256_of
 from dcnr.machine import StoreDelete
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.labels import revealed
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
-from dcnr.people import moderation
+from dcnr.people import labels, moderation
 from dcnr.people.corrections import kind_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
@@ -248,13 +249,23 @@ class StoredSubmissions:
     async def histories(self, submissions: Sequence[Submission]) -> list[list[Entry]]:
         """Reads the log entries that have reviewed or moderated each submission, except damaged ones."""
         numbers = {Submissions.key(number): number for one in submissions for number in one.entries}
-        entries: dict[int, Entry] = {}
+        entries: dict[str, Entry] = {}
         for key, data in zip(
             numbers, await concurrently(self._effects, self._effects.read, list(numbers)), strict=True
         ):
             with suppress(ValueError):
-                entries[numbers[key]] = json.loads(data or b"")
-        return [[entries[number] for number in one.entries if number in entries] for one in submissions]
+                entries[key] = json.loads(data or b"")
+
+        async def shown(key: str) -> Entry:
+            entry = entries[key]
+            if labels.author_of(entry) in self.log.state.erased:  # An older version may have logged the text itself.
+                return labels.with_text(entry, "")
+            return await revealed(self._effects, entry)
+
+        read = dict(
+            zip(map(numbers.get, entries), await concurrently(self._effects, shown, list(entries)), strict=True)
+        )
+        return [[read[number] for number in one.entries if number in read] for one in submissions]
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
         """Logs a review, and returns the next submission to review. Its author and the other reviews stay hidden."""

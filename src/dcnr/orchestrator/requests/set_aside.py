@@ -16,17 +16,19 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.operators import Operators, parse_certificate
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.labels import revealed
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.requests.clients import Clients
 from dcnr.orchestrator.requests.delivery import parse_entry
 from dcnr.orchestrator.requests.set_aside_descriptions import describe
 from dcnr.people import set_aside
+from dcnr.people.directory import BEGUN, ERASED
 from dcnr.people.log import Entry, checked_id, checked_time
 from dcnr.people.set_aside import Offer, SetAside
 from dcnr.people.votes import Ballot
 from dcnr.protocol import messages as m
 from dcnr.session.release import CopiedCheckpoint, Release
-from dcnr.session.standby import DECISION, DOCUMENT, ERASE, REFUSE, RETRACT, SUBMIT
+from dcnr.session.standby import DECISION, DOCUMENT, ERASE, LABEL, REFUSE, RETRACT, SUBMIT
 
 _MALFORMED = (
     InvalidData,
@@ -105,6 +107,8 @@ class StoredSetAside:
                 await self._people.submissions.retract(None, checked_id(entry["id"]))
             elif entry["do"] == DOCUMENT:
                 await self._people.deliver_document(entry)
+            elif entry["do"] == LABEL:
+                await self._people.erasure.deliver_label(entry["id"], entry["text"].encode())
         except _MALFORMED as error:
             self._refused(error)
 
@@ -138,7 +142,7 @@ class StoredSetAside:
         releases = {id: release.name for id, release in self._clients.releases.described.items()}
         decisions = []
         for offer in offers:
-            decision, description = offer.decision, b""
+            decision, description = await revealed(self._effects, offer.decision), b""
             if decision["log"] == "directory" and "name" in decision:
                 id = str(decision.get("person"))
                 people.setdefault(id, set_aside.free_name(directory, id, str(decision["name"])))
@@ -173,9 +177,13 @@ class StoredSetAside:
         return obstacles
 
     async def _accept(self, request: int, offer: Offer) -> None:
-        decision, people = offer.decision, self._people
+        decision, people = await revealed(self._effects, offer.decision), self._people
         directory, refused = await people.directory.fresh(), self._log.state.refused
         match decision["log"]:
+            case "directory" if decision["do"] == "erasure":
+                # This store may have other datasets and documents, so an organizer must confirm the erasure again.
+                stage = BEGUN if decision["stage"] == ERASED else decision["stage"]
+                await people.directory.commit(lambda state: state.advance_erasure(decision["person"], stage))
             case "directory":
                 await people.directory.commit(lambda state: set_aside.decide_in_directory(state, decision, refused))
             case "submissions" if decision["do"] == "encoder":

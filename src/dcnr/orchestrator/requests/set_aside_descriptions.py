@@ -14,6 +14,7 @@ from dcnr.trust.operators import read_certificate
 
 _ID_CHARACTERS = 12
 _NUMBER_DIGITS = 20
+_ERASURE = {"": "takes back the request for erasure", "requested": "asks for erasure"}
 _SENTENCES = {
     ("directory", "add"): "{person} is added or confirmed",
     ("directory", "join"): "{person} joins by the link {link}",
@@ -21,6 +22,7 @@ _SENTENCES = {
     ("directory", "remove"): "{person} is removed",
     ("directory", "tie"): "the machines of the invite {invite} belong to {person}",
     ("directory", "consent"): "{person} changes the consent to be named",
+    ("directory", "erasure"): "{person} {erasure}",
     ("directory", "link"): "the join link {link} admits {uses} people",
     ("directory", "revoke"): "the join link {link} is revoked{with_people}",
     ("submissions", "review"): "{person} {verdict} {submission}",
@@ -60,6 +62,7 @@ def describe(decision: Entry, people: Mapping[str, str], submissions: Submission
         "person": people.get(person) or decision.get("name") or f"the unknown person {person}",
         "submission": f"submission {submission.number}" if submission else "a withdrawn or unknown submission",
         "verdict": "approves" if decision.get("approve") else "rejects",
+        "erasure": _ERASURE.get(decision.get("stage", ""), "is erased, which `dcnr people erase` must then complete"),
         "voters": len(decision.get("electorate", ())),
         "with_people": "".join(f", and {people.get(id, id)} is removed" for id in decision.get("people", ())),
     }

@@ -29,7 +29,7 @@ _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrec
 _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally, m.ListPeopleChanges),
-    *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions),
+    *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions, m.GetOwnData),
     *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),
 )
 """The requests that a standby answers unless its copy is stale."""
@@ -37,6 +37,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "review": (m.ReviewSubmission, m.UndoReview),
     "moderation": (m.SearchSubmissions, m.ModerateSubmission, m.SetDocumentDate, m.KeepAddressing),
     "a change of the encoder": (m.AddEncoderPiece, m.SetEncoder),
+    "erasure": (m.RequestErasure, m.ListErasable, m.GetErasurePlan, m.ErasePerson),
     "adding a document": (m.AddDocument, m.UploadDocument),
     "a training request": (m.GetTraining, m.RequestTraining, m.CancelTraining, m.ReportTraining),
     "voting": (m.PrepareBallot, m.CastBallot, m.OpenVote, m.CloseVote, m.FreezeCandidate),

@@ -16,6 +16,7 @@ _DECISIONS = (
     *(m.PublishCharter, m.PublishVoteCharter, m.PublishAuditCharter, m.Certify, m.BlockPeer),
     *(m.CreateInvite, m.CreateCopyInvite, m.RevokeInvite, m.Join, m.ChangePerson, m.SetConsent),
     *(m.CreateJoinLink, m.RevokeJoinLink, m.JoinByLink, m.SetOrganizer),
+    *(m.RequestErasure, m.ErasePerson),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ReviewSubmission, m.UndoReview, m.ModerateSubmission),
     *(m.AddDocument, m.UploadDocument, m.SetDocumentDate, m.KeepAddressing, m.SetEncoder, m.RecordDataset),
     *(m.OpenVote, m.CloseVote, m.CastBallot, m.AcceptSetAside),

@@ -11,15 +11,16 @@ from contextlib import suppress
 from typing import Any
 
 from dcnr.ids import sha256_of
+from dcnr.people import labels
 from dcnr.people import log as people
 from dcnr.people.directory import Directory
-from dcnr.people.log import Entry
+from dcnr.people.log import DAMAGED, Entry
 from dcnr.people.set_aside import SetAside
 from dcnr.people.submissions import Submissions, texts_of
 from dcnr.people.votes import Votes
 from dcnr.runtime.ports import Store
 from dcnr.session import release
-from dcnr.session.standby import DECISION, DOCUMENT, ERASE, REFUSE, SUBMIT
+from dcnr.session.standby import DECISION, DOCUMENT, ERASE, LABEL, REFUSE, SUBMIT
 from dcnr.store.mirror import layout
 from dcnr.store.mirror.objects import read
 from dcnr.training.dataset import DELETED
@@ -29,7 +30,6 @@ Compare = Callable[[Mapping[str, str]], Awaitable[Collection[str]]]
 
 COMPARED_KEYS = 250
 """Most keys in one comparison, which a bucket reads within a request's deadline."""
-_DAMAGED = ValueError, TypeError, LookupError, AttributeError, RecursionError
 _RELEASE_LOG = "releases/log/"
 
 
@@ -70,7 +70,17 @@ async def entries_for(own: Store, lacked: Sequence[str]) -> list[Entry]:
     added, promotions = await _releases(own, lacked)
     decisions = *await _offers(own, lacked), *added, *await _machines(own, lacked), *directory, *reviews
     decisions += *await _votes(own, lacked), *promotions, *await _datasets(own, lacked)
-    return [*refusals, *contents, *map(as_decision, decisions)]
+    return [*refusals, *contents, *await _labels(own, lacked, decisions), *map(as_decision, decisions)]
+
+
+async def _labels(own: Store, lacked: Sequence[str], decisions: Sequence[Entry]) -> list[Entry]:
+    """Returns the labels of the decisions, and those of uploads, of whose erasure the successor can only tell this store if it has them."""
+    named = [*decisions, *(await _tail(own, lacked, Submissions.prefix())).values()]
+    entries = []
+    for label in dict.fromkeys(entry["label"] for entry in named if labels.owner_of(entry.get("label"))):
+        if (data := await read(own, people.text_key(label))) is not None:
+            entries.append({"do": LABEL, "id": label, "text": data.decode(errors="replace")})
+    return entries
 
 
 def as_decision(decision: Entry) -> Entry:
@@ -83,7 +93,7 @@ async def _tail(own: Store, lacked: Sequence[str], prefix: str) -> dict[str, Ent
     entries: dict[str, Entry] = {}
     for key in lacked:
         if key.startswith(prefix):
-            with suppress(*_DAMAGED):
+            with suppress(*DAMAGED):
                 log = prefix.removesuffix("/log/").rstrip("/").rpartition("/")[2]
                 entries[key] = {"do": ""} | json.loads(await own.get(key)) | {"log": log, "origin": key}
     return entries
@@ -126,7 +136,7 @@ async def _submissions(own: Store, lacked: Sequence[str]) -> tuple[list[Entry], 
                 contents.append({"do": ERASE, "id": original.get(id, id)})
 
     for key, entry in tail.items():
-        with suppress(*_DAMAGED):
+        with suppress(*DAMAGED):
             for queued, id in entry.get("queued", {}).items():
                 original[id or queued] = queued
                 logged.add(id or queued)
@@ -157,7 +167,7 @@ async def _votes(own: Store, lacked: Sequence[str]) -> list[Entry]:
     tail, votes = await _tail(own, lacked, Votes.prefix()), Votes()
     for key in await own.list(Votes.prefix()) if tail else ():
         votes.take(await own.get(key))
-        with suppress(*_DAMAGED):
+        with suppress(*DAMAGED):
             tail[key]["candidate"] = votes.all[tail[key]["vote"] - 1].candidate
     return [entry for entry in tail.values() if entry["do"] != "training"]  # A request is made again instead.
 

@@ -130,6 +130,7 @@ export default {
   "changes.renew": { en: "{by} made a new link for {name}.", de: "{by} hat einen neuen Link für {name} erstellt." },
   "changes.remove": { en: "{by} removed {name}.", de: "{by} hat {name} entfernt." },
   "changes.appoint": { en: "{by} made {name} an organizer.", de: "{by} hat {name} ins Orga-Team aufgenommen." },
+  "changes.erase": { en: "{by} erased a person.", de: "{by} hat eine Person gelöscht." },
   "changes.dismiss": {
     en: "{by} made {name} an ordinary member again.",
     de: "{by} hat {name} aus dem Orga-Team genommen.",

@@ -12,6 +12,7 @@ const SENTENCES = {
   confirm: "changes.confirm",
   renew: "changes.renew",
   remove: "changes.remove",
+  erase: "changes.erase",
   appoint: "changes.appoint",
   dismiss: "changes.dismiss",
 };

@@ -3919,6 +3919,44 @@ class TakeOver(_message.Message):
     catch_up: bool
     def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., catch_up: bool = ...) -> None: ...
 
+class GetOwnData(_message.Message):
+    __slots__ = ("key", "after")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    after: int
+    def __init__(self, key: _Optional[str] = ..., after: _Optional[int] = ...) -> None: ...
+
+class RequestErasure(_message.Message):
+    __slots__ = ("key", "requested")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    REQUESTED_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    requested: bool
+    def __init__(self, key: _Optional[str] = ..., requested: bool = ...) -> None: ...
+
+class ListErasable(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetErasurePlan(_message.Message):
+    __slots__ = ("name", "person")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    person: str
+    def __init__(self, name: _Optional[str] = ..., person: _Optional[str] = ...) -> None: ...
+
+class ErasePerson(_message.Message):
+    __slots__ = ("person", "confirmed", "by")
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    person: str
+    confirmed: _containers.RepeatedScalarFieldContainer[str]
+    by: str
+    def __init__(self, person: _Optional[str] = ..., confirmed: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ...) -> None: ...
+
 class CheckOrganizer(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -3942,7 +3980,7 @@ class ListPeopleChanges(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
 class AsOrganizer(_message.Message):
-    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
+    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_erasable", "get_erasure_plan", "erase_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
     KEY_FIELD_NUMBER: _ClassVar[int]
     GET_TRAINING_FIELD_NUMBER: _ClassVar[int]
     REQUEST_TRAINING_FIELD_NUMBER: _ClassVar[int]
@@ -3955,6 +3993,9 @@ class AsOrganizer(_message.Message):
     CLEAN_UP_FIELD_NUMBER: _ClassVar[int]
     LIST_PEOPLE_FIELD_NUMBER: _ClassVar[int]
     CHANGE_PERSON_FIELD_NUMBER: _ClassVar[int]
+    LIST_ERASABLE_FIELD_NUMBER: _ClassVar[int]
+    GET_ERASURE_PLAN_FIELD_NUMBER: _ClassVar[int]
+    ERASE_PERSON_FIELD_NUMBER: _ClassVar[int]
     LIST_JOIN_LINKS_FIELD_NUMBER: _ClassVar[int]
     CREATE_JOIN_LINK_FIELD_NUMBER: _ClassVar[int]
     REVOKE_JOIN_LINK_FIELD_NUMBER: _ClassVar[int]
@@ -3975,6 +4016,9 @@ class AsOrganizer(_message.Message):
     clean_up: CleanUp
     list_people: ListPeople
     change_person: ChangePerson
+    list_erasable: ListErasable
+    get_erasure_plan: GetErasurePlan
+    erase_person: ErasePerson
     list_join_links: ListJoinLinks
     create_join_link: CreateJoinLink
     revoke_join_link: RevokeJoinLink
@@ -3983,4 +4027,4 @@ class AsOrganizer(_message.Message):
     keep_addressing: KeepAddressing
     search_submissions: SearchSubmissions
     moderate_submission: ModerateSubmission
-    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_erasable: _Optional[_Union[ListErasable, _Mapping]] = ..., get_erasure_plan: _Optional[_Union[GetErasurePlan, _Mapping]] = ..., erase_person: _Optional[_Union[ErasePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...

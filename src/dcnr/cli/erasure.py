@@ -1,0 +1,103 @@
+"""``dcnr people erase``: shows the plan of a person's erasure, asks, and carries it out."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dcnr.cli.connection import open_client
+from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, printable, say, warn
+from dcnr.errors import Unavailable, UsageError
+from dcnr.people.directory import BEGUN
+from dcnr.people.erasure import PARTS, REMAINS, Plan, lagging_copies
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
+
+_ALWAYS_REMAINING = (
+    "backups, exported models and downloads that were made before",
+    "what others have written about the person, and conversations in browsers",
+    "the times and hashes of submissions, the verdicts of reviews, and ballots, under an id without a name",
+)
+
+
+def erase(
+    name: Annotated[
+        str, typer.Argument(help="A present or removed person. Without it, list requests and unfinished erasures.")
+    ] = "",
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Remove a person, and delete the name and all texts from the store and its copies.
+
+    It first shows which datasets and approved documents go with them, what must end first, and what remains. With --json and without --yes, it
+    only prints that plan. Repeat an interrupted erasure.
+    """
+    with open_client(network) as net:
+        if not name:
+            _list_waiting(net, json)
+            return
+        plan = net.plan_erasure(name)
+        if json and not yes:
+            print_json(asdict(plan))
+            return
+        if not json:
+            _show(plan)
+        plan.check((*plan.documents, *plan.datasets))
+        if not yes:
+            _ask(plan)
+        done, statuses = net.erase_person(plan), None
+        with suppress(Unavailable):
+            statuses = [net.status(part) for part in PARTS]
+    done = replace(done, remains=done.remains | lagging_copies(statuses))
+    if json:
+        print_json(asdict(done))
+    else:
+        say(f"{done.name or name} is erased")
+        unforeseen = {kind: names for kind, names in done.remains.items() if names != plan.remains.get(kind)}
+        _show_list("These remain too:", _described(unforeseen))
+
+
+def _list_waiting(net: Client, json: bool) -> None:
+    waiting = [person for person in net.erasable_people() if person["stage"]]
+    if json:
+        print_json(*waiting)
+    elif waiting:
+        rows = ((person["name"], "unfinished" if person["stage"] == BEGUN else "requested") for person in waiting)
+        print_table(("name", "erasure"), rows)
+    else:
+        warn("Nobody has asked for erasure, and none is unfinished.")
+
+
+def _show(plan: Plan) -> None:
+    deleted = [f"the name, the reasons of reviews, and the submissions ({plan.submissions:,})"]
+    deleted += [f"the approved document {name}" for name in plan.documents.values()]
+    deleted += [f"the dataset {name} ({id[:12]})" for id, name in plan.datasets.items()]
+    _show_list(f"Erasing {plan.name} deletes:", deleted)
+    _show_list("These remain:", [*_described(plan.remains), *_ALWAYS_REMAINING])
+
+
+def _described(remains: dict[str, list[str]]) -> list[str]:
+    return [f"{REMAINS.get(kind, kind)}: {', '.join(names)}" for kind, names in remains.items()]
+
+
+def _show_list(title: str, lines: list[str]) -> None:
+    if lines:
+        for line in (title, *(f"  - {line}" for line in lines)):
+            say(line)
+
+
+def _ask(plan: Plan) -> None:
+    if not sys.stdin.isatty():
+        raise UsageError("an erasure needs --yes where nobody can be asked")
+    sys.stderr.write(printable(f"Erase {plan.name}? This cannot be undone. [y/N] "))
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        warn("nothing was erased")
+        raise typer.Exit(EXIT_FAILURE)

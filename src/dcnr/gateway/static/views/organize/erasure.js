@@ -1,0 +1,152 @@
+// The organizers' section for erasure: members' requests, the plan of an erasure, and what remains after it.
+
+import { Failure } from "../../failures.js";
+import { useAction } from "../../live.js";
+import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
+import { t } from "../../texts.js";
+import { html, useState } from "../../vendor/htm-preact.js";
+import { dayAndTime } from "../../words.js";
+import { Confirm, Dialog, organize, useLoaded } from "./parts.js";
+
+const PEOPLE_AT_ONCE = 20;
+const OBSTACLES = {
+  training: "erasure.waits_training",
+  sessions: "erasure.waits_sessions",
+  votes: "erasure.waits_votes",
+};
+const REMAINS = {
+  releases: "erasure.remains_releases",
+  sessions: "erasure.remains_sessions",
+  submissions: "erasure.remains_submissions",
+  documents: "erasure.remains_documents",
+  entries: "erasure.remains_entries",
+  evidence: "erasure.remains_evidence",
+  invites: "erasure.remains_invites",
+  namesakes: "erasure.remains_namesakes",
+  copies: "erasure.remains_copies",
+  older_copies: "erasure.remains_older_copies",
+};
+
+const Lines = ({ title, lines }) =>
+  lines.length > 0 && html`<h3>${title}</h3><ul class="points">${lines.map((line) => html`<li>${line}</li>`)}</ul>`;
+
+// Returns a sentence for each kind in a plan's `obstacles` or `remains`. A later version may know further kinds.
+const described = (texts, kinds) =>
+  Object.entries(kinds).map(([kind, names]) => {
+    const values = { count: names.length, names: names.join(", ") };
+    return Object.hasOwn(texts, kind) ? t(texts[kind], values) : `${kind}: ${values.names}`;
+  });
+
+function Remains({ plan }) {
+  const always = [t("erasure.remains_backups"), t("erasure.remains_others"), t("erasure.remains_anonymous")];
+  return html`<${Lines} title=${t("erasure.remains")} lines=${[...described(REMAINS, plan.remains), ...always]} />`;
+}
+
+function Plan({ plan, onErased, onChanged, onClose }) {
+  async function erase() {
+    const confirmed = Object.keys({ ...plan.documents, ...plan.datasets });
+    try {
+      await onErased(await organize("erasure", { person: plan.person, confirmed }));
+    } catch (error) {
+      await onChanged().catch(() => {}); // The first error says more.
+      throw error;
+    }
+  }
+  const obstacles = described(OBSTACLES, plan.obstacles);
+  const deleted = [
+    t("erasure.deletes_name"),
+    ...(plan.submissions ? [t("erasure.deletes_submissions", { count: plan.submissions })] : []),
+    ...Object.values(plan.documents).map((name) => t("erasure.deletes_document", { name })),
+    ...Object.values(plan.datasets).map((name) => t("erasure.deletes_dataset", { name })),
+  ];
+  return html`
+    <${Confirm}
+      title=${t("erasure.ask", plan)}
+      action=${t("erasure.confirm")}
+      disabled=${obstacles.length > 0}
+      onConfirm=${erase}
+      onClose=${onClose}
+    >
+      <${Lines} title=${t("erasure.waits")} lines=${obstacles} />
+      <${Lines} title=${t("erasure.deletes")} lines=${deleted} />
+      <${Remains} plan=${plan} />
+    <//>`;
+}
+
+const Erased = ({ plan, onClose }) => html`
+  <${Dialog}
+    title=${t("erasure.done", plan)}
+    buttons=${html`<button onClick=${onClose}>${t("common.close")}</button>`}
+    onClose=${onClose}
+  >
+    <${Remains} plan=${plan} />
+  <//>`;
+
+function note({ stage, removed, organizer, added_unix_s }) {
+  if (stage === "begun") return t("erasure.unfinished");
+  if (organizer) return t("erasure.organizer");
+  return t(removed ? "erasure.removed" : "erasure.member", { time: dayAndTime(added_unix_s) });
+}
+
+function People({ people, busy, onChoose }) {
+  const [shown, more] = useSome(people, PEOPLE_AT_ONCE);
+  const button = (person) => html`
+    <button class="quiet" disabled=${busy} onClick=${() => onChoose(person)}>${t("erasure.erase")}</button>`;
+  return html`
+    <ul>
+      ${shown.map(
+        (person) => html`
+          <li class="entry" key=${person.person} aria-label=${person.name}>
+            <p><b><bdi>${person.name}</bdi></b><span class="muted note">${note(person)}</span></p>
+            ${!person.organizer && button(person)}
+          </li>`,
+      )}
+    </ul>
+    ${more}`;
+}
+
+function Lists({ people, ...choice }) {
+  const [wanted, setWanted] = useState("");
+  const waiting = people.filter(({ stage }) => stage);
+  const found = people.filter(({ stage, name }) => !stage && name.toLowerCase().includes(wanted.trim().toLowerCase()));
+  return html`
+    <${Card} title=${t("erasure.requests")}>
+      ${waiting.length ? html`<${People} people=${waiting} ...${choice} />` : html`<${Empty}>${t("erasure.no_requests")}<//>`}
+    <//>
+    <${Card} title=${t("erasure.others")}>
+      <p class="muted">${t("erasure.others_help")}</p>
+      ${
+        (wanted || people.length > PEOPLE_AT_ONCE) &&
+        html`<${Search} label=${t("people.find")} value=${wanted} onInput=${setWanted} />`
+      }
+      <${People} people=${found} ...${choice} />
+    <//>`;
+}
+
+function View() {
+  const [answer, reload] = useLoaded(() => organize("erasure"));
+  const [plan, setPlan] = useState(null);
+  const [erased, setErased] = useState(null);
+  const loadPlan = async ({ person }) => setPlan(await organize("erasure/plan", { person }));
+  const [choose, { busy, error }] = useAction(loadPlan);
+  async function onErased(reply) {
+    await reload();
+    setErased(reply);
+  }
+  return html`
+    <${Failure} error=${error} />
+    <${Asked} answer=${answer}>${({ people }) => html`<${Lists} people=${people} busy=${busy} onChoose=${choose} />`}<//>
+    ${plan && html`<${Plan} plan=${plan} onErased=${onErased} onChanged=${() => loadPlan(plan)} onClose=${() => setPlan(null)} />`}
+    ${erased && !plan && html`<${Erased} plan=${erased} onClose=${() => setErased(null)} />`}`;
+}
+
+async function attention() {
+  const waiting = (await organize("erasure")).people.filter(({ stage }) => stage);
+  return waiting.map(({ name, stage }) =>
+    stage === "begun"
+      ? { text: t("erasure.attention_unfinished", { name }), urgent: true }
+      : { text: t("erasure.attention_request", { name }) },
+  );
+}
+
+export default { route: "erasure", title: t("erasure.title"), help: t("erasure.help"), View, attention };

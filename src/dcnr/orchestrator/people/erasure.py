@@ -1,0 +1,121 @@
+"""Answers the requests of :mod:`dcnr.protocol.erasure`.
+
+An erasure is logged as begun before it deletes anything, and the name goes last, so that an interrupted one is seen and can be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from typing import Any
+
+from dcnr.documents.language.folding import fold_case
+from dcnr.errors import Refused
+from dcnr.flow import Flow
+from dcnr.orchestrator.people.changes import PeopleChanges
+from dcnr.orchestrator.people.erasure_plans import ErasurePlans
+from dcnr.orchestrator.people.labels import read_label
+from dcnr.orchestrator.people.own_data import own_data
+from dcnr.orchestrator.people.stored_log import concurrently
+from dcnr.people import erasure, labels
+from dcnr.people.directory import BEGUN, ERASED, REQUESTED, Directory, Person
+from dcnr.people.log import LABELS, submission_of, text_key, tombstone_key
+from dcnr.people.organizers import Actor, check_change
+from dcnr.protocol import messages as m
+
+
+@dataclass(eq=False, repr=False)
+class Erasure:
+    """The handlers of the requests about a person's data."""
+
+    plans: ErasurePlans
+    changes: PeopleChanges
+    authenticate: Callable[[str], Flow[Person]]
+    """Returns the person with a personal key."""
+
+    def __post_init__(self) -> None:
+        changes = self.changes
+        self._effects, self._directory, self._submissions = changes.effects, changes.directory, changes.submissions
+
+    async def answer(self, message: m.ErasureRequest, actor: Actor) -> dict[str, Any]:
+        match message:
+            case m.GetOwnData(key=key, after=after):
+                person, votes = await self.authenticate(key), await self.changes.votes.fresh()
+                return await own_data(self._effects, self._submissions, votes, person, after)
+            case m.RequestErasure(key=key, requested=requested):
+                return await self._request(await self.authenticate(key), REQUESTED if requested else "")
+            case m.ListErasable():
+                return self._erasable(await self._directory.fresh())
+            case m.GetErasurePlan(name=name, person=id):
+                return asdict(await self.plans.of(erasure.find(await self._directory.fresh(), id, name)))
+            case m.ErasePerson():
+                return asdict(await self._erase(message, actor))
+
+    async def deliver_label(self, label: str, data: bytes) -> None:
+        """Stores a label that was set aside. If its person is erased, a tombstone makes the sender delete it. Raises ``ValueError``."""
+        if not labels.owner_of(label) or not labels.text_of(label, data):
+            raise ValueError("expected a label")
+        if await self._effects.read(tombstone_key(label)) is None:
+            await self._effects.write(text_key(label), data)
+        if labels.owner_of(label) in (await self._submissions.fresh()).erased:
+            await self._submissions.delete_texts([label])
+
+    async def _request(self, person: Person, stage: str) -> dict[str, Any]:
+        if person is self._directory.state.owner:
+            raise Refused("this needs a personal key", reason_code="not_a_person")
+        await self._directory.commit(lambda directory: directory.advance_erasure(person.id, stage))
+        return {"erasure": person.erasure}
+
+    @staticmethod
+    def _erasable(directory: Directory) -> dict[str, Any]:
+        people = [
+            {
+                "person": person.id,
+                "name": person.name,
+                "added_unix_s": person.added_unix_s,
+                "stage": person.erasure,
+                "removed": person.id in directory.removed,
+                "organizer": person.organizer and person.id in directory.people,
+            }
+            for person in (*directory.people.values(), *directory.removed.values())
+            if person.erasure != ERASED
+        ]
+        return {"people": people}
+
+    async def _erase(self, message: m.ErasePerson, actor: Actor) -> erasure.Plan:
+        """Returns the plan that was carried out."""
+        directory, id = await self._directory.fresh(), message.person
+        person = erasure.find(directory, id, "")
+        check_change(directory, actor, directory.people.get(id))
+        await self.changes.refuse_beside_older("nobody can be erased")
+        plan = await self.plans.of(person)
+        plan.check(message.confirmed)
+        await self.changes.commit(actor, partial(Directory.advance_erasure, id=id, stage=BEGUN))
+        await self.changes.commit(actor, partial(Directory.remove, id=id))
+        while id not in (await self._submissions.fresh()).erased:  # Another orchestrator may log a last submission.
+            await self._submissions.withdraw(id, None)
+            await self._submissions.log.commit(partial(erasure.seal, person=id))
+        sealed = await self.plans.of(person)  # A freeze or a session may have come before the seal.
+        sealed.check(message.confirmed)
+        for dataset in sealed.datasets:
+            await self._effects.delete_dataset(dataset)
+        await self._delete_labels(person)
+        await self._directory.commit(partial(Directory.advance_erasure, id=id, stage=ERASED))
+        return replace(plan, stage=ERASED, datasets=plan.datasets | sealed.datasets, remains=sealed.remains)
+
+    async def _delete_labels(self, person: Person) -> None:
+        """Deletes the person's labels, others' reasons about the person's submissions, and the name where a crash has left it unlogged."""
+        stored = list(map(submission_of, await self._effects.listed(LABELS)))
+        own = [submission for submission in self._submissions.log.state.all if submission.author == person.id]
+        about = {entry.get("label") for history in await self._submissions.histories(own) for entry in history}
+        strays = [label for label in stored if not self._directory.state.present_or_removed(labels.owner_of(label))]
+        texts = await concurrently(self._effects, partial(read_label, self._effects), strays)
+        about.update(label for label, text in zip(strays, texts, strict=True) if _is_name(text, person))
+        due = [label for label in stored if label in about or labels.owner_of(label) == person.id]
+        await self._submissions.delete_texts([label for label in due if label != person.label])
+        await self._submissions.delete_texts([person.label] if person.label else [])
+
+
+def _is_name(text: str, person: Person) -> bool:
+    return bool(text) and fold_case(text) == fold_case(person.name)

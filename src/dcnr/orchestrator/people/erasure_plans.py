@@ -1,0 +1,131 @@
+"""Finds what the store has of a person, for the plan of an erasure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.owner import Owner
+from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
+from dcnr.orchestrator.people.submissions import StoredSubmissions
+from dcnr.orchestrator.phase import ENDED, Phase
+from dcnr.orchestrator.releases import StoredReleases
+from dcnr.people import moderation
+from dcnr.people.directory import Directory, Person
+from dcnr.people.erasure import Plan
+from dcnr.people.set_aside import SetAside
+from dcnr.people.submissions import APPROVED, DATASET, WITHDRAWN, Submission
+from dcnr.people.votes import Votes
+from dcnr.training.dataset import ADDED
+from dcnr.trust.evidence import PREFIX as EVIDENCE
+
+_FROZEN = re.compile(rf"{DATASET}-v\d+")
+_ID_DIGITS = 12
+
+
+@dataclass(eq=False, repr=False)
+class ErasurePlans:
+    effects: Effects
+    directory: StoredLog[Directory]
+    submissions: StoredSubmissions
+    votes: StoredLog[Votes]
+    releases: StoredReleases
+    sessions: Sessions
+    _set_aside: StoredLog[SetAside] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._set_aside = StoredLog(self.effects, SetAside())
+
+    async def of(self, person: Person) -> Plan:
+        state = await self.submissions.fresh()
+        own = [submission for submission in state.all if submission.author == person.id]
+        was_approved = any(submission.spans or submission.status == APPROVED for submission in own)
+        holding = dict(moderation.holding(state, own))
+        datasets = await self._stored([*holding, *await self._unrecorded()]) if was_approved else {}
+        await self.sessions.all_fresh()
+        await self.releases.fresh()
+        sessions, releases = self._trained_on({*holding, *datasets})
+        votes = await self.votes.fresh()
+        reading = (owner for owner in sessions if owner.record.dataset in datasets and owner.status not in ENDED)
+        obstacles = {
+            "training": [votes.training.name] if votes.training and was_approved else [],
+            "sessions": list(map(_session_name, reading)),
+            "votes": [str(votes.running.number)] if votes.running and votes.running.candidate in releases else [],
+        }
+        remains = {
+            "releases": list(releases.values()),
+            "sessions": list(map(_session_name, sessions)),
+            "submissions": [str(submission.number) for submission in self._derived(own)],
+            "entries": await self._entries([person.id, *(submission.id for submission in own)]),
+            "evidence": await self._evidence(),
+            "invites": list(person.invites),
+            "namesakes": [other.id for other in self.directory.state.all_named(person.name) if other is not person],
+        }
+        return Plan(
+            person=person.id,
+            name=person.name,
+            stage=person.erasure,
+            submissions=len(state.by_author.get(person.id, ())),
+            documents={
+                submission.id: submission.document["name"]
+                for submission in own
+                if submission.document and submission.status == APPROVED
+            },
+            datasets=datasets,
+            obstacles={kind: names for kind, names in obstacles.items() if names},
+            remains={kind: names for kind, names in remains.items() if names},
+        )
+
+    async def _unrecorded(self) -> list[str]:
+        """Returns the ids of the datasets that no freeze has recorded. One that was interrupted has left a dataset with unknown examples."""
+        added = await concurrently(self.effects, self.effects.read, await self.effects.listed(ADDED))
+        ids = dict.fromkeys(data.decode(errors="replace") for data in added if data)
+        stored = await self._stored([id for id in ids if id not in self.submissions.log.state.datasets])
+        return [id for id, name in stored.items() if _FROZEN.fullmatch(name)]
+
+    async def _stored(self, datasets: Sequence[str]) -> dict[str, str]:
+        """Returns the names of those datasets that are not deleted, by id."""
+        manifests = await concurrently(self.effects, self.effects.dataset, datasets)
+        return {id: manifest.name for id, manifest in zip(datasets, manifests, strict=True) if manifest is not None}
+
+    def _trained_on(self, datasets: Collection[str]) -> tuple[list[Owner], dict[str, str]]:
+        """Returns the sessions, and the names of the releases by id, whose weights were trained on these datasets, also in an ancestor."""
+        owners = [owner for owner in self.sessions.oldest_first() if owner.phase is not Phase.DELETED]
+        releases = self.releases.readable
+        sources: dict[str, set[Any]] = {}
+        ids = {release.name: id for id, release in self.releases.described.items()}
+        for id, release in self.releases.described.items():
+            parent = ids.get(str(release.origin.get("base")))  # Its session may be deleted.
+            sources[id] = {release.dataset, release.base_id, release.origin.get("session"), parent}
+        for owner in owners:
+            base, init = self.releases.base(owner.record), owner.record.init
+            sources[owner.id] = {owner.record.dataset, base and base.id, init and init.session}
+        trained = set(datasets)
+        while more := {id for id, parents in sources.items() if id not in trained and parents & trained}:
+            trained |= more
+        names = {id: release.name for id, release in releases.items() if id in trained}
+        return [owner for owner in owners if owner.id in trained], names
+
+    def _derived(self, own: Sequence[Submission]) -> list[Submission]:
+        """Returns the submissions of others that have text of these: a correction has the question of the answer that it corrects."""
+        ids = {submission.id for submission in own}
+        others = (other for other in self.submissions.log.state.all if other.id not in ids)
+        return [other for other in others if other.corrects in ids and other.status != WITHDRAWN]
+
+    async def _entries(self, ids: Sequence[str]) -> list[str]:
+        """Returns the store keys of the log entries that have a text of or about these people or submissions, and no label."""
+        await self._set_aside.fresh()
+        logs: tuple[StoredLog[Any], ...] = self.directory, self.submissions.log, self._set_aside
+        return sorted({log.state.key(number) for log in logs for id in ids for number in log.unlabeled.get(id, ())})
+
+    async def _evidence(self) -> list[str]:
+        parts = (key.removeprefix(EVIDENCE).partition("/") for key in await self.effects.listed(EVIDENCE))
+        return sorted({id[:_ID_DIGITS] for id, _, name in parts if name})
+
+
+def _session_name(owner: Owner) -> str:
+    return owner.record.name or owner.id[:_ID_DIGITS]

@@ -1,0 +1,97 @@
+"""The plan of a person's erasure: what it deletes, what must end first, and what remains."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, fields
+from typing import Any
+
+from dcnr.errors import Refused, UnknownName
+from dcnr.people.directory import BEGUN, Directory, Person
+from dcnr.people.log import Entry
+from dcnr.people.submissions import Submissions
+from dcnr.protocol import messages as m
+
+PARTS = "people", "work"
+"""The parts of a store from which an erasure deletes, as :class:`~dcnr.protocol.status.GetStatus` names them."""
+_ID_DIGITS = 12
+OBSTACLES = {
+    "training": "the training {}: cancel it with `dcnr vote training --cancel`, or wait for its vote",
+    "sessions": "the session {}: let it finish, or end it with `dcnr session stop`",
+    "votes": "vote {}, whose candidate was trained on the texts: wait for its result, or end it with `dcnr vote close`",
+}
+"""The words for each kind of thing that must end before an erasure."""
+REMAINS = {
+    "releases": "releases that were trained on the texts (`dcnr model delete`)",
+    "sessions": "checkpoints of sessions that were trained on them (`dcnr session delete`)",
+    "submissions": "submissions of others that repeat a question or replace a document of the person (`dcnr examples show`)",
+    "documents": "documents that the person has added for the community as an organizer (`dcnr documents remove`)",
+    "entries": "log entries in which version 0.5 or older has written the name, a file's name or a reason",
+    "evidence": "evidence of wrong results, which may have tokens of the texts",
+    "invites": "the machines of the person's invites, with their names (`dcnr invite revoke`)",
+    "namesakes": "other people who have or had this name",
+    "copies": "copies of the store, until they have caught up (`dcnr status`)",
+    "older_copies": "the name and the reasons at standbys of version 0.5 or older, until they are upgraded",
+}
+"""The words for each kind of thing that an erasure leaves."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    person: str
+    name: str
+    stage: str
+    submissions: int
+    """Number of the person's submissions that are not withdrawn yet, with the documents."""
+    documents: dict[str, str]
+    """The names of the person's approved documents, by id."""
+    datasets: dict[str, str]
+    """The names of the stored datasets that have the person's texts, by id."""
+    obstacles: dict[str, list[str]]
+    """The names of what must end first, by the kinds of :data:`OBSTACLES` that occur."""
+    remains: dict[str, list[str]]
+    """Likewise for :data:`REMAINS`."""
+
+    @staticmethod
+    def from_json(value: Mapping[str, Any]) -> Plan:
+        """Converts an orchestrator's reply, to which a later version may have added fields."""
+        return Plan(**{field.name: value[field.name] for field in fields(Plan)})
+
+    def check(self, confirmed: Collection[str]) -> None:
+        """Raises :class:`Refused` if something must end first, or if a document or dataset is not ``confirmed``."""
+        if self.obstacles:
+            waits = (OBSTACLES[kind].format(name) for kind, names in self.obstacles.items() for name in names)
+            raise Refused(f"the erasure waits for {'; '.join(waits)}", reason_code="erasure_waits")
+        if new := [name for id, name in (self.documents | self.datasets).items() if id not in confirmed]:
+            raise Refused(
+                f"the plan has changed, and also deletes {', '.join(new)}: repeat the erasure to confirm that",
+                reason_code="erasure_changed",
+            )
+
+
+def find(directory: Directory, id: str, name: str) -> Person:
+    """Finds a present or removed person by id, or else by name, where an unfinished erasure comes first. Raises :class:`UnknownName`."""
+    if person := directory.present_or_removed(id):
+        return person
+    if named := [] if id else directory.all_named(name):
+        return next((person for person in named if person.erasure == BEGUN), named[0])
+    raise UnknownName(
+        f"there is no person {name or id!r}: `dcnr people erase` lists unfinished erasures", reason_code="removed"
+    )
+
+
+def seal(state: Submissions, person: str) -> Entry | None:
+    """Ends a person's part in the submissions' log once all of the submissions are withdrawn. A freeze that began earlier is then refused."""
+    return None if person in state.erased or state.by_author.get(person) else {"do": "erase", "person": person}
+
+
+def lagging_copies(statuses: Sequence[m.Status] | None) -> dict[str, list[str]]:
+    """Returns the mirror and the standbys that may still have what was erased, as a part of :attr:`Plan.remains`. ``statuses``: those for
+    the :data:`PARTS` of the store; ``None`` = the orchestrator has not answered."""
+    if statuses is None:
+        return {"copies": ["?"]}
+    standbys = [(state.url or state.peer[:_ID_DIGITS], state) for status in statuses for state in status.standbys]
+    behind = [name for name, state in standbys if not state.confirmed]
+    behind += [state.url for status in statuses for state in status.mirror if state.behind_s != 0]
+    older = [name for name, state in standbys if state.silent_s >= 0 and not state.version]
+    return {kind: sorted(set(names)) for kind, names in (("copies", behind), ("older_copies", older)) if names}

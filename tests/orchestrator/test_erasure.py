@@ -1,0 +1,271 @@
+"""An erasure deletes what its plan says, whenever it is interrupted and whatever races with it."""
+
+import itertools
+import json
+
+import pytest
+
+from dcnr.ids import sha256_of
+from dcnr.machine import StoreCreate
+from dcnr.model.graph import json_bytes
+from dcnr.orchestrator.ownership.leases import lease_key
+from dcnr.orchestrator.people import stored_log
+from dcnr.people.directory import Directory, key_sha256
+from dcnr.people.examples import RatedExample
+from dcnr.people.log import LABELS, SNAPSHOTS, TOMBSTONES
+from dcnr.protocol import messages as m
+from dcnr.store.mirror import layout
+from dcnr.training.dataset import ADDED, Column, Manifest, Shard, Split, manifest_key
+from tests.orchestrator.test_join_links import confirm, join, link, names
+from tests.orchestrator.test_moderation import document, own
+from tests.orchestrator.test_organizers import by, changes
+from tests.orchestrator.test_people import Orchestrator, has, submit
+
+CEM = join("Cemil").key
+TRACES = "Cemil", "0171-555", "cemils-list", "flowerpot", "my neighbour", "has a number"
+
+
+def dataset(objects, name):
+    rows = Split(count=1, shards=((Shard(sha256=sha256_of(name.encode()), count=1),),))
+    column = Column(name="tokens", dtype="int64", shape=(1,))
+    manifest = Manifest(name=name, kind="columns", stored=(column,), train=rows, validation=rows)
+    objects[manifest_key(manifest.id)] = manifest.to_bytes()
+    objects[f"{ADDED}{len(objects):020}"] = manifest.id.encode()
+    return manifest.id
+
+
+def freezing(orchestrator):
+    """Begins a freeze, and returns the request that ends it."""
+    page = orchestrator.ask(m.ListApproved())
+    id = dataset(orchestrator.store.objects, f"community-v{page.version}")
+    return m.RecordDataset(dataset=id, version=page.version, position=page.position, held_out=())
+
+
+def community(objects):
+    """Cemil has an approved example and document, a rejected example, and a reason in a review. The organizer Ana has an example."""
+    orchestrator = Orchestrator(objects).add("Ana")
+    for request in (m.SetOrganizer(name="Ana", organizer=True), link(), join("Cemil"), confirm("Cemil")):
+        orchestrator.ask(request)
+    good, bad = orchestrator.ask(submit(CEM, "Call 0171-555?", "Or 0171-555-2?"))["submissions"]
+    upload = orchestrator.ask(m.UploadDocument(key=CEM, text=document("cemils-list.md", "Under the flowerpot.")))
+    (anas,) = orchestrator.ask(submit("Ana", "Who sings?"))["submissions"]
+    for id in (good, upload["id"]):
+        orchestrator.review("Ana", id)
+    orchestrator.ask(m.ReviewSubmission(key="Ana", submission=bad, reason="It has a number"))
+    orchestrator.ask(m.ReviewSubmission(key=CEM, submission=anas, reason="That is my neighbour"))
+    orchestrator.ask(freezing(orchestrator))
+    return orchestrator
+
+
+def plan_of(orchestrator, name="Cemil"):
+    return orchestrator.ask(m.GetErasurePlan(name=name))
+
+
+def erase(plan):
+    return m.ErasePerson(person=plan["person"], confirmed=(*plan["documents"], *plan["datasets"]))
+
+
+def traces(objects):
+    return [text for text in TRACES if has(objects, text)]
+
+
+def stages(orchestrator):
+    return {person["name"]: person["stage"] for person in orchestrator.ask(m.ListErasable())["people"]}
+
+
+def logs(objects):
+    return {key: data for key, data in objects.items() if key.startswith("people/") and key[-20:].isdecimal()}
+
+
+def test_an_erasure_deletes_name_and_texts_and_rewrites_no_log():
+    objects = {}
+    orchestrator, other = community(objects), Orchestrator(objects)
+    assert (names(other), own(other, "Ana")) == (["Ana", "Cemil"], [("rejected", "That is my neighbour")])
+    before, plan = dict(objects), plan_of(orchestrator)
+    assert (traces(objects), traces(logs(objects))) == (list(TRACES), [])
+    assert (plan["submissions"], [*plan["documents"].values()], [*plan["datasets"].values()]) == (
+        3,
+        ["cemils-list.md"],
+        ["community-v1"],
+    )
+    for _ in range(2):
+        assert orchestrator.ask(by("Ana", erase(plan)))["remains"] == {}
+    assert (traces(objects), logs(before).items() <= objects.items()) == ([], True)
+    deleted = before.keys() - objects.keys()
+    assert deleted - layout.withdrawn_texts(objects) == set(map(manifest_key, plan["datasets"]))
+    for each in (other, Orchestrator(objects)):
+        assert (stages(each), own(each, "Ana")) == ({"Ana": ""}, [("rejected",)])
+        assert changes(each, "Ana")[-2:] == [("Ana", "erase", ""), ("Ana", "remove", "")]
+        assert "cemil" not in json.dumps(each.ask(m.SearchSubmissions(status="withdrawn", documents=True)))
+        assert each.ask(m.GetProfile(key=CEM)).kind == "NotAdmitted"
+    assert orchestrator.ask(join("Cemil"))["name"] == "Cemil"
+
+
+@pytest.mark.trial
+def test_an_interrupted_erasure_is_shown_and_completed_by_a_repetition():
+    start = {}
+    plan = plan_of(community(start))
+    for writes in itertools.count(1):
+        objects = dict(start)
+        if Orchestrator(objects).killed_during(erase(plan), writes):
+            break
+        restarted = Orchestrator(objects)
+        ((name, stage),) = (stages(restarted).items() - {("Ana", "")}) or [("", "")]
+        assert (stage, name == "Cemil") == ("begun", True) or not traces(objects), writes
+        if name:
+            assert restarted.ask(erase(plan_of(restarted, name)))["stage"] == "erased"
+        assert (traces(objects), stages(restarted)) == ([], {"Ana": ""})
+        assert not objects.keys() & map(manifest_key, plan["datasets"])
+    assert writes > 20
+
+
+def test_a_plan_that_has_grown_is_refused_and_nothing_is_deleted():
+    objects = {}
+    orchestrator = community(objects)
+    plan = plan_of(orchestrator)
+    upload = orchestrator.ask(m.UploadDocument(key=CEM, text=document("more.md", "More.")))
+    orchestrator.review("Ana", upload["id"])
+    before = dict(objects)
+    refusal = orchestrator.ask(erase(plan))
+    assert (refusal.reason_code, "more.md" in refusal.reason, objects) == ("erasure_changed", True, before)
+
+
+def test_a_freeze_that_races_with_an_erasure_does_not_keep_the_text():
+    objects = {}
+    orchestrator = community(objects)
+    dataset(objects, "shakespeare")
+    repeated = freezing(orchestrator)
+    orchestrator.review(CEM, orchestrator.ask(submit("Ana", "More?"))["submissions"][0])
+    unrecorded = freezing(orchestrator)
+    plan = plan_of(orchestrator)
+    assert sorted(plan["datasets"].values()) == ["community-v1", "community-v2"]
+    orchestrator.ask(erase(plan))
+    assert ["erased" in orchestrator.ask(late).reason for late in (repeated, unrecorded)] == [True, True]
+    assert orchestrator.ask(freezing(orchestrator)) == {"version": 2}
+
+
+def test_a_dataset_that_is_frozen_during_an_erasure_needs_another_confirmation():
+    objects = {}
+    orchestrator = community(objects)
+    request = orchestrator.send(erase(plan_of(orchestrator)))
+    while not isinstance(orchestrator.out[0], StoreCreate):
+        orchestrator.store.perform(orchestrator.out.pop(0))
+    late = dataset(objects, "community-v2")
+    assert (orchestrator.reply(request).reason_code, stages(orchestrator)["Cemil"]) == ("erasure_changed", "begun")
+    orchestrator.ask(erase(plan_of(orchestrator)))
+    assert (manifest_key(late) in objects, traces(objects)) == (False, [])
+
+
+def test_a_review_that_another_orchestrator_has_authenticated_before_the_erasure_is_not_logged():
+    objects = {}
+    orchestrator, other = community(objects), Orchestrator(objects)
+    (id,) = orchestrator.ask(submit("Ana", "More?"))["submissions"]
+    request = other.send(m.ReviewSubmission(key=CEM, submission=id, reason="Ask my neighbour"))
+    while not isinstance(other.out[0], StoreCreate):
+        other.store.perform(other.out.pop(0))
+    orchestrator.ask(erase(plan_of(orchestrator)))
+    assert (other.reply(request).reason_code, traces(objects)) == ("removed", [])
+
+
+def test_what_others_have_copied_is_named():
+    orchestrator = community({})
+    question = ({"role": "user", "content": "Is it 0171-555?"},)
+    rated = m.SubmitExamples(key=CEM, examples=(RatedExample(prompt=question, rejected="No").to_bytes(),))
+    correction = RatedExample(prompt=question, chosen="Yes", corrects=orchestrator.ask(rated)["submissions"][0])
+    orchestrator.ask(m.SubmitExamples(key="Ana", examples=(correction.to_bytes(),)))
+    assert orchestrator.ask(erase(plan_of(orchestrator)))["remains"] == {"submissions": ["6"]}
+
+
+def test_only_a_producer_erases_an_organizer_and_not_beside_an_older_orchestrator():
+    objects = {}
+    orchestrator = community(objects)
+    ana, cemil = erase(plan_of(orchestrator, "Ana")), erase(plan_of(orchestrator))
+    assert orchestrator.ask(by("Ana", ana)).reason_code == "is_an_organizer"
+    assert orchestrator.ask(by(CEM, cemil)).reason_code == "not_an_organizer"
+    lease = {"incarnation": [1, "older"], "counter": 1, "addresses": ["older:1"], "sessions": []}
+    objects[lease_key("e" * 32)] = json_bytes(lease)
+    assert "older:1" in orchestrator.ask(cemil).reason
+    del objects[lease_key("e" * 32)]
+    assert (orchestrator.ask(ana)["stage"], has(objects, "Ana")) == ("erased", False)
+
+
+def test_a_member_downloads_the_own_data_and_asks_for_erasure(monkeypatch):
+    monkeypatch.setattr("dcnr.orchestrator.people.own_data._PAGE", 1)
+    orchestrator = community({})
+    pages = [orchestrator.ask(m.GetOwnData(key=CEM))]
+    while pages[-1]["after"]:
+        pages.append(orchestrator.ask(m.GetOwnData(key=CEM, after=pages[-1]["after"])))
+    assert [text for text in (*TRACES, "Who sings", "Ana") if text in json.dumps(pages)] == list(TRACES[:5])
+    unconfirmed = join("Eve")
+    orchestrator.ask(unconfirmed)
+    assert orchestrator.ask(m.GetOwnData(key=unconfirmed.key))["profile"]["name"] == "Eve"
+    for requested, stage in ((True, "requested"), (True, "requested"), (False, "")):
+        assert orchestrator.ask(m.RequestErasure(key=unconfirmed.key, requested=requested)) == {"erasure": stage}
+        assert stages(orchestrator) == {"Ana": "", "Cemil": "", "Eve": stage}
+
+
+# --- labels -------------------------------------------------------------------------------------------------
+
+
+def adding(name, key):
+    return m.ChangePerson(action="add", name=name, key_sha256=key_sha256(key))
+
+
+@pytest.mark.parametrize("reads_meanwhile", [False, True])
+def test_two_orchestrators_give_a_name_once_and_the_loser_deletes_its_label(reads_meanwhile):
+    objects = {}
+    loser, winner = Orchestrator(objects), Orchestrator(objects)
+    request = loser.send(adding("cemil", "first"))
+    while not isinstance(loser.out[0], StoreCreate):
+        loser.store.perform(loser.out.pop(0))
+    label = loser.out.pop(0)
+    winner.ask(adding("Cemil", "second"))
+    if reads_meanwhile:
+        assert names(loser) == ["Cemil"]
+    loser.store.perform(label)
+    assert (loser.reply(request).kind, names(loser), has(objects, "cemil")) == ("UsageError", ["Cemil"], False)
+    assert label.key in layout.withdrawn_texts(objects)
+
+
+def test_a_name_that_a_crash_has_left_without_an_entry_is_erased_with_its_person():
+    objects = {}
+    for name in ("Cemil", "Ida"):
+        Orchestrator(objects).killed_during(adding(name, "lost"), 1)
+    orchestrator = Orchestrator(objects).add("Cemil")
+    orchestrator.ask(erase(plan_of(orchestrator)))
+    assert (has(objects, "Cemil"), has(objects, "Ida")) == (False, True)
+
+
+def test_a_name_that_arrives_after_its_entry_replaces_the_placeholder():
+    objects = {}
+    Orchestrator(objects).add("Cemil")
+    (label,) = (key for key in objects if key.startswith(LABELS))
+    data, orchestrator = objects.pop(label), Orchestrator(objects)
+    assert orchestrator.ask(m.GetProfile(key="Cemil"))["name"].startswith("person ")
+    objects[label] = data
+    assert (names(orchestrator), layout.hash_in(label)) == (["Cemil"], sha256_of(data))
+    assert not any(key.startswith(TOMBSTONES) for key in objects)
+
+
+def test_snapshots_have_no_label_and_lose_a_name_of_an_older_entry(monkeypatch):
+    monkeypatch.setattr(stored_log, "_SNAPSHOT_ENTRIES", 12)
+    objects = {Directory.key(1): json_bytes(Directory().add("Olga", key_sha256("Olga"), 0.0))}
+    orchestrator = community(objects)
+    for number in range(8):
+        orchestrator.add(str(number)).ask(submit("Ana", str(number)))
+        orchestrator.run_for(0.01)
+
+    def snapshots():
+        return {key: data for key, data in objects.items() if key.startswith(SNAPSHOTS)}
+
+    assert (len(snapshots()), traces(snapshots()), has(snapshots(), "Olga")) == (2, [], True)
+    restarted = Orchestrator(objects)
+    for request in (m.GetErasurePlan(name="Cemil"), m.GetErasurePlan(name="Olga")):
+        asked = restarted.send(request)
+        restarted.store.settle()
+        restarted.run_for(0.1)
+        plan = restarted.reply(asked)
+        assert plan["name"] == "Olga" or [*plan["documents"].values()] == ["cemils-list.md"]
+    assert restarted.ask(erase(plan))["remains"] == {"entries": [Directory.key(1)]}
+    restarted.run_for(0.1)
+    assert [key for key, data in objects.items() if b"Olga" in data] == [Directory.key(1)]
