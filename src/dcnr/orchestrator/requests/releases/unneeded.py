@@ -67,7 +67,7 @@ class Unneeded:
 
     def _is_requested(self, owner: Owner) -> bool:
         """Whether a session is that of the active training request."""
-        return self.votes.training is not None and owner.record.name.startswith(self.votes.training.name)
+        return self.votes.training is not None and owner.record.nonce.startswith(self.votes.training.nonce)
 
     def _outcome(self, id: str) -> str:
         """``lost`` or ``closed``, for a release that has not won its vote and has never been the current one; otherwise ''."""
