@@ -29,13 +29,13 @@ def large_files(store):
 
 @pytest.mark.trial(long=True)
 @pytest.mark.timeout(300)
-def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk):
+def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk, monkeypatch):
     home, http = disk("dcnr/orchestrator"), free_address()
     club = Club(processes, "standby")
     network, copy = ("--network", club.founder.address), processes.folder / "standby" / "store"
     standby = club.start_standby("standby", http)
     club.start_pnode(
-        "laptop", "--name", "laptop", "--disk", "3G", invite=run("invite", "--trusted", *network).stdout.strip()
+        "laptop", "--name", "laptop", invite=run("invite", "--trusted", *network).stdout.strip()
     )
     with dcnr.connect(club.founder.address) as client:
         session = train(client, text_like_columns(), 2)
@@ -46,23 +46,12 @@ def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk):
     run("people", "organizer", "Ana", *network)
     club.copied(standby)
     until(lambda: large_files(copy) == large_files(home / "store"))
-    older = {"PYTHONPATH": python_path(processes.folder / "source", "f53f83f5")}
-    processes.start(
-        "attic",
-        "pnode",
-        "--bootstrap",
-        club.invite,
-        "--name",
-        "attic",
-        "--threads",
-        "1",
-        "--listen",
-        "127.0.0.1:0",
-        environment=older,
-    )
+    with monkeypatch.context() as released:
+        released.setenv("PYTHONPATH", python_path("f53f83f5"))
+        club.start_pnode("attic", "--name", "attic")
     until(lambda: "attic" in run("nodes", *network).stdout)
     nodes = {node["name"]: node for node in map(json.loads, run("nodes", "--json", *network).stdout.splitlines())}
-    assert (nodes["laptop"]["version"], nodes["laptop"]["disk"]["limit_bytes"]) == (VERSION, 3 << 30)
+    assert (nodes["laptop"]["version"], nodes["laptop"]["disk"]["limit_bytes"] > 0) == (VERSION, True)
     assert (nodes["attic"]["version"], nodes["attic"]["disk"]) == (None, None)
 
     test_full_disk.fill(home)

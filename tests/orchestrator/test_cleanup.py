@@ -1,7 +1,9 @@
 """What a cleanup shows, deletes and keeps, also in a full store and when it is interrupted."""
 
+import json
 from dataclasses import replace
 from functools import cache
+from unittest import mock
 
 import pytest
 
@@ -11,8 +13,6 @@ from dcnr.devtools.sim.run import dataset
 from dcnr.documents.encoder_pieces import DELETED_ENCODERS, ENCODERS, piece_key
 from dcnr.ids import sha256_of
 from dcnr.machine import (
-    Plan,
-    Planned,
     Respond,
     StoreChecked,
     StoreCopy,
@@ -23,7 +23,7 @@ from dcnr.machine import (
     Tick,
 )
 from dcnr.model.graph import json_bytes
-from dcnr.orchestrator.placement.search import solve
+from dcnr.orchestrator.requests.creation import Creation
 from dcnr.people.trainings import NONCE_PREFIX
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
@@ -57,8 +57,6 @@ class Disk(Shelf):
     def perform(self, effect):
         if isinstance(effect, StoreCreate) and sum(map(len, self.objects.values())) >= self.capacity_bytes:
             self.effects.answer(effect.id, StoreFailed(id=effect.id, reason="it is full", is_full=True))
-        elif isinstance(effect, Plan):
-            self.effects.answer(effect.id, Planned(id=effect.id, answer=solve(effect.problem)))
         elif isinstance(effect, StoreCopy):
             self.objects |= {target: self.objects[source] for source, target in effect.pairs}
             self.effects.answer(effect.id, StoreChecked(id=effect.id, damaged={}))
@@ -122,7 +120,8 @@ class Club:
             name=name,
             init_from=init_from,
         )
-        assert isinstance(created := self.ask(request), m.SessionCreated), created
+        with mock.patch.object(Creation, "_check_room"):  # There is no PNode.
+            assert isinstance(created := self.ask(request), m.SessionCreated), created
         if then:
             self.ask(m.ControlSession(session=name, action=then))
 
@@ -251,7 +250,7 @@ def test_only_the_pieces_of_the_chosen_encoder_stay():
         manifests[b"new"],
     }
     [tombstone] = [data for key, data in club.objects.items() if key.startswith(DELETED_ENCODERS)]
-    assert piece_key(sha256_of(b"old")) in tombstone.decode().split()
+    assert piece_key(sha256_of(b"old")) in json.loads(tombstone)
 
 
 @pytest.mark.parametrize("kinds", [("session", "dataset", "release"), ("release",)])

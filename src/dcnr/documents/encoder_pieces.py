@@ -14,7 +14,7 @@ from dcnr.ids import is_sha256, sha256_of
 ENCODERS = "releases/encoders/"
 """Key prefix of the pieces. Older mirrors and standbys copy it too, and do not let a removal wait for it."""
 DELETED_ENCODERS = "releases/deleted-encoders/"
-"""Key prefix of the tombstones by which mirrors delete pieces. Each has their keys, one a line."""
+"""Key prefix of the tombstones by which mirrors delete pieces. Each is a JSON list of their keys."""
 PIECE_BYTES = 128 << 10
 """Size of each piece but the last. At 1 Mbit/s, other calls on the connection wait a second behind one."""
 

@@ -1,6 +1,7 @@
 """Deleted pieces of an encoder leave the mirror, and lost ones do not."""
 
 from dcnr.documents.encoder_pieces import DELETED_ENCODERS, ENCODERS, piece_key
+from dcnr.model.graph import json_bytes
 from dcnr.store.mirror import checking, layout
 from dcnr.store.mirror.copying import Copier
 from tests.store.mirror.stores import pair, sha256
@@ -14,7 +15,7 @@ async def test_only_a_tombstone_deletes_a_piece_that_the_store_lacks(tmp_path):
         await store.create(key, data)
     await copier.round(await copier.listed())
     deleted, lost, again = pieces
-    await store.create(f"{DELETED_ENCODERS}1", f"{deleted}\n{again}".encode())
+    await store.create(f"{DELETED_ENCODERS}1", json_bytes([deleted, again]))
     for key in (deleted, lost):
         await store.delete(key)
     assert await copier.round(await copier.listed()) == []

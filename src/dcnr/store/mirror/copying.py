@@ -313,8 +313,9 @@ class Copier:
         """Delete the pieces of encoders that the store lacks, if a tombstone names them."""
         if lacking := {key for key in self.mirrored - keys if key.startswith(ENCODERS)}:
             for tombstone in sorted(key for key in self.mirrored if key.startswith(DELETED_ENCODERS)):
-                named = (await self._mirror.get(tombstone)).decode(errors="replace").split()
-                await self._delete(lacking.intersection(named, self.mirrored))
+                with suppress(ValueError, TypeError):
+                    named = json.loads(await self._mirror.get(tombstone))
+                    await self._delete(lacking.intersection(named, self.mirrored))
 
     async def _remove_evidence(self, keys: set[str]) -> None:
         """Delete the evidence that the store lacks, if the retention limits explain that (:mod:`dcnr.orchestrator.audit.evidence`)."""

@@ -13,6 +13,7 @@ from dcnr.errors import DCNRError, InvalidData, StoreUnavailable
 from dcnr.flow import Flow
 from dcnr.ids import SessionId, sha256_of
 from dcnr.machine import StoreCreate, StoreDelete, StoreFailed, StoreMeasure
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.leases import Leases
@@ -96,7 +97,7 @@ class Cleanup:
         objects = await self._objects(unneeded)
         waiting = orphans if self.deletion.is_waiting else set()
         for kind, keys in ((UPLOADS, (orphans - waiting) | unused_shards), (ENCODER, pieces)):
-            item = Item(kind=kind, subject=sha256_of(_lines(keys)))
+            item = Item(kind=kind, subject=sha256_of(json_bytes(sorted(keys))))
             if keys and is_chosen(item):
                 objects[item] = keys
         return _Plan(unneeded=unneeded, objects=objects, waiting=waiting)
@@ -167,7 +168,7 @@ class Cleanup:
         await self._make_room(plan)
         for item in loose:
             if item.kind == ENCODER:
-                await self.effects.write(DELETED_ENCODERS + item.subject, _lines(plan.objects[item]))
+                await self.effects.write(DELETED_ENCODERS + item.subject, json_bytes(sorted(plan.objects[item])))
         # A session's removal takes half a second, so all are deleted together.
         sessions = {item.id: item for item in plan.objects if item.kind == SESSION}
         outcomes = await concurrently(self.effects, lambda id: self._delete(plan, sessions[id]), list(sessions))
@@ -223,7 +224,3 @@ class Cleanup:
 
 def _shard_keys(manifests: Iterable[Manifest]) -> set[str]:
     return {shard_key(sha256) for manifest in manifests for sha256 in manifest.shard_sizes()}
-
-
-def _lines(keys: Iterable[str]) -> bytes:
-    return "\n".join(sorted(keys)).encode()
