@@ -7,10 +7,11 @@ import pytest
 
 import dcnr
 from dcnr.config import VERSION
+from dcnr.protocol import messages as m
 from dcnr.session.events import Finished
 from tests.e2e import test_full_disk, test_standby_commands
 from tests.e2e.test_exact import text_like_columns, train
-from tests.e2e.test_standby_commands import Club, run
+from tests.e2e.test_standby_commands import Club, call, run
 from tests.metrics.scraping import free_address
 from tests.released import python_path
 from tests.waiting import until
@@ -34,9 +35,7 @@ def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk, monke
     club = Club(processes, "standby")
     network, copy = ("--network", club.founder.address), processes.folder / "standby" / "store"
     standby = club.start_standby("standby", http)
-    club.start_pnode(
-        "laptop", "--name", "laptop", invite=run("invite", "--trusted", *network).stdout.strip()
-    )
+    club.start_pnode("laptop", "--name", "laptop", invite=run("invite", "--trusted", *network).stdout.strip())
     with dcnr.connect(club.founder.address) as client:
         session = train(client, text_like_columns(), 2)
         assert isinstance(list(session)[-1], Finished)
@@ -66,6 +65,7 @@ def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk, monke
     assert (server["disk"]["size_bytes"], second["version"]) == (24 << 20, VERSION)
     assert second["disk"]["size_bytes"] > 24 << 20
 
+    provenance = call(club.founder, m.GetProvenance(release="v1"))
     assert "add --yes" in run("store", "clean", *network, code=1).stderr
     assert json.loads(run("store", "clean", "--json", *network).stdout)["deleted"] == []
     assert large_files(home / "store")
@@ -73,5 +73,10 @@ def test_a_full_server_is_cleaned_and_its_standby_follows(processes, disk, monke
     assert not large_files(home / "store")
     until(lambda: not large_files(copy))
     assert "nothing can be deleted" in run("store", "clean", *network).stdout
+    recorded = "origin", "dataset", "machines", "validation_losses"
+    before, after = (
+        json.loads(reply.json) for reply in (provenance, call(club.founder, m.GetProvenance(release="v1")))
+    )
+    assert [before[name] for name in recorded] == [after[name] for name in recorded]
     for store in (home / "store", copy):
         run("store", "check", "--store", store)

@@ -94,6 +94,12 @@ def test_findings(status, machine, expected):
     assert [f"{finding.kind} {finding.role}".strip() + "!" * finding.urgent for finding in found] == expected
 
 
+def test_a_community_on_a_bucket_misses_its_other_server():
+    status = replace(WELL, store="s3://bucket")
+    assert [finding.kind for finding in findings(status, [], servers=2)] == ["one_server"]
+    assert findings(replace(status, others=("b.org:1",)), [], servers=2) == []
+
+
 def test_only_ready_replicas_that_get_requests_serve():
     others = replace(READY, state="loading"), replace(READY, serving="audit-1")
     nodes = [pnode(), pnode(servings=others), pnode(colour="gone"), pnode(quarantine="wrong")]

@@ -126,7 +126,7 @@ async def test_the_status_and_a_gauge_announce_the_end_of_trust(stage: Trusting,
     stage.clock_s += 334 * DAY_S
     assert not expiry_warnings(stage)
     stage.clock_s += DAY_S
-    net = SimpleNamespace(status=lambda: asked(stage, m.GetStatus())[0], sessions=tuple, nodes=tuple)
+    net = SimpleNamespace(status=lambda people: asked(stage, m.GetStatus())[0], sessions=tuple, nodes=tuple)
     monkeypatch.setattr("dcnr.cli.status.open_client", lambda _: nullcontext(net))
     assert f"within 30 days. An operator renews it with `dcnr trust issue {INVITE} --days 365`" in dcnr("status").stderr
     stage.clock_s += 30 * DAY_S

@@ -14,11 +14,10 @@ from dcnr.cli.show.invitations import organizer_warnings, unconfirmed_warnings
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size, warn
 from dcnr.errors import Unavailable, Unreachable
-from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.protocol.messages import StandbyState, Status
+    from dcnr.protocol.messages import StandbyState
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
@@ -28,6 +27,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     """
     from dcnr.client.requests import ENDED_STATES
     from dcnr.membership.health import domains as domains_of
+    from dcnr.membership.health import is_alone_on_bucket
     from dcnr.membership.names import Names
 
     with _advising_on_loss(network), open_client(network) as net:
@@ -36,12 +36,16 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         with suppress(Unavailable):  # Its start is slow, and it does not know its sessions yet.
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
         nodes = net.nodes()
-        missing_servers = _server_warnings(net, now)
+        servers = _servers(net) if is_alone_on_bucket(now) else 1
     names = Names(nodes, ids=Verbose.on)
     domains = domains_of(now)
-    warnings = [*health.warnings(now, nodes), *unconfirmed_warnings(now.unconfirmed_people), *organizer_warnings(now)]
+    warnings = [
+        *health.warnings(now, nodes, servers),
+        *unconfirmed_warnings(now.unconfirmed_people),
+        *organizer_warnings(now),
+    ]
     warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
-    warnings += [*map(printable, now.training_warnings), *missing_servers]
+    warnings += map(printable, now.training_warnings)
     auditors = [
         info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
     ]
@@ -117,15 +121,8 @@ def _advising_on_loss(network: str | None) -> Iterator[None]:
         raise
 
 
-def _server_warnings(net: Client, now: Status) -> list[str]:
-    """Warns if a community in a bucket is down to one of its servers, because nobody else would notice that."""
+def _servers(net: Client) -> int:
+    """The number of servers that the charter names."""
     from dcnr.system.charter_files import read_draft
 
-    if now.others or not (now.community and now.store.startswith("s3://")):
-        return []
-    if len(read_draft(net.charters()).charters.current.orchestrators) == 1:
-        return []
-    return [
-        "the community's other server does not run, so it now depends on this one. Start that server, or set it up with:  "
-        f"dcnr init --store {quote(now.store)} --as-server NAME"
-    ]
+    return len(read_draft(net.charters()).charters.current.orchestrators)

@@ -20,11 +20,14 @@ async def _health(request: Request, fields: Fields) -> dict[str, Any]:
     calls = people_of(request).calls
     status = await calls.expect(m.GetStatus(of_store=True), m.Status)
     nodes = (await calls.expect(m.ListNodes(), m.NodeList)).nodes
+    servers = (
+        len((await as_organizer(request, m.ListPeople()))["server_urls"]) if health.is_alone_on_bucket(status) else 1
+    )
     older = set(health.older(status, nodes))
     trusted_until = [info.trusted_until_unix_s for info in health.present(nodes) if not info.untrusted]
     return {
         "unix_s": status.unix_s,
-        "findings": list(map(asdict, health.findings(status, nodes))),
+        "findings": list(map(asdict, health.findings(status, nodes, servers))),
         "serving": list(map(name_of, health.serving(nodes))),
         "copies_behind_s": [
             *(mirror.behind_s for mirror in status.mirror),

@@ -97,10 +97,17 @@ def _numbers(version: str) -> tuple[int, ...]:
     return tuple(map(int, match.groups())) if match else ()
 
 
-def findings(status: m.Status, nodes: Sequence[m.NodeInfo]) -> list[Finding]:
-    """Returns all that needs attention."""
+def is_alone_on_bucket(status: m.Status) -> bool:
+    """Whether a community that may have several servers runs on one. Only then do the findings depend on their number."""
+    return bool(status.community) and status.store.startswith("s3:") and not status.others
+
+
+def findings(status: m.Status, nodes: Sequence[m.NodeInfo], servers: int = 1) -> list[Finding]:
+    """Returns all that needs attention. ``servers``: how many the community should have."""
     found = [*copy_findings(status), *_serving_findings(status, nodes), *_expiry_findings(status, nodes)]
     found += filter(None, map(_disk_finding, machines(status, nodes)))
+    if servers > 1 and is_alone_on_bucket(status):
+        found.append(Finding(kind="one_server"))
     outdated = older(status, nodes)
     for role in (SERVER, STANDBY, PNODE):
         if names := tuple(machine.name for machine in outdated if machine.role == role):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from dcnr.errors import ProtocolError, Unavailable, UnknownName, UsageError
@@ -93,6 +94,12 @@ class StoredReleases:
             return self.find(name)
         except UnknownName:
             return None
+
+    async def name_of(self, id: str) -> str:
+        """The name of a release, which may be a deleted one; the beginning of its id if its description is gone."""
+        with suppress(ProtocolError):
+            return (self.described.get(id) or await self.read(id)).name
+        return id[:12]
 
     def was_current(self, id: str) -> bool:
         return id in self.state.once_current

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.cli.show import standbys
 from dcnr.cli.show.output import duration, printable, size
+from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
     from dcnr.membership.health import Finding
@@ -24,11 +25,13 @@ def described_disk(disk: DiskSpace | None) -> str:
     return f"{size(disk.free_bytes)} of {size(disk.size_bytes)} free{home if disk.limit_bytes else ''}"
 
 
-def warnings(status: Status, nodes: Sequence[NodeInfo] = ()) -> list[str]:
+def warnings(status: Status, nodes: Sequence[NodeInfo] = (), servers: int = 1) -> list[str]:
     """Returns the warnings about a network, except those that its orchestrator words itself, or that a standby's line has."""
     from dcnr.membership.health import findings
 
-    worded = (standbys.warning(finding, status) or _warning(finding, status) for finding in findings(status, nodes))
+    worded = (
+        standbys.warning(finding, status) or _warning(finding, status) for finding in findings(status, nodes, servers)
+    )
     return [printable(text) for text in worded if text]
 
 
@@ -39,6 +42,11 @@ def _warning(finding: Finding, status: Status) -> str:
             return f"{subject} distrusted or quarantined. `dcnr nodes` says why, and until when"
         case "no_pnode":
             return "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
+        case "one_server":
+            return (
+                "the community's other server does not run, so it now depends on this one. Start that server, or set it up with:  "
+                f"dcnr init --store {quote(status.store)} --as-server NAME"
+            )
         case "certificate":
             left_s = finding.unix_s - status.unix_s
             expiry = f"expires in {duration(left_s)}" if left_s > 0 else "has expired"

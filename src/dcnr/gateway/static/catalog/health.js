@@ -27,8 +27,8 @@ export default {
   },
   "health.certificates": { en: "Certificates", de: "Zertifikate" },
   "health.https_until": {
-    en: "Secure connection to {name}: valid until {time}, and renewed by itself.",
-    de: "Sichere Verbindung zu {name}: gültig bis {time}, wird von selbst erneuert.",
+    en: "Secure connection to {name}: valid until {time}.",
+    de: "Sichere Verbindung zu {name}: gültig bis {time}.",
   },
   "health.trusted_until": {
     en: "The trusted machines stay trusted at least until {time}.",
@@ -85,6 +85,10 @@ export default {
     de:
       "Mitglieder erreichen den Rechner nicht, der bei einem Ausfall des Servers einspringt. Sag der " +
       "Serververwaltung Bescheid.",
+  },
+  "health.one_server": {
+    en: "The community's other server is off, so everything depends on this one. Tell whoever runs the servers.",
+    de: "Der zweite Server der Community ist aus, deshalb hängt alles an diesem. Sag der Serververwaltung Bescheid.",
   },
   "health.barred": {
     en: "Results of {names} have failed a check, so others do that work for now. Tell whoever runs the server.",
@@ -143,16 +147,16 @@ export default {
     de: "Die Satzung der Community ist am {time} abgelaufen. Bitte die Serververwaltung, sie zu verlängern.",
   },
   "health.disk_server": {
-    en: "The server has only {free} free. When its disk is full, nothing can be saved. Free space under Health.",
+    en: "The server has only {free} free. When its disk is full, nothing can be saved. Try “Free space”.",
     de:
-      "Auf dem Server sind nur noch {free} frei. Ist er voll, lässt sich nichts mehr speichern. Gib unter Zustand" +
-      " Platz frei.",
+      "Auf dem Server sind nur noch {free} frei. Ist er voll, lässt sich nichts mehr speichern. Versuche „Platz " +
+      "freigeben“.",
   },
   "health.disk_copy": {
-    en: "The machine with the second copy has only {free} free. Free space under Health, or ask its owner.",
+    en: "The machine with the second copy has only {free} free. Try “Free space”, or ask its owner.",
     de:
-      "Auf dem Rechner mit der zweiten Kopie sind nur noch {free} frei. Gib unter Zustand Platz frei oder frag, " +
-      "wem er gehört.",
+      "Auf dem Rechner mit der zweiten Kopie sind nur noch {free} frei. Versuche „Platz freigeben“ oder frag die " +
+      "Person, der er gehört.",
   },
   "health.disk_machine": {
     en: "{names} has only {free} free. Ask its owner to free some space.",
@@ -164,7 +168,9 @@ export default {
   },
   "health.older_copy": {
     en: "The machine with the second copy has an older version of DCNR. Ask its owner to update it.",
-    de: "Der Rechner mit der zweiten Kopie hat eine ältere Version von DCNR. Bitte um ein Update.",
+    de:
+      "Der Rechner mit der zweiten Kopie hat eine ältere Version von DCNR. Bitte die Person, der er gehört, um " +
+      "ein Update.",
   },
   "health.older_machines": {
     en: {
@@ -172,8 +178,10 @@ export default {
       other: "{count} machines have an older version of DCNR: {names}. Ask their owners to update them.",
     },
     de: {
-      one: "{names} hat eine ältere Version von DCNR. Bitte um ein Update.",
-      other: "{count} Rechner haben eine ältere Version von DCNR: {names}. Bitte um ein Update.",
+      one: "{names} hat eine ältere Version von DCNR. Bitte die Person, der er gehört, um ein Update.",
+      other:
+        "{count} Rechner haben eine ältere Version von DCNR: {names}. Bitte die Personen, denen sie gehören, um ein" +
+        " Update.",
     },
   },
 

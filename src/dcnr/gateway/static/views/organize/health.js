@@ -27,6 +27,7 @@ const FINDINGS = {
   set_aside: "health.set_aside",
   standby_unreachable: "health.standby_unreachable",
   standby_without_gateway: "health.standby_unreachable",
+  one_server: "health.one_server",
   barred: "health.barred",
   no_pnode: "health.no_machine",
   serving_limited: "health.serving_limited",
