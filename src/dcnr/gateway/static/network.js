@@ -25,6 +25,7 @@ import { Model } from "./views/model.js";
 import { Moderation } from "./views/moderation.js";
 import { Organize } from "./views/organize/page.js";
 import { Overview } from "./views/overview.js";
+import { OwnData } from "./views/own-data.js";
 import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
 import { Runs } from "./views/runs.js";
@@ -71,6 +72,7 @@ const OF_A_PERSON = {
   totals: [t("view.totals"), LiveTotals, "minor"],
   changes: [t("view.changes"), personal(confirmedOnly(Changes)), "minor"],
   devices: [t("view.devices"), personal(Devices), "minor"],
+  data: [t("view.data"), personal(OwnData), "minor"],
   help: [t("view.help"), Help, "minor"],
 };
 const OF_AN_ORGANIZER = {
