@@ -25,7 +25,7 @@ class Server(Orchestrator):
     def __init__(self, objects, operator="operator"):
         super().__init__(objects)
         self.trainings = self._machine._clients.people.trainings
-        nodes = {} if operator is None else {"pnode": SimpleNamespace(usable=True, operator=operator)}
+        nodes = {} if operator is None else {"pnode": SimpleNamespace(usable=True, leaving=False, operator=operator)}
         self.trainings._effects = Connected(self.trainings._effects, nodes)
 
     def organize(self, request):
@@ -164,7 +164,7 @@ def test_a_canceled_request_opens_no_vote_and_a_repeated_closing_ends_no_later_o
 
 
 def test_the_server_has_work_only_at_the_beginning_at_the_end_and_for_unwanted_sessions():
-    objects, server = club("When?")
+    _, server = club("When?")
     trainings = server.trainings
     assert (trainings.due, trainings.is_watched) == (0, False)
     server.organize(m.RequestTraining(id="first"))

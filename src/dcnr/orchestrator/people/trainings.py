@@ -207,6 +207,7 @@ class Trainings:
         return {name: release and {"id": release.id, "name": release.name} for name, release in shown.items()} | {
             "winner_is_new": winner is not None and not releases.was_current(winner.id),
             "examples": asdict(examples),
+            "machines": sum(node.usable and not node.leaving for node in self._effects.nodes.values()),
             "obstacle": obstacle and {"reason": obstacle.reason_code, "message": str(obstacle)},
             "vote": await self._voting.tally(0, "", ballots=False) if votes.all else None,
         }

@@ -7,8 +7,10 @@ export default {
     de: "Mit den angenommenen Beispielen trainieren und zum Sieger einer Abstimmung wechseln.",
   },
   "training.title": { en: "New version", de: "Neue Version" },
-  "training.approved": { en: "Approved examples", de: "Angenommene Beispiele" },
-  "training.new": { en: "New since the last vote", de: "Neu seit der letzten Abstimmung" },
+  "training.examples": { en: "Examples", de: "Beispiele" },
+  "training.approved_count": { en: "{count} approved", de: "{count} angenommen" },
+  "training.new": { en: "New", de: "Neu" },
+  "training.new_count": { en: "{count} since the last vote", de: "{count} seit der letzten Abstimmung" },
   "training.expected": { en: "Expected time", de: "Erwartete Dauer" },
   "training.time_unknown": {
     en: "Unknown, without a suitable machine to predict it from",
@@ -71,8 +73,8 @@ export default {
     en: "The training has not begun for a long time. Cancel it, or ask whoever runs the server.",
     de: "Das Training hat seit Langem nicht begonnen. Brich es ab oder frag die Person, die den Server betreibt.",
   },
-  "training.cancel": { en: "Stop the training", de: "Training beenden" },
-  "training.cancel_title": { en: "Stop the training?", de: "Training beenden?" },
+  "training.cancel": { en: "Stop the training", de: "Training stoppen" },
+  "training.cancel_title": { en: "Stop the training?", de: "Training stoppen?" },
   "training.cancel_help": {
     en: "What it has learned is not used, and the examples stay. If its vote has opened meanwhile, that ends without a winner.",
     de: "Das Gelernte wird nicht verwendet, die Beispiele bleiben. Hat die Abstimmung inzwischen begonnen, endet sie ohne Sieger.",

@@ -6,7 +6,6 @@ import { Asked, Card, Facts } from "../../parts.js";
 import { newNonce } from "../../secret-link.js";
 import { locale, t } from "../../texts.js";
 import { html, useEffect, useRef, useState } from "../../vendor/htm-preact.js";
-import { number } from "../../words.js";
 import { OUTCOMES } from "../vote.js";
 import { Confirm, organize, useLoaded } from "./parts.js";
 
@@ -41,7 +40,7 @@ function whyItWaits({ training, unix_s }) {
 }
 
 // Returns the prediction for the present examples, or `null` while it is made. The page works without one.
-function useForecast({ examples, current, obstacle }) {
+function useForecast({ examples, current, machines }) {
   const [forecast, setForecast] = useState(null);
   useEffect(() => {
     let isWanted = true;
@@ -51,7 +50,7 @@ function useForecast({ examples, current, obstacle }) {
     return () => {
       isWanted = false;
     };
-  }, [examples.approved, current?.id, obstacle?.reason]);
+  }, [examples.approved, current?.id, machines]);
   return forecast;
 }
 
@@ -85,9 +84,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
     await organize("model/cancel", { training: training.number });
     await reload();
   });
-  const blocked = obstacle
-    ? failure(obstacle.reason, obstacle.message)
-    : forecast?.lacks_memory && failure("no_training_memory");
+  const blocked = obstacle ? failure(obstacle.reason) : forecast?.lacks_memory && failure("no_training_memory");
   const expected =
     forecast?.expected_s === null ? t("training.time_unknown") : forecast && roughly(forecast.expected_s);
   return html`
@@ -102,8 +99,8 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
       }
       ${training?.outcome === "canceled" && html`<p class="muted">${t("training.canceled")}</p>`}
       <${Facts} rows=${[
-        [t("training.approved"), number(examples.approved)],
-        [t("training.new"), examples.new !== examples.approved && number(examples.new)],
+        [t("training.examples"), t("training.approved_count", { count: examples.approved })],
+        [t("training.new"), examples.new !== examples.approved && t("training.new_count", { count: examples.new })],
         [t("training.expected"), examples.changed && (expected ?? t("common.loading"))],
       ]} />
       <${Failure} tone="warning" error=${blocked} />
@@ -166,7 +163,7 @@ function NewestVote({ vote, reload }) {
     <//>`;
 }
 
-const Current = ({ model: { current, previous, winner }, reload }) => html`
+const Current = ({ model: { current, previous, winner, winner_is_new }, reload }) => html`
   <${Card} title=${t("training.current")}>
     <p><a href="#/releases/${current.id}">${current.name}</a></p>
     ${
@@ -174,6 +171,7 @@ const Current = ({ model: { current, previous, winner }, reload }) => html`
       html`
         <p>${t("training.winner", winner)}</p>
         <${Decision}
+          quiet=${!winner_is_new}
           label=${t("training.promote")}
           title=${t("training.promote_title", winner)}
           help=${t("training.promote_help")}
