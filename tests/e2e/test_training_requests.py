@@ -1,7 +1,7 @@
 """An organizer's training request with real processes and a tiny model: one session and one vote, whenever the server is killed."""
 
 import json
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 from typer.testing import CliRunner
@@ -12,7 +12,10 @@ from dcnr.errors import Unavailable
 from dcnr.huggingface import read_pretrained
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.session.record import Record
 from tests import small_qwen3
+from tests.e2e.test_people import call
+from tests.e2e.test_standby_pages import Standby
 from tests.fork_server import MICROBATCH_DELAY
 from tests.orchestrator.test_people import submit
 from tests.waiting import until
@@ -60,7 +63,7 @@ class Club:
         self.local.start_again(self.local.orchestrators[0])
 
     def command(self, *words):
-        return CliRunner().invoke(app, [*words, "--network", self.local.address]).output
+        return CliRunner().invoke(app, [*words, "--network", self.local.address]).stdout
 
 
 @contextmanager
@@ -130,3 +133,45 @@ def test_two_servers_train_once_and_either_cancels(tmp_path, monkeypatch):
         club.wait_for(lambda training: training["vote"] == 1)
         assert [session.name for session in club.net.sessions() if session.state != "stopped"] == ["training-3-session"]
         assert sum(entry["do"] == "open" for entry in club.entries()) == 1
+
+
+@pytest.mark.trial(long=True)
+def test_the_next_request_continues_the_adapter_with_the_recipe_of_the_command(tmp_path):
+    with club_in(tmp_path, community=True) as club:
+        club.organize(m.RequestTraining(id="first"))
+        club.wait_for(lambda training: training["vote"] == 1)
+        club.net.close_vote()
+        club.net.promote("training-1")
+        club.approve("Why?")
+        club.command("train", "current", "--data", "community", "--lora", "--detach")
+        club.organize(m.RequestTraining(id="second"))
+        club.net.roll_back("current")
+        club.wait_for(lambda training: training["vote"] == 2)
+        _, by_command, requested = (Record.from_bytes(session.record) for session in club.net.sessions())
+        assert (requested.recipe, requested.dataset, requested.init) == (
+            by_command.recipe,
+            by_command.dataset,
+            by_command.init,
+        )
+        assert club.net.tally()["current"] == "base"
+
+
+@pytest.mark.trial(long=True)
+async def test_a_standbys_gateway_takes_a_request_which_the_standby_finishes_after_its_takeover(tmp_path):
+    with club_in(tmp_path, community=True) as club, ExitStack() as stack:
+        key = CliRunner().invoke(app, ["identity", "show", "--home", str(tmp_path / "standby")]).stdout.split()[0]
+        club.command("charter", "propose", "--add-standby", key)
+        standby = Standby(stack, tmp_path / "standby", json.loads(club.command("invite", "--json"))["invite"])
+        until(lambda: [state for state in club.net.status("current").standbys if state.confirmed and state.url])
+        ana = {"base_url": f"http://{standby.http}/v1", "key": club.ana}
+        while not (await call(ana, "api/v1/organize/model/forecast"))[1].get("expected_s"):
+            pass
+        assert await call(ana, "api/v1/organize/model/train", nonce="first") == (200, {})
+        club.local.kill_orchestrator()
+        with dcnr.connect(standby.commands) as at_standby:
+            until(lambda: at_standby.status().waits_for)
+        taken = CliRunner().invoke(app, ["store", "take-over", "--home", str(standby.home)])
+        assert taken.exit_code == 0, taken.output
+        votes = standby.home / "store/people/votes"
+        until(lambda: any(b'"open"' in path.read_bytes() or b"failed" in path.read_bytes() for path in votes.iterdir()))
+        assert (await call(ana, "api/v1/organize/model"))[1]["vote"]["candidate"] == "training-1"

@@ -170,15 +170,15 @@ def test_the_server_has_work_only_at_the_beginning_at_the_end_and_for_unwanted_s
     server.organize(m.RequestTraining(id="first"))
     assert (trainings.due, trainings.is_watched) == (1, True)
     server.ask(m.ReportTraining(training=1, session="s1"))
-    for phase, due in ((Phase.RUNNING, 0), (Phase.WAITING, 0), (Phase.FAILED, 1), (Phase.FINISHED, 1)):
+    for phase, due in ((Phase.RUNNING, 0), (Phase.WAITING, 0), (Phase.FAILED, 0), (Phase.FINISHED, 1)):
         server.has_sessions(s1=phase)
         assert trainings.due == due, phase
     server.ask(m.OpenVote(candidate="v2", quota=20))
     assert not trainings.due
     server.has_sessions(s1=Phase.RUNNING, s2=Phase.RUNNING)
-    assert (trainings.due, trainings._strays()) == (1, ["s2"])
+    assert trainings.strays == ["s2"]
     server.organize(m.CancelTraining(training=1))
-    assert trainings._strays() == ["s1", "s2"]
+    assert trainings.strays == ["s1", "s2"]
     server.has_sessions(s1=Phase.STOPPED, s2=Phase.STOPPED)
     assert (trainings.due, trainings.is_watched) == (0, False)
 

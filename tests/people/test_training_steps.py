@@ -14,7 +14,7 @@ FAILURE = {"reason_code": "training_failed", "reason": "it is broken"}
 
 @pytest.mark.parametrize(("failing", "reported"), [(3, []), (4, [m.ReportTraining(training=7, **FAILURE)])])
 async def test_a_step_is_tried_four_times(tmp_path, monkeypatch, failing, reported):
-    trainings, outcomes = SimpleNamespace(due=7, is_watched=False), [FAILURE] * failing
+    trainings, outcomes = SimpleNamespace(due=7, is_watched=False, strays=()), [FAILURE] * failing
     sent, is_over = [], asyncio.Event()
 
     async def step(address):

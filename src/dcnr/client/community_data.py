@@ -10,7 +10,7 @@ from typing import Any
 
 from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
-from dcnr.client.ports import ChatSplits, Progress
+from dcnr.client.ports import ChatSplits, Progress, Toolkit
 from dcnr.errors import DCNRError, InvalidData, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
@@ -20,6 +20,7 @@ from dcnr.people.submissions import DATASET
 from dcnr.protocol import messages as m
 from dcnr.session.numbering import Learned
 from dcnr.training.chat import default_held_out
+from dcnr.training.dataset import tokenizer_key
 
 
 class _ApprovedExamples(str):
@@ -46,9 +47,13 @@ class Snapshot:
     added: tuple[str, ...]
     """For each example with passages or a setting, the text that they add to its prompt."""
 
-    async def context(self, client: PeopleRequests, model: Learned, tell: Callable[[str], None]) -> int:
+    async def context(
+        self, client: PeopleRequests, toolkit: Toolkit, model: Learned, tell: Callable[[str], None]
+    ) -> int:
         """Returns the default limit of an example's tokens: the model's own plus room for the passages, as far as it has positions."""
-        tokenizer, declared = await client.tokenizer_of(model.tokenizer), declared_length(model.definition)
+        # Not the client's cached one, which would still take its memory while the examples are tokenized with another.
+        tokenizer = toolkit.load_tokenizer(await client.data.get_dataset_object(tokenizer_key(model.tokenizer)))
+        declared = declared_length(model.definition)
         tokens = [len(await tokenizer.tokenize(text, begins=False)) for text in self.added]
         context = min(declared + max(tokens), max_context(analyse(model.definition)))
         tell(

@@ -259,7 +259,7 @@ class AsyncClient(PeopleRequests):
         if isinstance(data, str) and await community_data.means_community(self, data):
             approved = await community_data.snapshot(self, notify, options.on_progress)
             if approved.added and not options.context and learned and learned.tokenizer:
-                context = await approved.context(self, learned, notify)
+                context = await approved.context(self, self._toolkit, learned, notify)
                 fitter = replace(fitter, options=replace(options, context=context))
             dataset, choice = await fitter.added(self._toolkit, approved.splits, (await self.network(network))[1])
             await approved.record(self, dataset)

@@ -9,12 +9,9 @@ from dcnr.protocol import messages as m
 
 
 async def advance(client: AsyncClient) -> None:
-    """Stops sessions that nobody wants any more, and creates the request's session or opens its vote. It may be killed at any point, and
-    may run on two servers at once. Raises the errors of those calls."""
-    reply = await client.document(m.GetTraining())
-    for session in reply["strays"]:
-        await (await client.session(session)).stop()
-    match reply["training"]:
+    """Creates the request's session, or opens its vote. It may be killed at any point, and may run on two servers at once. Raises the
+    errors of those calls."""
+    match await client.training_request():
         case {"phase": "preparing", "number": number, "session_name": name, "base": base, "nonce": nonce}:
             run = await client.train(base, APPROVED_EXAMPLES, lora=LoRA(), name=name, nonce=nonce, told=_ignore)
             await client.document(m.ReportTraining(training=number, session=run.id))

@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 _LOOK_S = 0.5
 _READ_S = 10.0
-"""Time between two reads of an active request, which another orchestrator may cancel."""
+"""Time between two reads of an active request, which another orchestrator may advance or cancel."""
 _STEP_S = 3600.0
 """Time after which a step is killed. Freezing 100,000 examples takes minutes."""
 _RETRIES_S = (2.0, 10.0, 30.0)
@@ -43,14 +43,16 @@ async def carry_out(trainings: Trainings, calls: ClientCalls, store: Store, addr
         if trainings.is_watched and now() - read_at >= _READ_S:
             read_at = now()
             await calls.call(m.GetTraining())
+        for session in trainings.strays:
+            await calls.call(m.ControlSession(session=session, action="stop"))
         if not (number := trainings.due):
             failures = 0
             continue
-        failure = await _step(address)
-        failures, attempted = (failures + 1 if number == attempted else 1), number
-        if failure is None:
+        if (failure := await _step(address)) is None:
             failures = 0
             continue
+        failures = failures + 1 if number == attempted else 1
+        attempted = number
         logger.warning("training request %d: %s", number, failure["reason"])
         if failures <= len(_RETRIES_S):
             await asyncio.sleep(_RETRIES_S[failures - 1])

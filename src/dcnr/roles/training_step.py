@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 
 from dcnr.errors import DCNRError, InvalidData, NoCapacity
-from dcnr.platform import processes
+from dcnr.platform import allocator
 from dcnr.roles.child import json_lines
 
 _REASON_CHARACTERS = 2000
@@ -26,7 +26,7 @@ async def _advance(address: str) -> None:
 
 @json_lines
 def main() -> Iterator[dict[str, str]]:
-    processes.lower_priority()  # Members' questions go first.
+    allocator.use_one_arena()  # A thread then reuses what another has freed.
     try:
         asyncio.run(_advance(sys.argv[1]))
     except DCNRError as error:

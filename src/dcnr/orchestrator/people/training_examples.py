@@ -15,7 +15,7 @@ from dcnr.people.votes import Votes
 
 _SAMPLE = 32
 """Examples that are read to estimate the length of all."""
-_SETTING_CHARACTERS, _PASSAGE_CHARACTERS = 500, 800
+_SETTING_CHARACTERS, _PASSAGE_CHARACTERS = 250, 800
 """Typical lengths of the instructions of an answer from documents, and of a whole passage."""
 
 

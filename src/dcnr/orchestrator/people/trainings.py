@@ -58,21 +58,17 @@ class Trainings:
 
     @property
     def due(self) -> int:
-        """The number of the request for which this server has work now; 0 = none."""
+        """The number of the request whose session is to be created, or whose vote is to be opened; 0 = none."""
         votes = self._votes.state
-        if self._sessions.reading or not votes.trainings:
+        if self._sessions.reading or (training := votes.training) is None:
             return 0
-        if (training := votes.training) is not None:
-            owner = self._session(training)
-            if owner is None or owner.status in (Phase.FAILED, Phase.STOPPED):
-                return training.number
-            if owner.status == Phase.FINISHED and votes.running is None:
-                return training.number
-        return len(votes.trainings) if self._strays() else 0
+        owner = self._session(training)
+        is_trained = owner is not None and owner.status == Phase.FINISHED
+        return training.number if not training.session or (is_trained and votes.running is None) else 0
 
     @property
     def is_watched(self) -> bool:
-        """Whether another orchestrator may write something about a request that this one has to act on."""
+        """Whether a request is active or has a session here. It is then to be read regularly, to notice its failure or cancellation."""
         owned = (owner for owner in self._sessions.owners.values() if owner.phase in ONGOING)
         return self._votes.state.training is not None or any(NONCE_PREFIX in owner.record.nonce for owner in owned)
 
@@ -82,7 +78,8 @@ class Trainings:
         except UnknownName:
             return None
 
-    def _strays(self) -> list[str]:
+    @property
+    def strays(self) -> list[str]:
         """This orchestrator's running sessions whose request is canceled, has another session, or has ended without one."""
         return [
             owner.id
@@ -145,7 +142,7 @@ class Trainings:
     async def _describe(self, message: m.GetTraining) -> dict[str, Any]:
         votes = await self._votes.fresh()
         progress = {} if votes.training is None else await self._progress(votes.training)
-        reply: dict[str, Any] = {"training": None, "strays": self._strays(), "unix_s": self._effects.unix_s()}
+        reply: dict[str, Any] = {"training": None, "unix_s": self._effects.unix_s()}
         if votes.trainings:
             newest = votes.trainings[-1]
             derived = {"session_name": newest.session_name, "nonce": newest.nonce, "active": newest.outcome == ACTIVE}
