@@ -1,5 +1,6 @@
 """An organizer's training request with real processes and a tiny model: one session and one vote, whenever the server is killed."""
 
+import asyncio
 import json
 from contextlib import ExitStack, contextmanager, suppress
 
@@ -129,6 +130,7 @@ def test_two_servers_train_once_and_either_cancels(tmp_path, monkeypatch):
             elif number == 2:
                 club.wait_for(lambda training: training.get("phase") == "training")
                 club.organize(m.CancelTraining(training=2), server=1)
+                assert club.training["outcome"] == "canceled"  # By itself, that server reads it within seconds.
                 until(lambda: {session.state for session in club.net.sessions()} == {"stopped"})
         club.wait_for(lambda training: training["vote"] == 1)
         assert [session.name for session in club.net.sessions() if session.state != "stopped"] == ["training-3-session"]
@@ -157,16 +159,19 @@ def test_the_next_request_continues_the_adapter_with_the_recipe_of_the_command(t
 
 
 @pytest.mark.trial(long=True)
-async def test_a_standbys_gateway_takes_a_request_which_the_standby_finishes_after_its_takeover(tmp_path):
+def test_a_standbys_gateway_takes_a_request_which_the_standby_finishes_after_its_takeover(tmp_path):
     with club_in(tmp_path, community=True) as club, ExitStack() as stack:
         key = CliRunner().invoke(app, ["identity", "show", "--home", str(tmp_path / "standby")]).stdout.split()[0]
         club.command("charter", "propose", "--add-standby", key)
         standby = Standby(stack, tmp_path / "standby", json.loads(club.command("invite", "--json"))["invite"])
-        until(lambda: [state for state in club.net.status("current").standbys if state.confirmed and state.url])
-        ana = {"base_url": f"http://{standby.http}/v1", "key": club.ana}
-        while not (await call(ana, "api/v1/organize/model/forecast"))[1].get("expected_s"):
-            pass
-        assert await call(ana, "api/v1/organize/model/train", nonce="first") == (200, {})
+        until(lambda: [state for state in club.net.status("work").standbys if state.confirmed and state.age_s >= 0])
+
+        def on_page(path, **body):
+            ana = {"base_url": f"http://{standby.http}/v1", "key": club.ana}
+            return asyncio.run(call(ana, f"api/v1/organize/{path}", **body))[1]
+
+        until(lambda: on_page("model/forecast").get("expected_s"))
+        assert on_page("model/train", nonce="first") == {}
         club.local.kill_orchestrator()
         with dcnr.connect(standby.commands) as at_standby:
             until(lambda: at_standby.status().waits_for)
@@ -174,4 +179,4 @@ async def test_a_standbys_gateway_takes_a_request_which_the_standby_finishes_aft
         assert taken.exit_code == 0, taken.output
         votes = standby.home / "store/people/votes"
         until(lambda: any(b'"open"' in path.read_bytes() or b"failed" in path.read_bytes() for path in votes.iterdir()))
-        assert (await call(ana, "api/v1/organize/model"))[1]["vote"]["candidate"] == "training-1"
+        assert on_page("model")["vote"]["candidate"] == "training-1"
