@@ -252,6 +252,6 @@ def test_the_previous_version_reads_the_same_votes():
         "import sys; from dcnr.people.votes import Votes; votes = Votes(); "
         "print([votes.take(entry.encode()) for entry in sys.stdin], [vote.outcome for vote in votes.all], hasattr(votes, 'trainings'))"
     )
-    environment = os.environ | {"PYTHONPATH": python_path("source-f53f83f5")}
+    environment = os.environ | {"PYTHONPATH": python_path("f53f83f5")}
     printed = subprocess.check_output([sys.executable, "-P", "-c", script], input=log, env=environment)
     assert printed.strip() == b"[True, True, True, True] ['closed'] False"
