@@ -159,6 +159,7 @@ def test_the_plan_changes_nothing_and_the_cleanup_frees_what_it_has_shown():
     base = {weights_key(stored.sha256) for stored in club.releases["base"].weights.values()}
     assert {key for key in club.objects if key.endswith((".safetensors", ".bin"))} == base
     assert (club.plan(unreleased=True), club.clean(items)) == ([], {"deleted": []})
+    assert club.ask(m.GetTally(key=""))["candidate"] == "lost"
 
 
 def test_only_rejected_candidates_go_and_only_if_nothing_descends_from_them():

@@ -69,7 +69,9 @@ class Voting:
     async def tally(self, number: int, person: str, *, ballots: bool) -> dict[str, Any]:
         await self.releases.fresh()
         vote = (await self.votes.fresh()).find(number)
-        return self._tally(vote, person) | ({"ballots": vote.published()} if ballots else {})
+        # A cleanup may have deleted a rejected candidate.
+        tally = self._tally(vote, person) | {"candidate": await self.releases.name_of(vote.candidate)}
+        return tally | ({"ballots": vote.published()} if ballots else {})
 
     def _tally(self, vote: Vote, person: str) -> dict[str, Any]:
         """Returns the tally, and for a ``person`` also that person's ballots."""
