@@ -284,6 +284,7 @@ def gateway(
     file = api_key_file or (folder / KEYS if exposure.needs_keys else None)
     network_address = find_network(network)
     keys = open_keys(exposure.url(listen), file)
+    from dcnr.planning.community_training import forecast
     from dcnr.roles.gateway import run_gateway
 
     run_gateway(
@@ -299,4 +300,5 @@ def gateway(
         tls=exposure.tls,
         certificate=exposure.managed_certificate(),
         ready=lambda address: say(f"{exposure.offers(address)} (Ctrl-C ends it)"),
+        forecast_training=forecast,
     )

@@ -73,6 +73,7 @@ def serve(
     exposure, state = Exposure.of(listen, "", None, None), state_folder()
     keys = open_keys(exposure.url(listen), api_key_file or (state / "gateway" / KEYS if exposure.needs_keys else None))
     from dcnr.huggingface.sources import is_published
+    from dcnr.planning.community_training import forecast
     from dcnr.roles.client import connect
     from dcnr.roles.gateway import run_gateway
     from dcnr.roles.web import listening, reachable_url
@@ -113,6 +114,7 @@ def serve(
             model_aliases=(name, f"{name}:latest") if name not in ("", target) else (),
             warn=warn,
             ready=ready,
+            forecast_training=forecast,
         )
 
 

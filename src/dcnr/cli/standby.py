@@ -115,6 +115,7 @@ def standby(
         accept_terms,
     )
     keys = open_keys(exposure.url(exposure.listen), api_key_file or folder / KEYS)
+    from dcnr.planning.community_training import forecast
     from dcnr.roles.gateway import GatewayOptions
     from dcnr.roles.standby import run_standby
     from dcnr.roles.standby_process import StandbyOptions
@@ -132,6 +133,7 @@ def standby(
         tls=exposure.tls,
         certificate=exposure.managed_certificate(),
         ready=lambda address: tell(exposure.offers(address)),
+        forecast_training=forecast,
     )
     options = StandbyOptions(
         invite=target,

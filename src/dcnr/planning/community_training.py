@@ -11,15 +11,14 @@ from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.planning.candidates import as_candidate, unfit_reason
-from dcnr.planning.suggestions import fine_tuning_forecast
 from dcnr.protocol.messages import NodeInfo
 from dcnr.training.chat import default_held_out
 from dcnr.training.defaults import DataSize
 
 _CHARACTERS_PER_TOKEN = 3.5
 """Between English and German prose, with the tokenizers of the recommended models."""
-_TEMPLATE_TOKENS = 35
-"""Tokens that a chat template adds to an example, with a short system message."""
+_TEMPLATE_TOKENS = 45
+"""Tokens that a chat template adds to an example: measured 30 for SmolLM2, and 65 for SmolLM3."""
 
 
 async def forecast(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
@@ -39,6 +38,8 @@ async def forecast(client: Requests, release: str, examples: int, mean_character
 
 
 def _hours(definition: Definition, nodes: list[NodeInfo], size: DataSize) -> float | None:
+    from dcnr.planning.suggestions import fine_tuning_forecast  # It loads the importers of models.
+
     # All memory counts, because a session takes turns with the models that are served.
     idle = [as_candidate(replace(node, memory_free_bytes=node.capabilities.memory_bytes)) for node in nodes]
     hours: float | None = fine_tuning_forecast(analyse(definition), idle, size)["hours"]

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -60,6 +60,8 @@ class GatewayOptions:
     model: str = ""
     model_aliases: tuple[str, ...] = ()
     """Further names by which requests may ask for ``model``."""
+    forecast_training: Callable[[Requests, str, int, float], Awaitable[dict[str, Any]]] | None = None
+    """Predicts the training of a release on so many examples of a mean length; ``None`` = organizers see no expected time."""
     warn: Callable[[str], None] = logger.warning
     ready: Callable[[str], None] = lambda address: None
 
@@ -119,9 +121,8 @@ async def serve_gateway(
     ):
         library = Library(client, options.home / "search", options.network)
         limits = within_descriptors(client.limits)
-        people = People(
-            client, _read_examples, limits, library, options.home / "gate", partial(_forecast_training, client)
-        )
+        forecast = None if options.forecast_training is None else partial(options.forecast_training, client)
+        people = People(client, _read_examples, limits, library, options.home / "gate", forecast)
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
@@ -203,12 +204,6 @@ async def _report_domain(client: Requests, certificate: ManagedCertificate, anno
         with suppress(TimeoutError):
             async with asyncio.timeout(m.DOMAIN_REPORT_S):
                 await certificate.changed.wait()
-
-
-async def _forecast_training(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
-    from dcnr.planning.community_training import forecast  # It loads the placement search.
-
-    return await forecast(client, release, examples, mean_characters)
 
 
 def _read_examples(name: str, content: bytes) -> tuple[list[RatedExample], dict[str, str]]:

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
+from typing import Protocol
+
 from dcnr.errors import Refused
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.people.votes import OPEN, WON, Votes
-from dcnr.session.release import Releases
+from dcnr.protocol import messages as m
+from dcnr.session.release import Release, Releases
+
+
+class Promoter(Protocol):
+    """What organizers' requests need of :class:`~dcnr.orchestrator.requests.releases.promotion.Promotion`."""
+
+    async def promote(self, release: Release, *, only_winner: bool = False) -> m.ReleaseProgress: ...
+
+    async def roll_back(self, message: m.RollBackModel) -> m.ReleaseList: ...
+
+    def previous(self, votes: Votes) -> Release | None: ...
 
 
 class PromotionRule:

@@ -11,10 +11,10 @@ from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.promotion import Promoter
 from dcnr.orchestrator.people.training_examples import mean_characters, unvoted
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
-from dcnr.orchestrator.requests.releases.promotion import Promotion
 from dcnr.people import trainings
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
@@ -32,7 +32,7 @@ _TIMED_STEPS = 3
 class Trainings:
     """The handlers of training requests, and of an organizer's promotion and rollback."""
 
-    def __init__(self, effects: Effects, voting: Voting, sessions: Sessions, promotion: Promotion) -> None:
+    def __init__(self, effects: Effects, voting: Voting, sessions: Sessions, promotion: Promoter) -> None:
         self._effects, self._voting, self._sessions, self._promotion = effects, voting, sessions, promotion
         self._votes, self._releases = voting.votes, voting.releases
         self._timed: tuple[str, int, float] | None = None
