@@ -54,7 +54,17 @@ async def test_an_organizer_trains_cancels_closes_promotes_and_rolls_back(langua
         await shows(page, text("training.time_unknown"))
         await press("training.start", page)
         await shows(page, text("training.preparing"))
+        later = server.overview
+        later["training"] |= {"phase": "training", "step": 20, "steps": 60, "left_s": 7000, "base": "another"}
+        await page.route("**/organize/model", lambda route: route.fulfill(json=later))
+        await shows(page, text("training.steps", step=20, steps=60), text("training.model_changed", name="base"))
+        await shows(page, {"en": "about 2 hours", "de": "etwa 2 Stunden"}[language])
         await pictured("training")
+        later["training"] |= {"waits": "waiting", "waits_reason": "no PNode"}
+        await follow(text("training.waits_for_machine"))
+        await page.get_by_role("progressbar").wait_for()
+        await pictured("waiting")
+        await page.unroute("**/organize/model")
         await decide("training.cancel")
         await shows(page, text("training.canceled"))
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from statistics import fmean
 
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
@@ -46,7 +45,8 @@ async def mean_characters(effects: Effects, submissions: StoredSubmissions) -> f
     state = await submissions.fresh()
     ids = [example.id for example in state.approved(state.position) if example.trains]
     texts = await concurrently(effects, submissions.text, ids[:: len(ids) // _SAMPLE + 1])
-    return fmean([_characters(RatedExample.from_bytes(text)) for text in texts if text is not None] or [0])
+    lengths = [_characters(RatedExample.from_bytes(text)) for text in texts if text is not None]
+    return sum(lengths) / max(len(lengths), 1)
 
 
 def _characters(example: RatedExample) -> int:

@@ -55,7 +55,9 @@ export default {
   },
   "training.waits_for_machine": {
     en: "The training waits for a trusted machine with enough free memory. Ask the volunteers to switch theirs on.",
-    de: "Das Training wartet auf einen vertrauenswürdigen Rechner mit genug freiem Speicher. Bitte die Freiwilligen, ihre Rechner einzuschalten.",
+    de:
+      "Das Training wartet auf einen vertrauenswürdigen Rechner mit genug freiem Speicher. Bitte die " +
+      "Freiwilligen, ihre Rechner einzuschalten.",
   },
   "training.waits_suspended": {
     en: "The training is paused. Ask whoever runs the server to resume it, or cancel it.",
@@ -76,8 +78,12 @@ export default {
   "training.cancel": { en: "Stop the training", de: "Training stoppen" },
   "training.cancel_title": { en: "Stop the training?", de: "Training stoppen?" },
   "training.cancel_help": {
-    en: "What it has learned is not used, and the examples stay. If its vote has opened meanwhile, that ends without a winner.",
-    de: "Das Gelernte wird nicht verwendet, die Beispiele bleiben. Hat die Abstimmung inzwischen begonnen, endet sie ohne Sieger.",
+    en:
+      "What it has learned is not used, and the examples stay. If its vote has opened meanwhile, that ends " +
+      "without a winner.",
+    de:
+      "Das Gelernte wird nicht verwendet, die Beispiele bleiben. Hat die Abstimmung inzwischen begonnen, " +
+      "endet sie ohne Sieger.",
   },
   "training.vote": { en: "Vote on {candidate}", de: "Abstimmung über {candidate}" },
   "training.to_vote": { en: "See the vote", de: "Zur Abstimmung" },
@@ -85,7 +91,9 @@ export default {
   "training.close_title": { en: "End the vote without a winner?", de: "Abstimmung ohne Sieger beenden?" },
   "training.close_help": {
     en: "This version gets no second vote. Members see that an organizer has ended it.",
-    de: "Über diese Version wird nicht noch einmal abgestimmt. Mitglieder sehen, dass das Orga-Team die Abstimmung beendet hat.",
+    de:
+      "Über diese Version wird nicht noch einmal abgestimmt. Mitglieder sehen, dass das Orga-Team die " +
+      "Abstimmung beendet hat.",
   },
   "training.current": { en: "Current model", de: "Aktuelles Modell" },
   "training.winner": {
@@ -122,7 +130,9 @@ export default {
   },
   "failure.none_approved": {
     en: "No example is approved yet. Members add them by correcting answers, and review each other's.",
-    de: "Noch ist kein Beispiel angenommen. Mitglieder fügen Beispiele hinzu, indem sie Antworten korrigieren, und prüfen sie gegenseitig.",
+    de:
+      "Noch ist kein Beispiel angenommen. Mitglieder fügen Beispiele hinzu, indem sie Antworten " +
+      "korrigieren, und prüfen sie gegenseitig.",
   },
   "failure.no_new_examples": {
     en: "The examples have not changed since the last vote, so a training would give the same version again.",
@@ -134,19 +144,27 @@ export default {
   },
   "failure.no_trusted_trainer": {
     en: "A training needs a trusted machine, and none is connected. Ask whoever runs the server.",
-    de: "Ein Training braucht einen vertrauenswürdigen Rechner, und keiner ist verbunden. Frag die Person, die den Server betreibt.",
+    de:
+      "Ein Training braucht einen vertrauenswürdigen Rechner, und keiner ist verbunden. Frag die Person, " +
+      "die den Server betreibt.",
   },
   "failure.no_training_memory": {
     en: "No connected machine has enough memory. Ask the volunteers to switch on a larger one, or to lend more.",
-    de: "Kein verbundener Rechner hat genug Speicher. Bitte die Freiwilligen, einen größeren einzuschalten oder mehr freizugeben.",
+    de:
+      "Kein verbundener Rechner hat genug Speicher. Bitte die Freiwilligen, einen größeren einzuschalten " +
+      "oder mehr freizugeben.",
   },
   "failure.unusable_examples": {
     en: "The model cannot learn from these examples. They may be too long, or their documents are gone. Add others.",
-    de: "Aus diesen Beispielen kann das Modell nicht lernen. Vielleicht sind sie zu lang, oder ihre Dokumente fehlen. Füge andere hinzu.",
+    de:
+      "Aus diesen Beispielen kann das Modell nicht lernen. Vielleicht sind sie zu lang, oder ihre " +
+      "Dokumente fehlen. Füge andere hinzu.",
   },
   "failure.training_failed": {
     en: "Something went wrong. Try again, and if that fails too, show the details to whoever runs the server.",
-    de: "Etwas ist schiefgegangen. Versuch es noch einmal. Klappt es wieder nicht, zeig die Details der Person, die den Server betreibt.",
+    de:
+      "Etwas ist schiefgegangen. Versuch es noch einmal. Klappt es wieder nicht, zeig die Details der " +
+      "Person, die den Server betreibt.",
   },
   "failure.training_stopped": {
     en: "Whoever runs the server has stopped it.",

@@ -85,6 +85,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
     await reload();
   });
   const blocked = obstacle ? failure(obstacle.reason) : forecast?.lacks_memory && failure("no_training_memory");
+  const areFew = examples.approved < ENOUGH_EXAMPLES;
   const expected =
     forecast?.expected_s === null ? t("training.time_unknown") : forecast && roughly(forecast.expected_s);
   return html`
@@ -105,7 +106,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
       ]} />
       <${Failure} tone="warning" error=${blocked} />
       ${!blocked && winner_is_new && html`<p>${t("training.promote_first", winner)}</p>`}
-      ${!blocked && examples.approved < ENOUGH_EXAMPLES && html`<p>${t("training.few", { least: ENOUGH_EXAMPLES })}</p>`}
+      ${!blocked && areFew && html`<p>${t("training.few", { least: ENOUGH_EXAMPLES })}</p>`}
       <button class="start" disabled=${busy || Boolean(blocked)} onClick=${start}>${t("training.start")}</button>
       <${Failure} error=${error} />
       <p class="muted note">${t("training.start_help")}</p>
