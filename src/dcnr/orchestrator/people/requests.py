@@ -29,7 +29,7 @@ from dcnr.orchestrator.people.erasure_plans import ErasurePlans
 from dcnr.orchestrator.people.gateways import announcement, link_url, server_urls
 from dcnr.orchestrator.people.join_links import JoinLinks
 from dcnr.orchestrator.people.moderation import Moderation
-from dcnr.orchestrator.people.promotion import PromotionRule
+from dcnr.orchestrator.people.promotion import Promoter, PromotionRule
 from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -37,7 +37,6 @@ from dcnr.orchestrator.people.training_record import audits
 from dcnr.orchestrator.people.trainings import Trainings
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.orchestrator.requests.releases.promotion import Promotion
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.log import checked_id, checked_time
@@ -61,7 +60,7 @@ class People:
         rule: PromotionRule,
         leases: Leases,
         sessions: Sessions,
-        promotion: Promotion,
+        promotion: Promoter,
     ) -> None:
         self._effects = effects
         self._admissions = admissions
