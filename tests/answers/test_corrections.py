@@ -221,3 +221,14 @@ async def test_unanswered_questions_are_counted_by_people_and_only_reach_produce
         club.ask(moderate(first["submissions"][0], "remove"))
         assert (await post("operator", "unanswered/search"))["questions"] == others
     assert not has(club.objects, QUESTION)
+
+
+async def test_a_running_gateway_serves_a_correction_with_its_new_passage_once_that_is_approved(tmp_path):
+    club, changed = Club(), "Students pay 95 euros in May."
+    id = club.correct()
+    async with club.finder(tmp_path) as find:
+        assert (await find(QUESTION)).id == id
+        club.ask(add("students.md", changed))
+        club.review(BEN, id)
+        found = await find(QUESTION)
+    assert (found.id, [source.passage.text for source in found.sources]) == (id, [changed])

@@ -9,7 +9,7 @@ from tests.dashboard.catalog import CATALOG, JARGON, LANGUAGES, PARTS, server_re
 
 OPERATORS_ONLY = {
     *("chart", "condition", "datasets", "events", "exchanges", "machines", "model"),
-    *("moderation", "overview", "runs", "talk", "volunteer", "words"),
+    *("overview", "runs", "talk", "volunteer", "words"),
 }
 SCRIPTS = {
     path: path.read_text("utf-8")

@@ -5,6 +5,7 @@ import io
 import json
 import re
 from dataclasses import replace
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -23,7 +24,9 @@ from tests.dashboard.browser import browser, overflowing_fonts, shows
 from tests.data.document_files import lines, pdf, scan, stream
 from tests.e2e.test_moderation import freeze, send
 from tests.e2e.test_people import call, visit
+from tests.gateway.test_uploads import RULES, read
 from tests.orchestrator.test_editions import edition
+from tests.orchestrator.test_versions import ANSWER, QUESTION
 
 pytestmark = pytest.mark.trial
 
@@ -272,3 +275,41 @@ async def test_the_pages_show_dates_the_state_of_search_and_hints(run, local, tm
         await page.goto(page.url.replace("documents", "review"))
         await page.get_by_role("note").get_by_text(ADDRESSING).wait_for()
         assert await overflowing_fonts(page) == []
+
+
+def test_a_folder_names_the_corrections_that_it_ends_and_asks_before_it_overwrites_an_upload(
+    run, local, tmp_path, monkeypatch
+):
+    def call(message):
+        return asyncio.run(send(local.address, message))
+
+    def upload(text):
+        replaces = run("documents", "list", "--json")[0]["id"]
+        id = call(m.UploadDocument(key=cem, text=read("rules.md", text).to_bytes(), replaces=replaces))["id"]
+        call(m.ReviewSubmission(key=ida, submission=id, approve=True))
+
+    monkeypatch.setattr("dcnr.cli.documents.offer_encoder", lambda *_, **__: None)
+    cem, ida = (run("people", "add", name, "--json")[0]["key"] for name in ("Cem Cox", "Ida Ito"))
+    club = write(tmp_path / "club", {"rules.md": RULES})
+    added(run, club)
+    prompt, fees = ({"role": "user", "content": QUESTION},), read("rules.md", RULES).passages[0].id
+    correction = RatedExample(prompt=prompt, chosen=ANSWER, rejected="60 euros.", passages=(fees,), public=True)
+    (id,) = call(m.SubmitExamples(key=cem, examples=(correction.to_bytes(),)))["submissions"]
+    call(m.ReviewSubmission(key=ida, submission=id, approve=True))
+    write(club, {"rules.md": RULES.replace("31 January", "15 February")})
+    assert f'("{QUESTION}") goes back to review' in run("documents", "add", club, "--prune")
+    assert "pending (passage changed)" in run("examples", "list", "--search", "student card")
+    assert all(text in run("examples", "show", id) for text in ("passage changed", "31 January", "15 February"))
+
+    upload(RULES.replace("60", "80"))
+    assert "kept      club/rules.md: a newer version was uploaded as rules.md" in run("documents", "add", club, "--yes")
+    assert added(run, club, "--overwrite") == {"club/rules.md": "replaced"}
+    upload(RULES.replace("60", "90"))
+    (club / "rules.md").unlink()
+    assert added(run, club, "--prune") == {"club/rules.md": "kept"}
+    for answer, result in (("", "kept"), ("y", "removed")):
+        terminal = SimpleNamespace(isatty=lambda: True, readline=lambda answer=answer: f"{answer}\n")
+        monkeypatch.setattr("dcnr.cli.documents.sys", SimpleNamespace(stdin=terminal))
+        assert added(run, club, "--prune") == {"club/rules.md": result}
+    assert "outdated (passage gone)" in run("examples", "show", id)
+    run("examples", "remove", id, "--delete")

@@ -11,12 +11,13 @@ from collections.abc import Iterable
 from contextlib import aclosing
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from dcnr.cli.connection import find_network, open_client
 from dcnr.cli.documents_encoder import encoder, offer_encoder
+from dcnr.cli.examples import corrections_note
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_json, print_result, print_table, size, warn
@@ -48,6 +49,9 @@ def add(
     yes: Annotated[
         bool, typer.Option("--yes", help="Download the encoder for search by meaning without asking.")
     ] = False,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="Replace and prune newer versions from the pages without asking.")
+    ] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
@@ -66,9 +70,20 @@ def add(
             line = f"{result:9} {name}{note and ': '}{note}"
             print_result(json, {"name": name, "result": result, "note": note}, line)
 
+    def may_overwrite(name: str, action: str) -> bool:
+        """Whether the document with this name is no upload, or the user agrees to the action. Reports one that is kept."""
+        if name not in stored or not stored[name].uploaded or overwrite:
+            return True
+        newer = f"a newer version was uploaded as {stored[name].name} ({moment(stored[name].unix_s)})"
+        if sys.stdin.isatty() and _agrees(f"{name}: {newer}. {action}?"):
+            return True
+        report(name, "kept", newer, "--overwrite discards it")
+        return False
+
     with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
         listed = net.document_list()
-        stored = {one.name: one for one in listed.documents if not one.uploaded}
+        # Older orchestrators tell no `added_as`.
+        stored = {one.added_as or one.name: one for one in listed.documents if one.added_as or not one.uploaded}
         status = net.status()
         origins = Origins(state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json", stored)
         files = {name: file for path in paths for name, file in origins.named(path)}
@@ -89,31 +104,40 @@ def add(
                     if known and same_file and not 0 < known.reader < READER_VERSION:
                         report(name, "unchanged")
                         continue
+                    if not same_file and not may_overwrite(name, "Replace it with this file"):
+                        continue
                     document, note = runner.run(reader.read(name, data))
-                    reply = net.add_document(document, reader=READER_VERSION)
+                    replaces = known.id if known and known.uploaded else ""
+                    reply = net.add_document(document, reader=READER_VERSION, replaces=replaces)
                     if same_file:
-                        report(name, "reread", note, _addressing(document))
+                        report(name, "reread", note, _addressing(document), corrections_note(reply))
                     else:
                         result = "replaced" if reply["replaced"] else "added"
-                        report(name, result, note, _addressing(document), _holding(reply["datasets"]))
+                        report(name, result, note, _addressing(document), _consequences(reply))
                 except InvalidData as error:
                     report(name, "failed", str(error))
         finally:
             runner.run(reader.aclose())
         for name in dict.fromkeys(name for path in paths if path.is_dir() for name in origins.vanished(path)):
             handled.add(name)
-            if prune:
-                report(name, "removed", _holding(_delete(net, stored[name])))
-            else:
+            if not prune:
                 report(name, "vanished", "--prune removes its document")
+            elif may_overwrite(name, "The file is gone. Remove all versions"):
+                report(name, "removed", _consequences(_delete(net, stored[name])))
     warn(", ".join(f"{count:,} {result}" for result, count in counts.items()) or "no files were found")
-    _name_outdated(document for document in listed.documents if document.uploaded or document.name not in handled)
-    readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged"))
+    handled_ids = {stored[name].id for name in handled if name in stored}
+    _name_outdated(document for document in listed.documents if document.id not in handled_ids)
+    readable = any(counts[result] for result in ("added", "replaced", "reread", "unchanged", "kept"))
     if readable and not listed.encoder and not listed.encoder_off:
         with open_client(network) as net:
             offer_encoder(net, may_ask=not stored and sys.stdin.isatty(), yes=yes)
     if counts["failed"] or not (readable or counts["removed"]):
         raise typer.Exit(1)
+
+
+def _agrees(question: str) -> bool:
+    warn(f"{question} [y/N]")
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def _name_outdated(documents: Iterable[DocumentInfo]) -> None:
@@ -142,17 +166,19 @@ def _addressing(document: DocumentText) -> str:
     )
 
 
-def _delete(net: Client, document: DocumentInfo) -> list[str]:
-    """Deletes a document, and the index of `dcnr documents search`. Returns the frozen datasets that hold its text."""
+def _delete(net: Client, document: DocumentInfo) -> dict[str, Any]:
+    """Deletes a document with its earlier versions, and the index of `dcnr documents search`. Returns the reply."""
     from dcnr.answers.search.index import Index
 
     Index(state_folder() / "search", "").delete()
-    return list(net.moderate(document.id, "delete")["datasets"])
+    return net.moderate(document.id, "delete")
 
 
-def _holding(datasets: Iterable[str]) -> str:
-    names = ", ".join(datasets)
-    return f"frozen datasets still hold its text: {names}" if names else ""
+def _consequences(reply: dict[str, Any]) -> str:
+    """Names the datasets and the corrections that have used a replaced or removed document."""
+    datasets = ", ".join(reply["datasets"])
+    holding = f"frozen datasets still hold its text: {datasets}" if datasets else ""
+    return "; ".join(filter(None, (holding, corrections_note(reply))))
 
 
 @app.command("list")
@@ -227,9 +253,12 @@ def remove(
     with open_client(network) as net:
         documents = net.documents()
         for one in dict.fromkeys(one for name in names for one in _meant(name, documents)):
-            datasets = _delete(net, one)
-            note = _holding(datasets)
-            print_result(json, {"name": one.name, "datasets": datasets}, f"removed {one.name}{note and ': '}{note}")
+            reply = _delete(net, one)
+            note, fields = (
+                _consequences(reply),
+                {key: reply[key] for key in ("datasets", "corrections") if key in reply},
+            )
+            print_result(json, {"name": one.name} | fields, f"removed {one.name}{note and ': '}{note}")
         tell_mirrored(net, "people")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import islice
 from typing import Annotated, Any
 
@@ -19,13 +20,38 @@ app = typer.Typer(help="List, remove and reopen people's examples.", no_args_is_
 SubmissionArgument = Annotated[str, typer.Argument(metavar="NUMBER|ID", help="As `dcnr examples list` shows it.")]
 ReasonOption = Annotated[str, typer.Option(help="Why. It is logged, and the author sees that of a removal.")]
 _LOG = ("time", "action", "by", "via", "reason")
+_DETAILS = {"changed": "pending (passage changed)", "outdated": "outdated (passage gone)"}
+
+
+def corrections_note(reply: Mapping[str, Any]) -> str:
+    """Names the corrections that a request has sent back to review, or left without a passage."""
+    named = [
+        f'correction {correction["number"]} ("{correction["question"]}") '
+        + (
+            "has lost its passage"
+            if correction["status"] == "outdated"
+            else "goes back to review: its passage has changed"
+        )
+        for correction in reply.get("corrections", ())
+    ]
+    if more := reply.get("corrections_total", 0) - len(named):
+        named.append(f"`dcnr examples list` shows {more:,} more such corrections")
+    return "; ".join(named)
+
+
+def _status(submission: dict[str, Any]) -> str:
+    status: str = submission.get("detail", submission["status"])
+    return _DETAILS.get(status, status)
 
 
 @app.command("list")
 def list_examples(
     search: Annotated[str, typer.Option(metavar="TEXT", help="Only those that contain this text.")] = "",
     status: Annotated[
-        str, typer.Option(help="Only pending, approved, rejected, removed, withdrawn or unanswered ones.")
+        str,
+        typer.Option(
+            help="Only pending, approved, rejected, removed, withdrawn, unanswered, outdated or replaced ones."
+        ),
     ] = "",
     documents: Annotated[bool, typer.Option("--documents", help="List documents instead of examples.")] = False,
     network: NetworkOption = None,
@@ -37,7 +63,7 @@ def list_examples(
     if json:
         print_json(*found)
     else:
-        rows = ((one["number"], one["status"], one["author"], moment(one["unix_s"]), _preview(one)) for one in found)
+        rows = ((one["number"], _status(one), one["author"], moment(one["unix_s"]), _preview(one)) for one in found)
         print_table(("number", "status", "author", "submitted", "name" if documents else "question"), rows)
 
 
@@ -57,12 +83,22 @@ def show(submission: SubmissionArgument, network: NetworkOption = None, json: Js
         print_json(one)
         return
     example, history = one["example"] or {"prompt": (), "rejected": "", "chosen": ""}, one["history"]
-    fields = {name: one[name] for name in ("number", "id", "status", "author")} | {"submitted": moment(one["unix_s"])}
+    fields = {name: one[name] for name in ("number", "id", "status", "author")} | {
+        "status": _status(one),
+        "submitted": moment(one["unix_s"]),
+    }
     fields |= {f"{at}. {said['role']}": said["content"] for at, said in enumerate(example["prompt"], 1)}
     fields |= {"document": one.get("document") and _preview(one), "bad": example["rejected"], "good": example["chosen"]}
+    for number, change in enumerate(one.get("changes", ()), 1):
+        fields[f"old passage {number}"] = change["old"]["text"] if change["old"] else "(deleted)"
+        fields[f"new passage {number}"] = change["new"]["text"] if change["new"] else "(none)"
     print_fields({name: value for name, value in fields.items() if value})
-    log = (it | {"time": moment(it["unix_s"]) if it["unix_s"] else "", "by": it["by"] or "local"} for it in history)
+    log = (it | {"time": moment(it["unix_s"]) if it["unix_s"] else "", "by": _actor(it)} for it in history)
     print_table(_LOG, ([entry[column] for column in _LOG] for entry in log))
+
+
+def _actor(event: dict[str, Any]) -> str:
+    return event["by"] or ("-" if event["action"] == "rebind" else "local")
 
 
 @app.command("unanswered")
@@ -109,4 +145,6 @@ def _moderate(submission: str, action: str, reason: str, network: str | None, js
         print_result(json, reply, "number {number} is {status}".format_map(reply["submission"]))
         if datasets := ", ".join(reply["datasets"]):
             warn(f"frozen datasets that still hold its text: {datasets}. `dcnr data delete` deletes a dataset")
+        if note := corrections_note(reply):
+            warn(note)
         tell_mirrored(net, "people")

@@ -21,14 +21,17 @@ from dcnr.protocol import messages as m
 class DocumentRequests(ReleaseRequests):
     """The client's methods that manage documents and moderate submissions."""
 
-    async def add_document(self, document: DocumentText, *, reader: int = 0) -> dict[str, Any]:
+    async def add_document(self, document: DocumentText, *, reader: int = 0, replaces: str = "") -> dict[str, Any]:
         """Add a document in place of the one with its name. Returns its ``id`` and ``number``, whether it is ``new``, whether it has
-        ``replaced`` another, and the frozen ``datasets`` that hold text of that one. ``reader``: the version of the readers."""
+        ``replaced`` another, and the frozen ``datasets`` that hold text of that one. ``corrections``, if present, names those that
+        went back to review. ``reader``: the version of the readers. ``replaces``: the id of an uploaded version, which is otherwise not replaced."""
         from dcnr.documents.content.document_date import document_date  # Its word lists would slow down every command.
 
         text = document.to_bytes()
         check_size(len(text))
-        return await self.document(m.AddDocument(text=text, date=document_date(document), reader=reader))
+        return await self.document(
+            m.AddDocument(text=text, date=document_date(document), reader=reader, replaces=replaces)
+        )
 
     async def set_document_date(self, document: str | int, date: str) -> None:
         """Correct the date of a document, given by its id or number, to ``YYYY-MM-DD``, ``YYYY-MM`` or ``YYYY``; '' = it has none."""

@@ -175,7 +175,13 @@ async def _review(request: Request, fields: Fields) -> dict[str, Any]:
     after, reason = fields.integer("after", 0, 0, NUMBER_MOST), fields.text("reason")
     approve, documents = fields.flag("approve"), fields.flag("documents")
     message = m.ReviewSubmission(
-        key=key_of(request), submission=submission, approve=approve, after=after, reason=reason, documents=documents
+        key=key_of(request),
+        submission=submission,
+        approve=approve,
+        after=after,
+        reason=reason,
+        documents=documents,
+        seen_at=fields.integer("seen_at", 0, 0, NUMBER_MOST),
     )
     return await _next_to_review(request, message)
 

@@ -1,4 +1,4 @@
-"""The endpoints that list and show the community's documents, and that take a person's upload."""
+"""The endpoints that list and show the community's documents, and that take the uploads of members and organizers."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.routing import Route
 
+from dcnr.answers.revisions import revised_by
 from dcnr.answers.search.index import shown_label
 from dcnr.completions.fields import Fields
 from dcnr.documents.calls import list_documents
@@ -19,6 +20,7 @@ from dcnr.documents.grounding.injection import omitted_spans
 from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import addressing_in, key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
+from dcnr.gateway.organizers import as_organizer, require_organizer
 from dcnr.protocol import messages as m
 
 ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
@@ -47,18 +49,32 @@ def routes(read: ReadDocument, reader_version: int) -> tuple[Route, ...]:
         if not data:
             raise UnknownName("this document has been removed", reason_code="removed")
         document = DocumentText.from_bytes(data).to_json()
+        if not key_of(request) or request.state.caller.organizer:
+            document["addressing"] = await addressing_in(document)
         if not key_of(request):
-            return document | {"addressing": await addressing_in(document)}
+            return document
         library = people_of(request).library
         await library.refresh()
         return document if asked.ids[0] in library.kept else await asyncio.to_thread(_with_omitted, document)
 
     async def upload(request: Request, fields: Fields) -> dict[str, Any]:
+        """Stores a file, with ``organize`` as an organizer's. With ``offer``, nothing is stored if the file seems to be a new version:
+        the reply then ``offers`` the documents that it could replace. ``compare`` only reads it."""
+        query, people = request.query_params, people_of(request)
+        if "organize" in query:  # Only this path has the size limit of files, also in communities' proxies.
+            require_organizer(request)
         async with reading:
-            document, note = await read(request.query_params.get("name", "").rpartition("/")[2], await request.body())
+            document, note = await read(query.get("name", "").rpartition("/")[2], await request.body())
             date = await asyncio.to_thread(document_date, document)
-        message = m.UploadDocument(key=key_of(request), text=document.to_bytes(), date=date, reader=reader_version)
-        return await people_of(request).calls.document(message) | {"note": note}
+            offers = await revised_by(document, people.calls, people.library) if "offer" in query else []
+        if offers or "compare" in query:
+            return {"offers": list(map(asdict, offers)), "document": document.to_json(), "note": note}
+        text, replaces = document.to_bytes(), query.get("replaces", "")[:100]
+        if "organize" in query:
+            added = m.AddDocument(text=text, date=date, reader=reader_version, replaces=replaces)
+            return await as_organizer(request, added) | {"note": note}
+        uploaded = m.UploadDocument(key=key_of(request), text=text, date=date, reader=reader_version, replaces=replaces)
+        return await people.calls.document(uploaded) | {"note": note}
 
     return (
         route("documents", listing),

@@ -11,7 +11,7 @@ from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.completions.fields import Fields
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
-from dcnr.gateway.organizers import as_organizer, require_organizer
+from dcnr.gateway.organizers import as_organizer, organizer_route, require_organizer
 from dcnr.people.submissions import UNANSWERED
 from dcnr.protocol import messages as m
 
@@ -56,7 +56,17 @@ async def _keep_addressing(request: Request, fields: Fields) -> dict[str, Any]:
     return await _as_moderator(request, m.KeepAddressing(document=fields.text("id")[:100], keep=fields.flag("keep")))
 
 
+async def _set_date(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.SetDocumentDate(document=fields.text("id")[:100], date=fields.text("date")))
+
+
+async def _summary(request: Request, fields: Fields) -> dict[str, Any]:
+    return await as_organizer(request, m.SearchSubmissions(summary=True))
+
+
 ROUTES = (
+    organizer_route("documents", _summary),
+    organizer_route("documents/date", _set_date, post=JSON),
     route("moderation", _moderate, post=JSON),
     route("moderation/search", _search, post=JSON),
     route("unanswered/search", _unanswered, post=JSON),

@@ -18,6 +18,7 @@ _SAME_HEADING = 0.3
 """Bonus of a passage that stands under the changed one's heading."""
 _SPANS_MOST = 40
 """Most spans of a passage in a log entry."""
+_UNCHANGED: dict[str, Any] = {"changes": [], "references": None}
 
 
 @dataclass(slots=True)
@@ -67,6 +68,8 @@ def rests_on(example: RatedExample) -> tuple[str, ...]:
 
 def rebinding(example: RatedExample, changes: Mapping[str, Change]) -> dict[str, Any]:
     """Returns a correction's part of the entry ``rebind``, given the changes by the old passages' ids. It has no text."""
+    if not changes:
+        return _UNCHANGED
     successors = {id: change.new.id if change.new else "" for id, change in changes.items()}
     pairs = list(map(list, successors.items()))
     value, cited = example.to_json(), example.cited
@@ -85,6 +88,8 @@ def rebinding(example: RatedExample, changes: Mapping[str, Change]) -> dict[str,
             )
         elif cited:  # Without this passage, the citation numbers would be wrong.
             return {"changes": pairs, "references": None}
+    if kept and {id for id, _ in kept} <= set(example.passages) and not cited:  # It is served with its other passages.
+        return _UNCHANGED
     quotation = value.get("quotation")
     for part in quotation["passages"] if quotation else ():
         if part["id"] in changes:
@@ -94,4 +99,4 @@ def rebinding(example: RatedExample, changes: Mapping[str, Change]) -> dict[str,
         "excerpts": [excerpt for _, excerpt in kept if excerpt],
         "quotation": quotation,
     }
-    return {"changes": pairs, "references": references if kept and changes else None}
+    return {"changes": pairs, "references": references if kept else None}

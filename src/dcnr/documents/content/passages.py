@@ -176,7 +176,9 @@ def check_date(date: str) -> None:
             datetime.date(*map(int, match.groups("1")))
             return
     if date:
-        raise InvalidData(f"expected a date such as 2025-07-31, 2025-07 or 2025, found {date[:40]!r}")
+        raise InvalidData(
+            f"expected a date such as 2025-07-31, 2025-07 or 2025, found {date[:40]!r}", reason_code="wrong_date"
+        )
 
 
 def with_passages(question: str, passages: Mapping[int, Passage]) -> str:

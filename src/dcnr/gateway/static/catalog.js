@@ -9,6 +9,7 @@ import organize from "./catalog/organize.js";
 import page from "./catalog/page.js";
 import submissions from "./catalog/submissions.js";
 import training from "./catalog/training.js";
+import versions from "./catalog/versions.js";
 import votes from "./catalog/votes.js";
 
 export const LANGUAGES = ["en", "de"];
@@ -22,5 +23,6 @@ export const CATALOG = {
   ...page,
   ...submissions,
   ...training,
+  ...versions,
   ...votes,
 };

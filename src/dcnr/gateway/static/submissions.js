@@ -1,4 +1,4 @@
-// What the views of authors, reviewers and producers share: a submission, lists of them, and the dialog for a reason.
+// What the views of authors, reviewers and moderators share: a submission, lists of them, and the dialog for a reason.
 
 import { useDraft } from "./drafts.js";
 import { Failure, failure } from "./failures.js";
@@ -18,7 +18,10 @@ export const STATUS = {
   removed: ["failed", t("submission.removed")],
   withdrawn: ["stopped", t("submission.withdrawn")],
   unanswered: ["starting", t("submission.unanswered")],
+  outdated: ["failed", t("versions.status_outdated")],
+  replaced: ["stopped", t("versions.status_replaced")],
 };
+const CHANGED = ["starting", t("versions.status_changed")];
 const REASONS = [
   t("reason.wrong"),
   t("reason.unclear"),
@@ -27,8 +30,27 @@ const REASONS = [
   t("reason.duplicate"),
 ];
 const REASON_CHARACTERS = 470; // With the longest of `REASONS`, that is below the server's limit.
-const statusOf = (one) => STATUS[one.unanswered ? "unanswered" : one.status];
 const PASSAGES_AT_ONCE = 10;
+
+// Returns the tone and the text of a submission's status.
+export function statusOf({ status, detail, unanswered }) {
+  if (detail === "changed") return CHANGED;
+  return STATUS[unanswered ? "unanswered" : detail] ?? STATUS[status];
+}
+
+// Names the corrections that a reply reports because their passages have changed.
+export function Corrections({ reply }) {
+  if (!reply?.corrections_total) return null;
+  const reason = (status) => (status === "outdated" ? STATUS.outdated : CHANGED)[1];
+  return html`
+    <div class="audience" role="status">
+      <b>${t("versions.corrections", { count: reply.corrections_total })}</b>
+      ${reply.corrections.map(
+        ({ number, status, question }) => html`
+          <p><q dir="auto">${question || t("versions.correction_number", { number })}</q> – ${reason(status)}</p>`,
+      )}
+    </div>`;
+}
 
 const Addressing = ({ sentences }) => html`
   <div class="audience addressing" role="note">

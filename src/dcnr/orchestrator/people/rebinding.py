@@ -75,6 +75,8 @@ class Rebinding:
         self._effects = effects
         self._submissions = submissions
         self._rests_on: dict[_Key, tuple[str, ...]] = {}
+        self._dispensable: dict[_Key, list[str]] = {}
+        """The missing passages that a correction does without, so that their successors are not searched again."""
         self._indexed: dict[str, _Indexed] = {}
         self._in_use: dict[str, _Indexed] = {}
         self._present: Counter[str] = Counter()
@@ -118,10 +120,18 @@ class Rebinding:
         is_complete = await self._index(state)
         missing = {key: [id for id in ids if id not in self._present] for key, ids in rests_on.items()}
         newest = max((current.approved_at for current in state.documents.values()), default=0)
-        due = [key for key in missing if self._is_due(state.by_id[key.id], missing[key], newest)]
+        self._dispensable = {key: ids for key, ids in self._dispensable.items() if missing.get(key) == ids}
+        due = [
+            key
+            for key in missing
+            if key not in self._dispensable and self._is_due(state.by_id[key.id], missing[key], newest)
+        ]
         for start in range(0, len(due), _BATCH_CORRECTIONS):
             rebound = await self._rebound({key: missing[key] for key in due[start : start + _BATCH_CORRECTIONS]})
             await self._submissions.log.commit(partial(_entry, rebound, revision, self._effects.unix_s()))
+            self._dispensable |= {
+                key: missing[key] for key in rebound if not (rebound[key]["changes"] or key.is_suspended)
+            }
         if is_complete and state.revision == revision:
             self._checked_at = position
         return state

@@ -191,7 +191,7 @@ export default {
   "unanswered.submitted": { en: "Question submitted", de: "Frage eingereicht" },
   "unanswered.submit": { en: "Submit the question", de: "Frage einreichen" },
   "unanswered.title": { en: "Unanswered questions", de: "Unbeantwortete Fragen" },
-  "unanswered.none": { en: "Nobody has submitted one.", de: "Niemand hat eine eingereicht." },
+  "unanswered.none": { en: "There are none.", de: "Es gibt keine." },
 
   "examples.formats": {
     en:

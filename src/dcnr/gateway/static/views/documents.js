@@ -1,14 +1,15 @@
-// The community's documents: a search, the list, and the upload.
+// The community's documents: a search, and the list.
 
 import { Details, Failure } from "../failures.js";
-import { ask, key, PASSAGE_LINK, send, useAction } from "../live.js";
+import { key, PASSAGE_LINK, send, useAction } from "../live.js";
 import { Card, Empty, useSome } from "../parts.js";
 import { Sources } from "../sources.js";
-import { checkSize, DocumentText, STATUS } from "../submissions.js";
-import { rich, t } from "../texts.js";
+import { Corrections, DocumentText } from "../submissions.js";
+import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
-import { bytes, documentDate, moment, number } from "../words.js";
+import { documentDate, moment, number } from "../words.js";
 import { LinkedPassage } from "./passage.js";
+import { Upload } from "./upload.js";
 
 const POLL_MS = 5000;
 const QUERY = t("documents.query");
@@ -54,53 +55,7 @@ function Searching() {
     <//>`;
 }
 
-const Audience = ({ trustedOnly }) => html`
-  <ul class="audience">
-    <li>${rich(trustedOnly ? "upload.readers_trusted" : "upload.readers")}</li>
-    <li>${rich(trustedOnly ? "upload.machines_trusted" : "upload.machines")}</li>
-    <li>${rich("upload.withdrawal")}</li>
-  </ul>`;
-
-function outcomeOf({ name, status, new: isNew }) {
-  if (!isNew) return t("upload.duplicate", { name, status: STATUS[status][1] });
-  return t(status === "pending" ? "upload.pending" : "upload.added", { name });
-}
-
-function Upload({ me, list, onUploaded }) {
-  const [uploaded, setUploaded] = useState(null);
-  const [upload, { busy, error }] = useAction(async (form) => {
-    const [file] = form.elements.file.files;
-    setUploaded(null);
-    checkSize(file, list.upload_bytes);
-    const reply = await (
-      await ask(`api/v1/documents/upload?name=${encodeURIComponent(file.name)}`, { body: file })
-    ).json();
-    setUploaded({ ...reply, name: file.name });
-    form.reset();
-    onUploaded();
-  });
-  function submit(event) {
-    event.preventDefault();
-    upload(event.target);
-  }
-  const action = me.approvals ? t("upload.for_review") : t("upload.submit");
-  return html`
-    <${Card} title=${t("upload.title")}>
-      <${Audience} trustedOnly=${list.trusted_only} />
-      <form class="column" onSubmit=${submit}>
-        <label class="field">
-          ${t("upload.formats", { size: bytes(list.upload_bytes) })}
-          <input name="file" type="file" required />
-        </label>
-        <button class="start" disabled=${busy}>${busy ? t("upload.busy") : action}</button>
-      </form>
-      <${Failure} error=${error} />
-      <p role="status">${uploaded && outcomeOf(uploaded)}${uploaded?.note && ` ${t("upload.doubts")}`}</p>
-      <${Details} message=${uploaded?.note} />
-    <//>`;
-}
-
-// A producer's switch for a document's sentences that address the assistant.
+// A moderator's switch for a document's sentences that address the assistant.
 function Keeping({ one, onChanged }) {
   const [toggle, { busy, error }] = useAction(async () => {
     await send("api/v1/documents/keep", { id: one.id, keep: !one.keeps_addressing });
@@ -117,7 +72,7 @@ function Keeping({ one, onChanged }) {
 }
 
 // An entry of the list, which loads its document when it is opened.
-function Listed({ one, onChanged }) {
+export function Listed({ one, onChanged }) {
   const [document, setDocument] = useState(null);
   const [load, { error }] = useAction(async () => setDocument(await send(`api/v1/documents/text?id=${one.id}`)));
   return html`
@@ -137,10 +92,13 @@ function Listed({ one, onChanged }) {
 function AllDocuments({ me }) {
   const [list, setList] = useState(null);
   const [said, setSaid] = useState("");
+  const [removal, setRemoval] = useState(null);
   const [load, loading] = useAction(async () => setList(await send("api/v1/documents")));
   const [remove, { busy, error }] = useAction(async ({ id, name }) => {
     if (!confirm(t("documents.confirm_remove", { name }))) return;
-    const { datasets } = await send("api/v1/moderation", { submission: id, action: "delete" });
+    const reply = await send("api/v1/moderation", { submission: id, action: "delete" });
+    const { datasets } = reply;
+    setRemoval(reply);
     const kept = datasets.length ? ` ${t("documents.kept_by", { datasets: datasets.join(", ") })}` : "";
     setSaid(t("documents.removed", { name }) + kept);
     await load();
@@ -150,7 +108,7 @@ function AllDocuments({ me }) {
   return html`
     <${Searching} />
     <${Card} title="${t("view.documents")}${shown.length ? ` (${number(list.documents.length)})` : ""}">
-      <${Failure} error=${error || loading.error} /><p role="status">${said}</p>
+      <${Failure} error=${error || loading.error} /><p role="status">${said}</p><${Corrections} reply=${removal} />
       ${!shown.length && !loading.error && html`<${Empty}>${list ? t("documents.none") : t("common.loading")}<//>`}
       ${shown.map(
         (one) => html`

@@ -7,7 +7,7 @@ import { Card, Empty } from "../parts.js";
 import { Sharing, thanks } from "../sharing.js";
 import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";
-import { checkSize, keptBy, Submission, usePages } from "../submissions.js";
+import { Corrections, checkSize, keptBy, Submission, usePages } from "../submissions.js";
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { bytes, number } from "../words.js";
@@ -116,12 +116,12 @@ const withdrawn = ({ waiting, lacking, datasets }) =>
 
 function Own({ me, changes, onEdit }) {
   const [list, end, keep] = usePages((last) => send(`api/v1/submissions?before=${last?.number ?? 0}`), [changes]);
-  const [said, setSaid] = useState("");
+  const [reply, setReply] = useState(null);
   const [withdraw, { busy, error }] = useAction(async (one) => {
     const ofOne = one?.document ? t("withdraw.document") : t("withdraw.example");
     const question = one ? ofOne : t("withdraw.everything", { count: list.total });
     if (!confirm(`${question} ${t("withdraw.effect")}`)) return;
-    setSaid(withdrawn(await send("api/v1/submissions/withdraw", one ? { submission: one.id } : { all: true })));
+    setReply(await send("api/v1/submissions/withdraw", one ? { submission: one.id } : { all: true }));
     await keep(one ? list.submissions.filter(({ id }) => id !== one.id) : []);
   });
   useEffect(() => void (!me.waits_for && list?.submissions.some((one) => one.status === "waiting") && keep([])), [me]);
@@ -139,7 +139,7 @@ function Own({ me, changes, onEdit }) {
   const title = list?.submissions.some((one) => one.document) ? t("examples.own_with_documents") : t("examples.own");
   return html`
     <${Card} title="${title}${list?.total ? ` (${number(list.total)})` : ""}" aside=${all}>
-      <${Failure} error=${error} /><p role="status">${said}</p>
+      <${Failure} error=${error} /><p role="status">${reply && withdrawn(reply)}</p><${Corrections} reply=${reply} />
       ${list?.total === 0 && html`<${Empty}>${t("examples.none")}<//>`}
       ${list?.submissions.map((one) => html`<${Submission} key=${one.id} one=${one} actions=${actions(one)} />`)}${end}
     <//>`;

@@ -1,26 +1,30 @@
-// The producers' view of all submissions: search, removal, reopening, and the log of who did what.
+// All submissions, for producers and organizers: search, removal, reopening, and the log of who did what.
 
 import { Failure } from "../failures.js";
 import { ask, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
-import { keptBy, Reason, STATUS, Submission, usePages } from "../submissions.js";
+import { Corrections, keptBy, Reason, STATUS, Submission, usePages } from "../submissions.js";
+import { rich, t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
 import { moment } from "../words.js";
 import { Unanswered } from "./unanswered.js";
 
 // The actions that need a reason: their label, and what they do.
 const REMOVALS = {
-  remove: ["Remove", "It is left out of new datasets, and can be reopened."],
-  delete: ["Delete text", "This cannot be undone."],
+  remove: [t("documents.remove"), t("moderation.remove_help")],
+  delete: [t("moderation.delete"), t("moderation.delete_help")],
 };
 const DONE = {
-  add: "added",
-  approve: "approved",
-  reject: "rejected",
-  undo: "review undone",
-  remove: "removed",
-  reopen: "reopened",
-  delete: "deleted",
+  add: "moderation.added",
+  approve: "moderation.approved",
+  reject: "moderation.rejected",
+  undo: "moderation.undone",
+  remove: "moderation.removed",
+  reopen: "moderation.reopened",
+  delete: "moderation.deleted",
+  date: "moderation.dated",
+  addressing: "moderation.addressing",
+  rebind: "moderation.rebound",
 };
 
 // It is not repeated, so that a standby says at once why it cannot moderate.
@@ -32,14 +36,16 @@ async function search(filter, before = 0) {
   return page.submissions.length || !page.before ? { ...page, more: page.before > 0 } : search(filter, page.before);
 }
 
+const named = (name) => html`<bdi>${name || t("moderation.producer")}</bdi>`;
+
 const History = ({ one }) => html`
-  <ol class="muted note" aria-label="Log">
-    <li>Number ${one.number}, from <bdi>${one.author || "a producer"}</bdi></li>
+  <ol class="muted note" aria-label=${t("moderation.log")}>
+    <li>${rich("moderation.origin", { number: one.number, name: named(one.author) })}</li>
     ${one.history.map(
       ({ action, by, via, unix_s, reason }) => html`
         <li>
-          ${unix_s > 0 && `${moment(unix_s)}: `}${DONE[action] ?? action} by <bdi>${by || "a local producer"}</bdi>
-          ${via && ` (${via})`}${reason && html`: <bdi>${reason}</bdi>`}
+          ${unix_s > 0 && `${moment(unix_s)}: `}${DONE[action] ? rich(DONE[action], { name: named(by) }) : action}
+          ${via && ` (${via === "page" ? t("moderation.via_page") : via})`}${reason && html`: <bdi>${reason}</bdi>`}
         </li>`,
     )}
   </ol>`;
@@ -52,13 +58,14 @@ function Filters({ onFilter }) {
   }
   return html`
     <form class="row filters" onSubmit=${find} onChange=${(event) => event.target.matches("select") && find(event)}>
-      <input name="text" type="search" aria-label="Search the texts" placeholder="Search the texts" />
-      <button>Search</button>
-      <select name="kind" aria-label="Kind">
-        <option value="examples">Examples</option><option value="documents">Documents</option>
+      <input name="text" type="search" aria-label=${t("moderation.search")} placeholder=${t("moderation.search")} />
+      <button>${t("common.search")}</button>
+      <select name="kind" aria-label=${t("moderation.kind")}>
+        <option value="examples">${t("view.examples")}</option>
+        <option value="documents">${t("view.documents")}</option>
       </select>
-      <select name="status" aria-label="Status">
-        <option value="">Any status</option>
+      <select name="status" aria-label=${t("moderation.status")}>
+        <option value="">${t("moderation.any_status")}</option>
         ${Object.entries(STATUS).map(
           ([name, [, text]]) => name !== "waiting" && html`<option value=${name}>${text}</option>`,
         )}
@@ -66,14 +73,15 @@ function Filters({ onFilter }) {
     </form>`;
 }
 
-export function Moderation({ me }) {
+// The list is loaded anew when `changes` is another value.
+export function Moderation({ me, changes }) {
   const [filter, setFilter] = useState({});
-  const [list, end, keep] = usePages((last) => search(filter, last?.number), [filter]);
+  const [list, end, keep] = usePages((last) => search(filter, last?.number), [filter, changes]);
   const [removal, setRemoval] = useState(null);
   async function moderate(one, action, reason) {
     const reply = await post("moderation", { submission: one.id, action, reason });
     keep(
-      list.submissions.map((each) => (each.id === one.id ? { ...reply.submission, datasets: reply.datasets } : each)),
+      list.submissions.map((each) => (each.id === one.id ? { ...reply.submission, reply } : each)),
       false,
     );
   }
@@ -84,21 +92,23 @@ export function Moderation({ me }) {
     return html`
       ${
         ["rejected", "removed"].includes(one.status) &&
-        html`<button class="quiet" onClick=${() => reopen(one)}>Reopen</button>`
+        !one.detail &&
+        html`<button class="quiet" onClick=${() => reopen(one)}>${t("moderation.reopen")}</button>`
       }
-      ${["pending", "approved"].includes(one.status) && !one.document && offered("remove")}
+      ${(["pending", "approved"].includes(one.status) || one.detail === "outdated") && !one.document && offered("remove")}
       ${one.status !== "withdrawn" && offered("delete")}`;
   }
   return html`
     <${Unanswered} />
-    <${Card} title="Moderation">
+    <${Card} title=${t("moderation.title")}>
       <${Filters} onFilter=${setFilter} />
       <${Failure} error=${error} />
-      ${list?.submissions.length === 0 && html`<${Empty}>Nothing was found.<//>`}
+      ${list?.submissions.length === 0 && html`<${Empty}>${t("moderation.none")}<//>`}
       ${list?.submissions.map(
         (one) => html`
           <${Submission} key=${one.id} one=${one} actions=${actions(one)}>
-            <${History} one=${one} /><p role="status">${keptBy(one)}</p>
+            <${History} one=${one} /><p role="status">${one.reply && keptBy(one.reply)}</p>
+            <${Corrections} reply=${one.reply} />
           <//>`,
       )}
       ${end}

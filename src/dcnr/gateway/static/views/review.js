@@ -1,13 +1,15 @@
 // Review of other people's submissions, one at a time and with the keyboard, and the answers that were rated bad.
 
+import { DocumentChanges, PassageChanges } from "../comparison.js";
 import { useDraft } from "../drafts.js";
 import { Failure } from "../failures.js";
 import { send, useAction } from "../live.js";
 import { reportWaiting } from "../navigation.js";
 import { Card, Empty } from "../parts.js";
 import { Correction, thanks } from "../sharing.js";
+import { Passages } from "../sources.js";
 import { Waits } from "../standbys.js";
-import { Content, Reason, Submission, usePages } from "../submissions.js";
+import { Content, Corrections, Reason, Submission, usePages } from "../submissions.js";
 import { t } from "../texts.js";
 import { html, useEffect, useLayoutEffect, useState } from "../vendor/htm-preact.js";
 import { moment, number } from "../words.js";
@@ -19,11 +21,21 @@ export const Review = ({ me }) =>
     ? html`<${Waits} me=${me} what=${t("waits.review")} />`
     : html`<${Queue} me=${me} /><${ToCorrect} me=${me} />`;
 
-function questionOf({ document, example }) {
+function questionOf({ document, example, replaces, changes }) {
+  if (replaces) return t("versions.review_document");
+  if (changes) return t("versions.review_correction");
   if (document) return t("review.document");
   if (example?.public && example.chosen) return t("review.public");
   if (example?.chosen) return t("review.good");
   return t("review.bad");
+}
+
+// A correction whose passages have changed. Its answer comes first, so that a phone shows it together with the change.
+function Rebound({ shown }) {
+  const { prompt, chosen, quotation, public: isPublic } = shown.example;
+  return html`
+    <${Content} one=${{ example: { prompt, chosen, quotation, public: isPublic } }} />
+    <${PassageChanges} changes=${shown.changes} /><${Passages} example=${shown.example} />`;
 }
 
 function whyEmpty(queue, approvals) {
@@ -93,14 +105,13 @@ function Queue({ me }) {
     scrollTo(0, 0);
   };
   async function judge(verdict) {
-    show(
-      await send("api/v1/review", {
-        ...(verdict && { submission: shown.id, ...verdict }),
-        after: shown?.number ?? 0,
-        documents: true,
-      }),
-    );
-    if (verdict)
+    const reply = await send("api/v1/review", {
+      ...(verdict && { submission: shown.id, seen_at: shown.seen_at, ...verdict }),
+      after: shown?.number ?? 0,
+      documents: true,
+    });
+    show(reply);
+    if (verdict && !reply.stale)
       setRecent(
         [
           { id: shown.id, ...verdict, isDocument: Boolean(shown.document), unixS: Date.now() / 1000 },
@@ -127,11 +138,17 @@ function Queue({ me }) {
       title=${t("view.review")}
       aside=${queue && html`<span class="muted" role="status">${t("review.waiting", { count: queue.waiting })}</span>`}
     >
+      <${Corrections} reply=${queue} />
+      ${queue?.stale && html`<p class="audience" role="status">${t("versions.stale")}</p>`}
       ${
         shown
           ? html`
             <p class="muted">${questionOf(shown)} ${t("review.needs", { count: needed })}</p>
-            <${Content} one=${shown} />
+            ${
+              shown.replaces &&
+              html`<${DocumentChanges} key=${shown.replaces} replaces=${shown.replaces} document=${shown.document} />`
+            }
+            ${shown.changes && shown.example ? html`<${Rebound} shown=${shown} />` : html`<${Content} one=${shown} />`}
             <${Verdicts} verdicts=${verdicts} busy=${busy} />`
           : html`
             <${Empty}>${!error && whyEmpty(queue, needed)}<//>

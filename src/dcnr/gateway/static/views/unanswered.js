@@ -1,4 +1,4 @@
-// Questions that the documents do not answer: the button that submits one, and the producers' list of them.
+// Questions that the documents do not answer: the button that submits one, and the moderators' list of them.
 
 import { Failure } from "../failures.js";
 import { ask, send, useAction } from "../live.js";
@@ -29,17 +29,26 @@ export function Unanswered() {
     const reply = await ask("api/v1/unanswered/search", { body: {} });
     setQuestions((await reply.json()).questions);
   });
+  const [dismiss, dismissing] = useAction(async ({ submissions }) => {
+    for (const submission of submissions) await send("api/v1/moderation", { submission, action: "remove" });
+    await load();
+  });
   useEffect(() => void load(), []);
   const [shown, more] = useSome(questions ?? [], QUESTIONS_AT_ONCE);
   return html`
     <${Card} title=${t("unanswered.title")}>
-      <${Failure} error=${error} />
+      <${Failure} error=${error || dismissing.error} />
       ${questions?.length === 0 && html`<${Empty}>${t("unanswered.none")}<//>`}
       ${shown.map(
         (one) => html`
-          <div class="said">
-            <b>${t("unanswered.askers", { count: one.count })} · ${moment(one.unix_s)}</b>
-            <p dir="auto">${one.question}</p>
+          <div class="row spread">
+            <div class="said">
+              <b>${t("unanswered.askers", { count: one.count })} · ${moment(one.unix_s)}</b>
+              <p dir="auto">${one.question}</p>
+            </div>
+            <button class="quiet" disabled=${dismissing.busy} onClick=${() => dismiss(one)}>
+              ${t("moderation.dismiss")}
+            </button>
           </div>`,
       )}
       ${more}

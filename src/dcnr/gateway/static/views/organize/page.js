@@ -5,6 +5,7 @@ import { Asked, Card, Empty } from "../../parts.js";
 import { Waits } from "../../standbys.js";
 import { t } from "../../texts.js";
 import { html } from "../../vendor/htm-preact.js";
+import documents from "./documents.js";
 import erasure from "./erasure.js";
 import health from "./health.js";
 import model from "./model.js";
@@ -13,7 +14,7 @@ import people from "./people.js";
 
 // A section has a `route` below `#/organize/`, a `title`, a line of `help`, and a `View` that gets the profile as `me`.
 // Its `attention()` resolves to what an organizer should look at, each a `text`, and `urgent` if members suffer from it.
-const SECTIONS = [people, model, health, erasure];
+const SECTIONS = [people, documents, model, health, erasure];
 
 // One section that fails does not hide what the others report.
 async function loadAttention() {

@@ -1,0 +1,137 @@
+// The catalog's texts for versions of documents, the organizers' section for documents, and moderation.
+
+export default {
+  "versions.offer": { en: "Is {name} a new version?", de: "Ist {name} eine neue Fassung?" },
+  "versions.yes": { en: "Yes, it replaces {name}", de: "Ja, sie ersetzt {name}" },
+  "versions.no": { en: "No, keep both", de: "Nein, beide behalten" },
+  "versions.replace_title": { en: "Replace with {name}?", de: "Durch {name} ersetzen?" },
+  "versions.replace": { en: "Replace", de: "Ersetzen" },
+  "versions.replace_for_review": { en: "Submit", de: "Einreichen" },
+  "versions.on_approval": {
+    en: "The present version stays in use until yours is approved. It comes back if you withdraw yours.",
+    de: "Die bisherige Fassung gilt, bis deine angenommen ist. Ziehst du deine zurück, gilt sie wieder.",
+  },
+  "versions.at_once": {
+    en: "Answers use the new version at once, without a review. To go back, you need the old file.",
+    de: "Antworten nutzen die neue Fassung sofort, ohne Prüfung. Für den Weg zurück brauchst du die alte Datei.",
+  },
+  "versions.pending": {
+    en: "{name} waits for review, and then replaces the present version.",
+    de: "{name} wartet auf Prüfung und ersetzt dann die bisherige Fassung.",
+  },
+  "versions.replaced": { en: "{name} has replaced the old version.", de: "{name} hat die alte Fassung ersetzt." },
+  "versions.what_changed": { en: "What has changed", de: "Was sich geändert hat" },
+  "versions.changes": {
+    en: { one: "{count} change to {name}", other: "{count} changes to {name}" },
+    de: { one: "{count} Änderung an {name}", other: "{count} Änderungen an {name}" },
+  },
+  "versions.same_text": { en: "The text is that of {name}.", de: "Der Text ist derselbe wie in {name}." },
+  "versions.before": { en: "Before", de: "Bisher" },
+  "versions.after": { en: "Now", de: "Jetzt" },
+  "versions.removed": { en: "Removed", de: "Entfernt" },
+  "versions.added": { en: "Added", de: "Neu" },
+  "versions.old_passage": { en: "Old passage", de: "Alte Textstelle" },
+  "versions.new_passage": { en: "New passage", de: "Neue Textstelle" },
+  "versions.old_deleted": { en: "The old passage has been deleted.", de: "Die alte Textstelle wurde gelöscht." },
+  "versions.no_successor": { en: "No passage has taken its place.", de: "Es gibt keine Textstelle an ihrer Stelle." },
+  "versions.review_document": {
+    en: "Should this version replace the present one?",
+    de: "Soll diese Fassung die bisherige ersetzen?",
+  },
+  "versions.review_correction": {
+    en: "A document has changed. Is the good answer still right?",
+    de: "Ein Dokument hat sich geändert. Stimmt die gute Antwort noch?",
+  },
+  "versions.stale": {
+    en: "The document changed while you were reading, so your review was not counted. Please look again.",
+    de: "Das Dokument hat sich inzwischen geändert, deshalb zählt deine Prüfung nicht. Bitte sieh noch einmal nach.",
+  },
+  "versions.corrections": {
+    en: { one: "{count} correction is paused:", other: "{count} corrections are paused:" },
+    de: { one: "{count} Korrektur ist ausgesetzt:", other: "{count} Korrekturen sind ausgesetzt:" },
+  },
+  "versions.correction_number": { en: "Number {number}", de: "Nummer {number}" },
+  "versions.status_changed": { en: "Passage changed, back in review", de: "Textstelle geändert, erneut in Prüfung" },
+  "versions.status_outdated": { en: "Its passage is gone", de: "Textstelle entfallen" },
+  "versions.status_replaced": { en: "Replaced by a newer version", de: "Durch neuere Fassung ersetzt" },
+
+  "library.help": {
+    en: "Add or replace a document, see unanswered questions, remove a submission.",
+    de: "Ein Dokument hinzufügen oder ersetzen, offene Fragen ansehen, einen Beitrag entfernen.",
+  },
+  "library.changed": {
+    en: 'The correction of "{question}" needs a new review: its passage has changed.',
+    de: "Die Korrektur zu „{question}“ muss neu geprüft werden: Ihre Textstelle hat sich geändert.",
+  },
+  "library.outdated": {
+    en: 'The correction of "{question}" has lost its passage. Add the document again, or remove the correction.',
+    de: "Der Korrektur zu „{question}“ fehlt ihre Textstelle. Füge das Dokument wieder hinzu oder entferne sie.",
+  },
+  "library.more_corrections": {
+    en: { one: "{count} more correction is paused.", other: "{count} more corrections are paused." },
+    de: { one: "{count} weitere Korrektur ist ausgesetzt.", other: "{count} weitere Korrekturen sind ausgesetzt." },
+  },
+  "library.waiting": {
+    en: { one: "{count} document waits for review.", other: "{count} documents wait for review." },
+    de: { one: "{count} Dokument wartet auf Prüfung.", other: "{count} Dokumente warten auf Prüfung." },
+  },
+  "library.unanswered": {
+    en: { one: "{count} question is unanswered.", other: "{count} questions are unanswered." },
+    de: { one: "{count} Frage ist unbeantwortet.", other: "{count} Fragen sind unbeantwortet." },
+  },
+  "library.to_review": { en: "Go to the review", de: "Zur Prüfung" },
+  "library.find": { en: "Find a document", de: "Dokument suchen" },
+  "library.upload_help": {
+    en: "What you upload here needs no review. All members can read it at once.",
+    de: "Was du hier hochlädst, wird nicht geprüft. Alle Mitglieder können es sofort lesen.",
+  },
+  "library.date": { en: "Date", de: "Datum" },
+  "library.date_title": { en: "The date of {name}", de: "Das Datum von {name}" },
+  "library.date_field": { en: "Year-month-day, such as 2025-07-31", de: "Jahr-Monat-Tag, zum Beispiel 2025-07-31" },
+  "library.date_help": {
+    en: "Answers prefer newer documents. A year or a month is enough. Leave it empty for no date.",
+    de: "Antworten bevorzugen neuere Dokumente. Ein Jahr oder ein Monat genügt. Leer bedeutet: ohne Datum.",
+  },
+  "library.save": { en: "Save", de: "Speichern" },
+  "library.remove_title": { en: "Remove {name}?", de: "{name} entfernen?" },
+  "library.remove_help": {
+    en: "Its text is deleted, with all earlier versions. This cannot be undone.",
+    de: "Der Text wird mit allen früheren Fassungen gelöscht. Das lässt sich nicht rückgängig machen.",
+  },
+  "failure.wrong_date": {
+    en: "Write the date as 2025-07-31, 2025-07 or 2025.",
+    de: "Schreib das Datum als 2025-07-31, 2025-07 oder 2025.",
+  },
+
+  "moderation.title": { en: "Moderation", de: "Moderation" },
+  "moderation.search": { en: "Search the texts", de: "Texte durchsuchen" },
+  "moderation.kind": { en: "Kind", de: "Art" },
+  "moderation.status": { en: "Status", de: "Status" },
+  "moderation.any_status": { en: "Any status", de: "Jeder Status" },
+  "moderation.none": { en: "Nothing was found.", de: "Es wurde nichts gefunden." },
+  "moderation.reopen": { en: "Reopen", de: "Neu prüfen lassen" },
+  "moderation.remove_help": {
+    en: "It is left out of new datasets, and can be reopened.",
+    de: "Der Beitrag fehlt dann in neuen Datensätzen. Du kannst ihn später neu prüfen lassen.",
+  },
+  "moderation.delete": { en: "Delete text", de: "Text löschen" },
+  "moderation.delete_help": { en: "This cannot be undone.", de: "Das lässt sich nicht rückgängig machen." },
+  "moderation.log": { en: "Log", de: "Protokoll" },
+  "moderation.origin": { en: "Number {number}, from {name}", de: "Nummer {number}, von {name}" },
+  "moderation.producer": { en: "whoever runs the server", de: "der Serververwaltung" },
+  "moderation.added": { en: "added by {name}", de: "hinzugefügt von {name}" },
+  "moderation.approved": { en: "approved by {name}", de: "angenommen von {name}" },
+  "moderation.rejected": { en: "rejected by {name}", de: "abgelehnt von {name}" },
+  "moderation.undone": { en: "review undone by {name}", de: "Prüfung zurückgenommen von {name}" },
+  "moderation.removed": { en: "removed by {name}", de: "entfernt von {name}" },
+  "moderation.reopened": { en: "reopened by {name}", de: "neu zur Prüfung gegeben von {name}" },
+  "moderation.deleted": { en: "deleted by {name}", de: "gelöscht von {name}" },
+  "moderation.dated": { en: "dated by {name}", de: "datiert von {name}" },
+  "moderation.addressing": {
+    en: "sentences for the assistant kept or left out by {name}",
+    de: "Sätze an den Assistenten behalten oder weggelassen von {name}",
+  },
+  "moderation.rebound": { en: "its passages changed", de: "Textstellen geändert" },
+  "moderation.via_page": { en: "page", de: "Webseite" },
+  "moderation.dismiss": { en: "Done", de: "Erledigt" },
+};
