@@ -188,6 +188,22 @@ def test_what_has_become_needed_since_the_plan_stays(state):
     assert (club.clean(items), club.large_bytes()) == ({"deleted": []}, before_bytes)
 
 
+def test_a_suspended_session_and_its_dataset_stay():
+    club = Club()
+    club.train("paused", then="suspend")
+    assert club.shown(unreleased=True) == {"trained": "released", "lost": "closed"}
+
+
+def test_a_session_stays_if_it_has_trained_on_since_the_plan():
+    stage = Stage(pnodes=1, recipe=RECIPE)
+    stage.run_to_end()
+    shown = json.loads(stage.ask(m.PlanCleanup(unreleased=True), for_s=3)[0].json)["items"][0]
+    stage.world.checker.sessions.clear()  # It knows only the steps of the recipe.
+    stage.ask(m.ControlSession(session=shown["name"], action="extend", steps=8, learning_rate=0.1), for_s=10)
+    assert stage.ask(m.SessionQuery())[0].sessions[0].state == "finished"
+    assert json.loads(stage.ask(m.CleanUp(items=(shown["id"],)))[0].json) == {"deleted": []}
+
+
 def test_nothing_goes_that_was_not_shown_nor_what_that_needs():
     club = Club()
     club.objects[weights_key("0" * 64)] = b"the first object of an upload"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
 from dcnr.config import LIMITS, VERSION
 from dcnr.membership.names import name_of, readable
@@ -20,7 +20,6 @@ _COPY_OLD_S = 2 * _DAY_S
 _EXPIRY_URGENT_S = 7 * _DAY_S
 _LOW_SHARE, _LOW_BYTES = 0.05, 10 << 30
 """A disk is nearly full with less free space than both. ``examples/monitoring/alerts.yml`` has the same share."""
-_RELEASE = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,8 +92,8 @@ def older(status: m.Status, nodes: Sequence[m.NodeInfo]) -> list[Machine]:
 
 
 def _numbers(version: str) -> tuple[int, ...]:
-    match = _RELEASE.match(version)
-    return tuple(map(int, match.groups())) if match else ()
+    """The major, minor and patch number of a version, as far as they are plain numbers."""
+    return tuple(map(int, takewhile(str.isdecimal, version.split(".")[:3])))
 
 
 def is_alone_on_bucket(status: m.Status) -> bool:
