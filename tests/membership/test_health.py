@@ -119,7 +119,11 @@ def test_status_and_nodes_show_disks_and_versions(monkeypatch):
     shown, listed = dcnr("status"), dcnr("nodes")
     assert "512.0 MiB of 20.0 GiB free" in shown.stdout
     assert f"version {VERSION}, disk 9.0 GiB of 20.0 GiB free" in shown.stdout
-    for advice in ("dcnr store clean", "an older version of DCNR runs on PNode attic:", "dcnr people organizer NAME"):
+    for advice in (
+        "dcnr store clean",
+        "an older version of DCNR runs on PNodes attic, odd:",
+        "dcnr people organizer NAME",
+    ):
         assert advice in shown.stderr
     assert f"version {VERSION}. Its disk: 9.0 GiB of 20.0 GiB free, and its home takes 4.0 GiB of" in listed.stdout
     assert "unknown for attic" in listed.stderr
