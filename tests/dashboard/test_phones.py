@@ -156,6 +156,8 @@ async def test_the_start_screen_has_one_header_row_suggests_questions_and_claims
     async with served(model, KEYED, Watched(), club) as url, browser(viewport=PHONE) as page:
         held = asyncio.Queue()
         await page.route("**/serving?*", held.put_nowait, times=1)
+        attempts = []
+        await page.route("**/cookie/key", lambda route: attempts.append(route) or route.abort())
         await page.goto(f"{url}/#key={ANA}")
         await shows(page, "house rules")
         assert "loading" not in await page.inner_text("main")
@@ -168,3 +170,4 @@ async def test_the_start_screen_has_one_header_row_suggests_questions_and_claims
         assert await page.locator(".suggestions button").all_inner_texts() == ["When do we row?"]
         await page.locator(".suggestions button").click()
         await shows(page, "The community's answer of", "At 9.")
+        assert len(attempts) == 1  # A cookie that cannot be set starts no loop of requests.

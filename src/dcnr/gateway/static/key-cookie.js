@@ -7,6 +7,7 @@ import { ask, key } from "./live.js";
 import { abortAfter } from "./signals.js";
 
 const PATIENCE_MS = 5000;
+const RETRY_MS = 60000; // A failure makes the page fetch the profile, which must not start the next attempt.
 let keptKey = "";
 let keeping;
 
@@ -22,13 +23,11 @@ export async function restoreKey() {
   if (reply.key && !key.get()) key.set(reply.key);
 }
 
-// Sets or renews the cookie, once for each visit and key. After a failure, the next call tries again.
+// Sets or renews the cookie, once for each visit and key. After a failure, a later call tries again.
 export function keepKey() {
   if (keptKey === key.get() || !key.isPersonal()) return;
   keptKey = key.get();
-  keeping = askCookie("PUT").catch(() => {
-    keptKey = "";
-  });
+  keeping = askCookie("PUT").catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
 }
 
 // Only the gateway can delete the cookie. Without it nothing changes, because the cookie would sign the person in again.
