@@ -8,7 +8,7 @@ import pytest
 
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.orchestrator.ownership.leases import lease_key
-from dcnr.people.examples import RatedExample
+from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
 from tests.orchestrator.test_people import Orchestrator, has
@@ -334,6 +334,20 @@ def test_a_correction_that_waits_follows_further_changes():
     assert club.produce(DEARER)["corrections_total"] == 1
     (shown,) = club.to_review("Ana")["changes"]
     assert (shown["old"]["text"], shown["new"]["text"]) == (FEES, DEARER)
+
+
+def test_a_correction_that_was_never_approved_follows_its_passage_unless_that_is_unknown():
+    club = Club(approvals=2)
+    cited, invented = club.correct(), club.correct(passages=["0" * 32])
+    club.produce(LATER)
+    assert [club.status(cited), club.status(invented)] == ["changed", "pending"]
+
+
+def test_a_correction_that_its_new_passage_would_make_too_large_blocks_no_review():
+    club = Club()
+    id = club.correct(rejected="x" * (EXAMPLE_BYTES - 300))
+    club.produce(" ".join(f"Rule {number} holds." for number in range(30)) + f" {LATER}")
+    assert (club.status(id), club.to_review("Ana")) == ("outdated", None)
 
 
 def test_a_correction_without_a_passage_is_outdated_until_a_document_has_one():

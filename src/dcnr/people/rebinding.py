@@ -10,7 +10,7 @@ from dcnr.documents.content.excerpts import Span
 from dcnr.documents.content.passages import Passage
 from dcnr.documents.language.sentences import sentences
 from dcnr.documents.language.terms import terms
-from dcnr.people.examples import RatedExample
+from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
 
 _LEAST_FIT = 0.4
 """Least share of the wanted terms that a successor has. A reviewer checks it, so a wrong one costs less than a missed one."""
@@ -99,4 +99,5 @@ def rebinding(example: RatedExample, changes: Mapping[str, Change]) -> dict[str,
         "excerpts": [excerpt for _, excerpt in kept if excerpt],
         "quotation": quotation,
     }
-    return {"changes": pairs, "references": references if kept else None}
+    fits = len(example.with_references(references).to_bytes()) <= EXAMPLE_BYTES
+    return {"changes": pairs, "references": references if kept and fits else None}

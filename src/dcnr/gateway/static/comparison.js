@@ -8,6 +8,8 @@ import { html, useMemo } from "./vendor/htm-preact.js";
 // Items that are skipped at most to find a common one. That bounds the time, and a longer change only looks larger.
 const REACH = 1000;
 const CHANGES_AT_ONCE = 10;
+const EDITED = [t("versions.before"), t("versions.after")];
+const ONE_SIDED = [t("versions.removed"), t("versions.added")];
 const SENTENCE = /\S.*?(?:[.!?](?=\s)|[。！？]|$)/gmu;
 const WORD = /\s*(?:\p{Script=Han}|[^\s\p{Script=Han}]+)/gu;
 
@@ -54,7 +56,7 @@ const Side = ({ label, tone, children }) =>
   html`<div class="said ${tone}"><b>${label}</b><p dir="auto">${children}</p></div>`;
 
 // Two texts, in which the words that differ are marked. One that is empty is left out.
-function Pair({ before, after, labels = [t("versions.before"), t("versions.after")] }) {
+function Pair({ before, after, labels }) {
   const [old, now] = [before, after].map((text) => text.match(WORD) ?? []);
   const trimmed = (words) => words.map((word) => word.trim());
   const places = before && after ? differences(trimmed(old), trimmed(now)) : [];
@@ -93,7 +95,7 @@ function Compared({ previous, document }) {
     ${shown.map(
       ({ heading, before, after }) => html`
         ${heading && html`<p class="muted note" dir="auto">${heading}</p>`}
-        <${Pair} before=${before} after=${after} labels=${before && after ? undefined : [t("versions.removed"), t("versions.added")]} />`,
+        <${Pair} before=${before} after=${after} labels=${before && after ? EDITED : ONE_SIDED} />`,
     )}
     ${more}`;
 }

@@ -23,7 +23,7 @@ from dcnr.people import corrections
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
 from dcnr.people.rebinding import Change, rebinding, rests_on
-from dcnr.people.submissions import APPROVED, OUTDATED, WITHDRAWN, Submission, Submissions
+from dcnr.people.submissions import APPROVED, OUTDATED, PENDING, WITHDRAWN, Submission, Submissions
 
 BATCH_PASSAGES = 25
 """Passages that are compared with others without a pause: some 50 ms in the longest document."""
@@ -81,6 +81,8 @@ class Rebinding:
         self._in_use: dict[str, _Indexed] = {}
         self._present: Counter[str] = Counter()
         """The ids of all passages of the documents in ``_in_use``."""
+        self._earlier: set[str] = set()
+        """The ids of the passages of other versions, as far as these are stored."""
         self._checked_at = 0
         """The log position at which the last complete check has begun."""
 
@@ -140,6 +142,8 @@ class Rebinding:
         """Whether other passages are missing than the log says, one of their successors is, or a new document may have one."""
         if correction.status == OUTDATED and newest > max(correction.revised_at, self._checked_at):
             return True
+        if correction.status == PENDING and not correction.suspended:  # Invented ids must not start a search.
+            return not self._earlier.isdisjoint(missing)
         changes = dict(correction.changes)
         return changes.keys() != set(missing) or any(new and new not in self._present for new in changes.values())
 
@@ -214,6 +218,12 @@ class Rebinding:
         if ended := self._in_use.keys() - in_use.keys():
             self._present -= Counter(passage for id in ended for passage in self._in_use[id].citable)
         self._in_use = in_use
+        self._earlier = set[str]().union(
+            *(
+                indexed.changed if id in in_use else indexed.changed | indexed.citable
+                for id, indexed in self._indexed.items()
+            )
+        )
         return len(in_use) == len(state.documents)
 
     async def _find(self, ids: Iterable[str]) -> dict[str, tuple[Passage, str]]:

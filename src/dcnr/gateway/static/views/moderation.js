@@ -36,6 +36,8 @@ async function search(filter, before = 0) {
   return page.submissions.length || !page.before ? { ...page, more: page.before > 0 } : search(filter, page.before);
 }
 
+const isInUse = ({ document, status }) => document && status === "approved";
+
 const named = (name) => html`<bdi>${name || t("moderation.producer")}</bdi>`;
 
 const History = ({ one }) => html`
@@ -89,13 +91,13 @@ export function Moderation({ me, changes }) {
   function actions(one) {
     const offered = (action) =>
       html`<button class="quiet" onClick=${() => setRemoval({ one, action })}>${REMOVALS[action][0]}</button>`;
+    const isStanding = ["pending", "approved"].includes(one.status) || one.detail === "outdated";
+    // Reopening a member's version of a document brings the previous one back.
+    const isReviewedDocument = isInUse(one) && one.history.some(({ action }) => action === "approve");
+    const mayReopen = isReviewedDocument || (["rejected", "removed"].includes(one.status) && !one.detail);
     return html`
-      ${
-        ["rejected", "removed"].includes(one.status) &&
-        !one.detail &&
-        html`<button class="quiet" onClick=${() => reopen(one)}>${t("moderation.reopen")}</button>`
-      }
-      ${(["pending", "approved"].includes(one.status) || one.detail === "outdated") && !one.document && offered("remove")}
+      ${mayReopen && html`<button class="quiet" onClick=${() => reopen(one)}>${t("moderation.reopen")}</button>`}
+      ${isStanding && !one.document && offered("remove")}
       ${one.status !== "withdrawn" && offered("delete")}`;
   }
   return html`
@@ -122,7 +124,7 @@ export function Moderation({ me, changes }) {
             onReason=${(reason) => moderate(removal.one, removal.action, reason)}
             onClose=${() => setRemoval(null)}
           >
-            ${REMOVALS[removal.action][1]}
+            ${isInUse(removal.one) ? t("library.remove_help") : REMOVALS[removal.action][1]}
           <//>`
       }
     <//>`;

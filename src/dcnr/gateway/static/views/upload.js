@@ -48,13 +48,15 @@ function Offer({ offers, document, mayAdd, organizing, onChosen, onClose }) {
         replaces &&
         html`
           <p class="muted">${organizing ? t("versions.at_once") : t("versions.on_approval")}</p>
-          <div class="sheet" tabindex="0"><${DocumentChanges} key=${replaces} replaces=${replaces} document=${document} /></div>`
+          <div class="sheet" tabindex="0">
+            <${DocumentChanges} key=${replaces} replaces=${replaces} document=${document} />
+          </div>`
       }
     <//>`;
 }
 
-// Returns a function that uploads a file, or first shows how it differs from the document that it `replaces`; its state;
-// and the dialog in which the person decides. `onUploaded` gets the reply.
+// Returns a function that uploads a file, or first shows how it differs from the document that it `replaces`; its
+// state; and the dialog in which the person decides. `onUploaded` gets the reply.
 export function useUpload({ list, organizing, onUploaded }) {
   const [offer, setOffer] = useState(null);
   async function post(file, fields) {
@@ -96,7 +98,8 @@ export function Upload({ me, list, organizing, onUploaded }) {
   const action = me.approvals && !organizing ? t("upload.for_review") : t("upload.submit");
   return html`
     <${Card} title=${t("upload.title")}>
-      ${organizing ? html`<p class="muted">${t("library.upload_help")}</p>` : html`<${Audience} trustedOnly=${list.trusted_only} />`}
+      ${organizing && html`<p class="muted">${t("library.upload_help")}</p>`}
+      ${!organizing && html`<${Audience} trustedOnly=${list.trusted_only} />`}
       <form class="column" onSubmit=${submit}>
         <label class="field">
           ${t("upload.formats", { size: bytes(list.upload_bytes) })}

@@ -1,4 +1,4 @@
-// The organizers' section for documents: adding, replacing, dating and removing them, unanswered questions, and moderation.
+// The organizers' section for adding, replacing, dating and removing documents, unanswered questions, and moderation.
 
 import { Failure } from "../../failures.js";
 import { send, useAction } from "../../live.js";
@@ -21,7 +21,12 @@ function Dating({ document, onChanged, onClose }) {
     await onChanged();
   }
   return html`
-    <${Confirm} title=${t("library.date_title", document)} action=${t("library.save")} onConfirm=${save} onClose=${onClose}>
+    <${Confirm}
+      title=${t("library.date_title", document)}
+      action=${t("library.save")}
+      onConfirm=${save}
+      onClose=${onClose}
+    >
       <label class="field">
         ${t("library.date_field")}<input value=${date} onInput=${({ target }) => setDate(target.value)} />
       </label>
@@ -36,7 +41,12 @@ function Removal({ document, onChanged, onClose }) {
       <p role="status">${t("documents.removed", document)}${keptBy(reply)}</p><${Corrections} reply=${reply} />`);
   }
   return html`
-    <${Confirm} title=${t("library.remove_title", document)} action=${t("documents.remove")} onConfirm=${remove} onClose=${onClose}>
+    <${Confirm}
+      title=${t("library.remove_title", document)}
+      action=${t("documents.remove")}
+      onConfirm=${remove}
+      onClose=${onClose}
+    >
       <p>${t("library.remove_help")}</p>
     <//>`;
 }
@@ -86,7 +96,9 @@ function Library({ list, reload }) {
       <div ref=${report} class="example" hidden=${!outcome}>${outcome}</div>
       ${!found.length && html`<${Empty}>${wanted ? t("moderation.none") : t("documents.none")}<//>`}
       <ul>
-        ${shown.map((document) => html`<${Entry} key=${document.id} document=${document} list=${list} onChanged=${changed} />`)}
+        ${shown.map(
+          (document) => html`<${Entry} key=${document.id} document=${document} list=${list} onChanged=${changed} />`,
+        )}
       </ul>
       ${more}
     <//>`;
