@@ -2,6 +2,7 @@
 
 import itertools
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -11,15 +12,19 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.orchestrator.people import stored_log
 from dcnr.people.directory import Directory, key_sha256
+from dcnr.people.erasure import lagging_copies
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import LABELS, SNAPSHOTS, TOMBSTONES
 from dcnr.protocol import messages as m
+from dcnr.session.release import description_key, entry_key
 from dcnr.store.mirror import layout
-from dcnr.training.dataset import ADDED, Column, Manifest, Shard, Split, manifest_key
+from dcnr.training.dataset import ADDED, Column, Manifest, Shard, Split, TokenizerRef, manifest_key
 from tests.orchestrator.test_join_links import confirm, join, link, names
-from tests.orchestrator.test_moderation import document, own
+from tests.orchestrator.test_moderation import document, moderate, own
 from tests.orchestrator.test_organizers import by, changes
-from tests.orchestrator.test_people import Orchestrator, has, submit
+from tests.orchestrator.test_people import Orchestrator, has, submit, with_releases
+from tests.orchestrator.test_trainings import club as training_club
+from tests.people.test_votes import release
 
 CEM = join("Cemil").key
 TRACES = "Cemil", "0171-555", "cemils-list", "flowerpot", "my neighbour", "has a number"
@@ -174,6 +179,49 @@ def test_what_others_have_copied_is_named():
     correction = RatedExample(prompt=question, chosen="Yes", corrects=orchestrator.ask(rated)["submissions"][0])
     orchestrator.ask(m.SubmitExamples(key="Ana", examples=(correction.to_bytes(),)))
     assert orchestrator.ask(erase(plan_of(orchestrator)))["remains"] == {"submissions": ["6"]}
+
+
+def test_versions_of_a_document_are_asked_for_and_those_of_others_are_named():
+    objects = {}
+    orchestrator = community(objects)
+    (first,) = plan_of(orchestrator)["documents"]
+    later = orchestrator.ask(m.UploadDocument(key="Ana", text=document("keys.md", "In the shed."), replaces=first))
+    orchestrator.review(CEM, later["id"])
+    orchestrator.ask(by("Ana", m.AddDocument(text=document("fees.md", "40 euros."))))
+    orchestrator.ask(by("Ana", moderate(2, "remove", "Ana says so")))
+    plan = plan_of(orchestrator)
+    assert ([*plan["documents"]], plan["remains"]) == ([first], {"submissions": [str(later["number"])]})
+    assert orchestrator.ask(erase(plan_of(orchestrator, "Ana")))["remains"] == {"documents": ["fees.md"]}
+    assert not has(objects, "Ana")
+
+
+def test_descendants_of_a_trained_release_remain_and_a_vote_on_one_or_a_training_must_end_first():
+    objects = with_releases("base", "other")
+    orchestrator = community(objects)
+    (trained_on,) = plan_of(orchestrator)["datasets"]
+    tokenizer = TokenizerRef(kind="file", sha256="0" * 64, vocab=9)
+    first = replace(release("v1"), tokenizer=tokenizer, dataset=trained_on)
+    for number, made in enumerate((first, replace(release("v2"), tokenizer=tokenizer, origin={"base": "v1"})), 4):
+        objects[description_key(made.id)] = made.to_bytes()
+        objects[entry_key(number)] = json_bytes({"do": "add", "release": made.id, "unix_s": 0})
+    for candidate, obstacles in (("other", {}), ("v2", {"votes": ["2"]})):
+        orchestrator.ask(m.CloseVote())
+        orchestrator.ask(m.OpenVote(candidate=candidate, quota=20))
+        plan = plan_of(orchestrator)
+        assert (plan["obstacles"], plan["remains"]) == (obstacles, {"releases": ["v1", "v2"]})
+    assert (orchestrator.ask(erase(plan)).reason_code, traces(objects)) == ("erasure_waits", list(TRACES))
+
+    _, server = training_club("When?")
+    server.organize(m.RequestTraining(id="first"))
+    assert [[*plan_of(server, name)["obstacles"]] for name in ("Ana", "Ben")] == [["training"], []]
+
+
+def test_copies_that_lag_or_are_older_are_named():
+    current = m.StandbyState(peer="a" * 40, confirmed=True, silent_s=0.0, version="0.6.0")
+    standbys = current, replace(current, peer="b" * 40, confirmed=False), replace(current, url="old", version="")
+    mirror = m.MirrorState(url="mirror", behind_s=3.0, problem="", copied_bytes=0)
+    status = replace(Orchestrator({}).ask(m.GetStatus()), standbys=standbys, mirror=(mirror,))
+    assert lagging_copies([status]) == {"copies": ["b" * 12, "mirror"], "older_copies": ["old"]}
 
 
 def test_only_a_producer_erases_an_organizer_and_not_beside_an_older_orchestrator():

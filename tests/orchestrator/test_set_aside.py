@@ -8,6 +8,7 @@ from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.ids import sha256_of
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.people.examples import RatedExample
+from dcnr.people.labels import concealed
 from dcnr.people.log import tombstone_key
 from dcnr.protocol import messages as m
 from tests.sim.standbys.durability import replayed, texts_on
@@ -134,3 +135,20 @@ def test_a_malformed_entry_changes_nothing_and_blocks_nothing(entry):
         assert len(replayed(Directory(), store.objects).people) == 3
 
     test()
+
+
+@simulated
+async def test_a_name_arrives_in_its_label_and_an_erasure_must_be_confirmed_again(store):
+    entry = {"do": "add", "person": "0123456789abcdef", "name": "Olga", "key_sha256": key_sha256("olga"), "unix_s": 1}
+    logged, data = concealed(entry, "salt")
+    label = {"do": "label", "id": logged["label"], "text": data.decode()}
+    appointment = decision("directory", do="organizer", person=entry["person"], organizer=True)
+    erased = decision("directory", do="erasure", person=store.ids["ida"], stage="erased")
+    await store.deliver(label, decision("directory", **logged), appointment, erased)
+    assert (await store.waiting())[:2] == ["Olga is added or confirmed", "Olga becomes an organizer"]
+    assert await store.accept() == []
+    directory = replayed(Directory(), store.objects)
+    assert (directory.organizer_names(), directory.find("ida").erasure) == (["Olga"], "begun")
+    await store.call(m.ErasePerson(person=entry["person"]))
+    await store.deliver(label)
+    assert not [key for key, data in store.objects.items() if b"Olga" in data]

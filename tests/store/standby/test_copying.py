@@ -1,6 +1,7 @@
 """How a standby copies a store through calls: traffic, order, resumption and limits."""
 
 import asyncio
+import json
 import random
 
 import pytest
@@ -9,6 +10,9 @@ from dcnr.config import LIMITS
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import NoCapacity, StoreUnavailable, Unreachable
 from dcnr.model.graph import json_bytes
+from dcnr.people.directory import Directory
+from dcnr.people.labels import concealed
+from dcnr.people.log import text_key
 from dcnr.protocol import messages as m
 from dcnr.session import release, standby
 from dcnr.store.mirror import layout, markers
@@ -298,3 +302,14 @@ async def test_a_text_that_is_damaged_in_the_store_does_not_keep_a_standby_from_
     await copied
     running.cancel()
     assert await mirror.list("people/") == []
+
+
+async def test_a_label_is_delivered_with_its_decision_and_is_not_kept_among_what_was_set_aside(tmp_path):
+    mirror, successor = (await pair(tmp_path))[1], (await pair(tmp_path / "successor"))[0]
+    entry, data = concealed(Directory().add("Olga", "0" * 64, 1.0), "salt")
+    await mirror.create(Directory.key(1), json.dumps(entry).encode())
+    await mirror.create(text_key(entry["label"]), data)
+    await history.rebase(mirror, Wire(successor, mirror, tmp_path).remote(), "1")
+    queued = [json.loads(await mirror.get(key)) for key in await mirror.list(standby.QUEUE)]
+    assert [(entry["do"], "Olga" in str(entry)) for entry in queued] == [("label", True), ("decision", False)]
+    assert await mirror.list(standby.ASIDE) == [f"{standby.ASIDE}1/{Directory.key(1)}"]

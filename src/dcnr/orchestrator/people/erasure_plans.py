@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +19,7 @@ from dcnr.people import moderation
 from dcnr.people.directory import Directory, Person
 from dcnr.people.erasure import Plan
 from dcnr.people.set_aside import SetAside
-from dcnr.people.submissions import APPROVED, DATASET, WITHDRAWN, Submission
+from dcnr.people.submissions import APPROVED, DATASET, REPLACED, WITHDRAWN, Submission
 from dcnr.people.votes import Votes
 from dcnr.training.dataset import ADDED
 from dcnr.trust.evidence import PREFIX as EVIDENCE
@@ -60,6 +61,11 @@ class ErasurePlans:
             "releases": list(releases.values()),
             "sessions": list(map(_session_name, sessions)),
             "submissions": [str(submission.number) for submission in self._derived(own)],
+            "documents": [
+                submission.document["name"]
+                for submission in state.all
+                if submission.document and submission.organizer == person.id and submission.status != WITHDRAWN
+            ],
             "entries": await self._entries([person.id, *(submission.id for submission in own)]),
             "evidence": await self._evidence(),
             "invites": list(person.invites),
@@ -73,7 +79,7 @@ class ErasurePlans:
             documents={
                 submission.id: submission.document["name"]
                 for submission in own
-                if submission.document and submission.status == APPROVED
+                if submission.document and submission.status in (APPROVED, REPLACED)
             },
             datasets=datasets,
             obstacles={kind: names for kind, names in obstacles.items() if names},
@@ -111,10 +117,14 @@ class ErasurePlans:
         return [owner for owner in owners if owner.id in trained], names
 
     def _derived(self, own: Sequence[Submission]) -> list[Submission]:
-        """Returns the submissions of others that have text of these: a correction has the question of the answer that it corrects."""
+        """Returns the submissions of others that have text of these: a correction has the question of the answer that it corrects, and
+        a document's later version has the sentences that it has not changed."""
         ids = {submission.id for submission in own}
-        others = (other for other in self.submissions.log.state.all if other.id not in ids)
-        return [other for other in others if other.corrects in ids and other.status != WITHDRAWN]
+        first = {submission.lineage: submission.number for submission in reversed(own) if submission.document}
+        others = (
+            other for other in self.submissions.log.state.all if other.id not in ids and other.status != WITHDRAWN
+        )
+        return [other for other in others if other.corrects in ids or other.number > first.get(other.lineage, math.inf)]
 
     async def _entries(self, ids: Sequence[str]) -> list[str]:
         """Returns the store keys of the log entries that have a text of or about these people or submissions, and no label."""

@@ -184,6 +184,11 @@ class StoredSetAside:
                 # This store may have other datasets and documents, so an organizer must confirm the erasure again.
                 stage = BEGUN if decision["stage"] == ERASED else decision["stage"]
                 await people.directory.commit(lambda state: state.advance_erasure(decision["person"], stage))
+            case "directory" if decision["do"] == "organizer":
+                if person := directory.people.get(decision["person"]):
+                    await people.answer(m.SetOrganizer(name=person.name, organizer=bool(decision["organizer"])))
+                elif decision["person"] not in directory.removed:
+                    raise UnknownName("its person is unknown: accept that person first")
             case "directory":
                 await people.directory.commit(lambda state: set_aside.decide_in_directory(state, decision, refused))
             case "submissions" if decision["do"] == "encoder":

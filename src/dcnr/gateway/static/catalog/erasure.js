@@ -56,7 +56,7 @@ export default {
   "erasure.member": { en: "Member since {time}", de: "Mitglied seit {time}" },
   "erasure.removed": { en: "Removed; had joined on {time}", de: "Entfernt; beigetreten am {time}" },
   "erasure.organizer": {
-    en: "Organizer, whom only whoever runs the server can erase",
+    en: "Organizer: ask whoever runs the server",
     de: "Orga-Team; löschen kann nur, wer den Server betreibt",
   },
   "erasure.unfinished": { en: "Unfinished: erase again to complete it", de: "Nicht abgeschlossen: Lösche noch einmal" },
@@ -88,9 +88,9 @@ export default {
     de: { one: "{count} Beitrag.", other: "{count} Beiträge." },
   },
   "erasure.deletes_document": { en: "The approved document {name}.", de: "Das freigegebene Dokument {name}." },
-  "erasure.deletes_dataset": {
-    en: "The training data {name}. The examples of others stay for the next training.",
-    de: "Die Trainingsdaten {name}. Die Beispiele der anderen bleiben für das nächste Training.",
+  "erasure.deletes_datasets": {
+    en: "The training data {names}. The examples of others stay for the next training.",
+    de: "Die Trainingsdaten {names}. Die Beispiele der anderen bleiben für das nächste Training.",
   },
   "erasure.remains": { en: "This remains", de: "Das bleibt" },
   "erasure.remains_releases": {

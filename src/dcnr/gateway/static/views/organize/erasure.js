@@ -6,7 +6,7 @@ import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
-import { Confirm, Dialog, organize, useLoaded } from "./parts.js";
+import { Dialog, organize, useLoaded } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 const OBSTACLES = {
@@ -28,7 +28,8 @@ const REMAINS = {
 };
 
 const Lines = ({ title, lines }) =>
-  lines.length > 0 && html`<h3>${title}</h3><ul class="points">${lines.map((line) => html`<li>${line}</li>`)}</ul>`;
+  lines.length > 0 &&
+  html`<p><b>${title}</b></p><ul class="points">${lines.map((line) => html`<li>${line}</li>`)}</ul>`;
 
 // Returns a sentence for each kind in a plan's `obstacles` or `remains`. A later version may know further kinds.
 const described = (texts, kinds) =>
@@ -42,31 +43,33 @@ function Remains({ plan }) {
   return html`<${Lines} title=${t("erasure.remains")} lines=${[...described(REMAINS, plan.remains), ...always]} />`;
 }
 
+const bringIntoView = (element) => element?.scrollIntoView({ block: "nearest" });
+
 function Plan({ plan, onErased, onChanged, onClose }) {
-  async function erase() {
+  const [erase, { busy, error }] = useAction(async () => {
     const confirmed = Object.keys({ ...plan.documents, ...plan.datasets });
     try {
       await onErased(await organize("erasure", { person: plan.person, confirmed }));
-    } catch (error) {
+    } catch (refusal) {
       await onChanged().catch(() => {}); // The first error says more.
-      throw error;
+      throw refusal;
     }
-  }
+  });
   const obstacles = described(OBSTACLES, plan.obstacles);
+  const datasets = Object.values(plan.datasets).join(", ");
   const deleted = [
     t("erasure.deletes_name"),
     ...(plan.submissions ? [t("erasure.deletes_submissions", { count: plan.submissions })] : []),
     ...Object.values(plan.documents).map((name) => t("erasure.deletes_document", { name })),
-    ...Object.values(plan.datasets).map((name) => t("erasure.deletes_dataset", { name })),
+    ...(datasets ? [t("erasure.deletes_datasets", { names: datasets })] : []),
   ];
+  const buttons = html`
+    <button class="quiet" onClick=${onClose}>${t("common.cancel")}</button>
+    <button disabled=${busy || obstacles.length > 0} onClick=${erase}>${t("erasure.confirm")}</button>`;
+  // A failure comes first, so that a long plan cannot hide that it has changed.
   return html`
-    <${Confirm}
-      title=${t("erasure.ask", plan)}
-      action=${t("erasure.confirm")}
-      disabled=${obstacles.length > 0}
-      onConfirm=${erase}
-      onClose=${onClose}
-    >
+    <${Dialog} title=${t("erasure.ask", plan)} buttons=${buttons} onClose=${onClose}>
+      ${error && html`<div ref=${bringIntoView}><${Failure} error=${error} /></div>`}
       <${Lines} title=${t("erasure.waits")} lines=${obstacles} />
       <${Lines} title=${t("erasure.deletes")} lines=${deleted} />
       <${Remains} plan=${plan} />
@@ -131,13 +134,14 @@ function View() {
   const [choose, { busy, error }] = useAction(loadPlan);
   async function onErased(reply) {
     await reload();
+    setPlan(null);
     setErased(reply);
   }
   return html`
     <${Failure} error=${error} />
     <${Asked} answer=${answer}>${({ people }) => html`<${Lists} people=${people} busy=${busy} onChoose=${choose} />`}<//>
     ${plan && html`<${Plan} plan=${plan} onErased=${onErased} onChanged=${() => loadPlan(plan)} onClose=${() => setPlan(null)} />`}
-    ${erased && !plan && html`<${Erased} plan=${erased} onClose=${() => setErased(null)} />`}`;
+    ${erased && html`<${Erased} plan=${erased} onClose=${() => setErased(null)} />`}`;
 }
 
 async function attention() {
