@@ -275,8 +275,10 @@ def block(
     """Refuse a person's key at this machine's standby. It needs no store, and holds until the key is renewed or this machine takes over."""
     from contextlib import suppress
 
-    from dcnr.errors import AlreadyExists
+    from dcnr.errors import AlreadyExists, NotFound
     from dcnr.people.directory import Directory, key_sha256
+    from dcnr.people.labels import text_of
+    from dcnr.people.log import text_key
     from dcnr.session.standby import BLOCKED
     from dcnr.store.folder import FolderStore
     from dcnr.store.mirror.markers import BEGUN, SOURCE
@@ -287,6 +289,11 @@ def block(
     mirror, directory = FolderStore(root), Directory()
     for entry in mirror.list_now(Directory.key(0).rstrip("0")):
         directory.take(mirror.get_now(entry))
+    names = {}
+    for id, label in directory.unread.items():
+        with suppress(NotFound):  # The person keeps the placeholder.
+            names[id] = text_of(label, mirror.get_now(text_key(label)))
+    directory.reveal({id: text for id, text in names.items() if text})
     people = {f"{BLOCKED}{person.key_sha256}": person for person in directory.people.values()}
     if name is None:
         blocked = mirror.list_now(BLOCKED)
