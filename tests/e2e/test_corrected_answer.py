@@ -61,7 +61,8 @@ async def correct(page, ana):
     await press(page, "Search")
     await look(page, "search", DECISION)
     await press(page, "Attach")
-    await look(page, "attached", f"{RIGHT} [2]", "everybody may see")
+    await page.get_by_text("Passages and preview").click()
+    await look(page, "attached", f"{RIGHT} [2]", "Everybody may see this, but")
     await press(page, "Submit")
     await shows(page, "Your answer. Submitted for review.")
 
@@ -95,6 +96,7 @@ async def correct_a_list(page, ben):
     await press(page, "Write a better one")
     assert await page.get_by_label("Better answer").input_value() == f"{WRONG} [1]"
     await page.get_by_label("Better answer").fill("Do this within a month:")
+    await page.get_by_text("Passages and preview").click()
     await look(page, "list-kept", "Quoted below the answer")
     async with page.expect_request("**/api/v1/submissions") as submitted:
         await press(page, "Submit")

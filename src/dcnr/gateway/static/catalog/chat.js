@@ -328,7 +328,7 @@ export default {
   "welcome.community": { en: "Ask the model of {community}", de: "Frag das Modell von {community}" },
   "welcome.title": { en: "Ask the model", de: "Frag das Modell" },
   "welcome.documents": {
-    en: "Ask about anything in your documents, such as:",
+    en: "Ask about anything in the community's documents, such as:",
     de: "Frag nach allem, was in euren Dokumenten steht, etwa in:",
   },
   "welcome.anything": {

@@ -35,7 +35,9 @@ const Buttons = ({ listing, onList, onNew }) => html`
     >
       <${Icon} name="chats" />
     </button>
-    <button title=${t("chat.new")} aria-label=${t("chat.new")} onClick=${onNew}><${Icon} name="plus" /></button>
+    <button title=${t("chat.new")} aria-label=${t("chat.new")} onClick=${onNew}>
+      <${Icon} name="plus" /><span class="on-wide">${t("chat.new")}</span>
+    </button>
   <//>`;
 
 // The dialog for a `rating` of the answer with the index `at`. Once submitted, the rating is noted in the conversation.
