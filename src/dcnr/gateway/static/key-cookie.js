@@ -30,7 +30,7 @@ export function keepKey() {
   keeping = askCookie("PUT").catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
 }
 
-// Only the gateway can delete the cookie. Without it nothing changes, because the cookie would sign the person in again.
+// Only the gateway can delete the cookie. Without it nothing changes, or the cookie would sign the person in again.
 export async function signOut() {
   await keeping;
   keptKey = key.get(); // No poll of the profile may set the cookie again meanwhile.

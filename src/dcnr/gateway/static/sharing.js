@@ -89,12 +89,13 @@ export function Sharing({ me, examples, ready = true, edited = false, isCorrecti
     ${isCorrection && examples[0].passages?.length > 0 && html`<p class="muted note">${t("share.cite")}</p>`}
     <p class="muted">${t("share.preview")}</p>
     ${(all ? examples : examples.slice(0, SHOWN)).map((example) => html`<${Example} example=${example} />`)}${more}`;
+  const folded = html`<details class="preview"><summary>${t("share.sources")}</summary>${preview}</details>`;
   return html`
     <dialog ref=${dialog} aria-label=${t("share.title")} onClose=${() => onClose()} onCancel=${onEscape}>
       <h2 tabindex="-1">${isCorrection ? t("share.correction") : t("share.question", { count: examples.length })}</h2>
       <div class="sheet" tabindex="0">
         ${children}
-        ${isCorrection ? html`<details class="preview"><summary>${t("share.sources")}</summary>${preview}</details>` : preview}
+        ${isCorrection ? folded : preview}
       </div>
       <${Audience} me=${me} example=${examples[0]} />
       <${Failure} error=${error} />

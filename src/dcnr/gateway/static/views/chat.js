@@ -150,7 +150,7 @@ export function Chat({ me, state }) {
         onRate=${setRated}
         onSettings=${() => toggle("settings")}
       >
-        ${panel === "settings" && html`<${Settings} chat=${chat} change=${change} models=${models} release=${serving.name} />`}
+        ${panel === "settings" && html`<${Settings} ...${{ chat, change, models }} release=${serving.name} />`}
       <//>
       ${
         rated &&

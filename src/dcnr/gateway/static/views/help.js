@@ -1,4 +1,4 @@
-// The members' page of help. Its pictures are miniatures of the real controls, so they follow language and color scheme.
+// The members' page of help. Its pictures are miniatures of the real controls, so they follow language and colors.
 
 import { Icon } from "../icons.js";
 import { Card } from "../parts.js";

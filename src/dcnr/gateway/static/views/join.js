@@ -88,5 +88,9 @@ export const confirmedOnly =
   (View) =>
   ({ me }) =>
     me.unconfirmed
-      ? html`<${Card}><h1>${t("join.waiting")}</h1><p>${t("join.unconfirmed", { organizers: organizerNames() })}</p><//>`
+      ? html`
+        <${Card}>
+          <h1>${t("join.waiting")}</h1>
+          <p>${t("join.unconfirmed", { organizers: organizerNames() })}</p>
+        <//>`
       : html`<${View} me=${me} />`;
