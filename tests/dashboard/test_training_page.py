@@ -57,6 +57,7 @@ async def test_an_organizer_trains_cancels_closes_promotes_and_rolls_back(langua
         later = server.overview
         later["training"] |= {"phase": "training", "step": 20, "steps": 60, "left_s": 7000, "base": "another"}
         await page.route("**/organize/model", lambda route: route.fulfill(json=later))
+        await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")  # It asks again at once.
         await shows(page, text("training.steps", step=20, steps=60), text("training.model_changed", name="base"))
         await shows(page, {"en": "about 2 hours", "de": "etwa 2 Stunden"}[language])
         await pictured("training")

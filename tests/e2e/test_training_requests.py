@@ -84,7 +84,7 @@ def test_a_request_survives_its_server_and_opens_one_vote(tmp_path, monkeypatch)
         club.organize(m.RequestTraining(id="first"))
         club.restart()
         # Nobody asks the new orchestrator about the request.
-        until(lambda: club.entries()[-1]["do"] == "open" or club.entries()[-1].get("reason"))
+        until(lambda: club.entries()[-1]["do"] == "open" or club.entries()[-1].get("failure"))
         assert "vote 1 was opened" in club.command("vote", "training")
         assert [(session.name, session.state) for session in club.net.sessions()] == [
             ("training-1-session", "finished")

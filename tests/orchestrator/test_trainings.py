@@ -193,9 +193,9 @@ def test_a_request_whose_session_is_gone_has_failed_until_an_organizer_has_seen_
     server.ask(m.ReportTraining(training=1, session="a" * 32))
     failed = Server(objects).overview
     assert (failed["training"]["reason_code"], failed["training"]["active"]) == ("training_lost", False)
-    assert failed["obstacle"] is None
+    assert (failed["obstacle"], "does not exist" in failed["training"]["failure"]) == (None, True)
     server.organize(m.CancelTraining(training=1))
-    assert not server.overview["training"]["reason"]
+    assert not server.overview["training"]["failure"]
     server.organize(m.RequestTraining(id="second"))
     assert server.overview["training"]["name"] == "training-2"
 

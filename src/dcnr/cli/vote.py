@@ -95,7 +95,7 @@ def training(
             "session": request["session"],
             "step": f"{request['step']:,} of {request['steps']:,}" if "step" in request else "",
             "waits": _WAITS.get(request.get("waits", ""), request.get("waits_reason", "")),
-            "reason": request["reason"],
+            "failure": request["failure"],
         }
         print_fields({name: value for name, value in fields.items() if value})
 

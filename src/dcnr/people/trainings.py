@@ -36,8 +36,8 @@ class Training:
     """Id of the session; '' = the examples are not frozen yet."""
     vote: int = 0
     reason_code: str = ""
-    reason: str = ""
-    """Why it has failed. It is emptied when an organizer dismisses the failure."""
+    failure: str = ""
+    """Why it has failed, until an organizer dismisses that. An entry's ``reason`` would be a personal text (:mod:`~.labels`)."""
 
     @property
     def session_name(self) -> str:
@@ -84,11 +84,11 @@ def bind(training: Training, session: str) -> Entry | None:
 def fail(training: Training, reason_code: str, reason: str) -> Entry | None:
     if training.outcome != ACTIVE:
         return None
-    return training.change(outcome=FAILED, reason_code=reason_code, reason=reason or reason_code)
+    return training.change(outcome=FAILED, reason_code=reason_code, failure=reason or reason_code)
 
 
 def cancel(training: Training) -> Entry | None:
     """Cancels a request that has opened no vote, or dismisses its failure."""
     if training.outcome == ACTIVE:
         return training.change(outcome=CANCELED)
-    return training.change(reason="") if training.reason else None
+    return training.change(failure="") if training.failure else None

@@ -28,7 +28,7 @@ _LOOK_S = 0.5
 _READ_S = 10.0
 """Time between two reads of an active request, which another orchestrator may advance or cancel."""
 _STEP_S = 3600.0
-"""Time after which a step is killed. Freezing 100,000 examples takes minutes."""
+"""Time after which a step is taken to hang, and is killed. It usually takes seconds."""
 _RETRIES_S = (2.0, 10.0, 30.0)
 """Pauses after failed steps. A lost race or a PNode that reconnects is over by then, so the next failure ends the request."""
 

@@ -196,10 +196,8 @@ class Trainings:
         obstacle, releases = await self._obstacle(), self._releases
         examples = unvoted(await self._voting.submissions.fresh(), votes, releases)
         current, previous = releases.named(CURRENT), self._promotion.previous(votes)
-        winners = (
-            vote.candidate for vote in votes.all if (vote.outcome, vote.current) == (WON, releases.state.current)
-        )
-        winner = next(filter(None, map(releases.readable.get, reversed(list(winners)))), None)
+        wins = [vote for vote in votes.all if vote.outcome == WON and vote.current == releases.state.current]
+        winner = releases.named(wins[-1].candidate) if wins else None
         shown = {"current": current, "previous": previous, "winner": winner}
         return {name: release and {"id": release.id, "name": release.name} for name, release in shown.items()} | {
             "winner_is_new": winner is not None and not releases.was_current(winner.id),

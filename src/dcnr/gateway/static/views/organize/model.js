@@ -91,10 +91,10 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
   return html`
     <${Card} title=${t("training.title")}>
       ${
-        training?.reason &&
+        training?.failure &&
         html`
           <p><b>${t("training.failed")}</b></p>
-          <${Failure} tone="bad" error=${failure(training.reason_code, training.reason)} />
+          <${Failure} tone="bad" error=${failure(training.reason_code, training.failure)} />
           <button class="quiet start" onClick=${dismiss}>${t("training.dismiss")}</button>
           <${Failure} error=${dismissal.error} />`
       }
@@ -215,7 +215,7 @@ async function attention() {
   const { training, examples, obstacle, winner, winner_is_new } = model;
   const texts = [
     winner_is_new && t("training.winner", winner),
-    training?.reason && t("training.failed"),
+    training?.failure && t("training.failed"),
     training?.phase && whyItWaits(model),
     !obstacle && !winner_is_new && examples.new >= ENOUGH_EXAMPLES && t("training.enough", { count: examples.new }),
   ];
