@@ -325,6 +325,15 @@ def test_a_withdrawal_names_the_corrections_of_the_withdrawn_version_and_keeps_n
     assert club.served() == [(passage_id(FEES),)]
 
 
+def test_the_erasure_of_its_author_brings_the_previous_version_back_and_names_the_corrections():
+    club = Club()
+    club.replace("Ben", LATER)
+    club.correct(passages=[passage_id(LATER)])
+    plan = club.ask(m.GetErasurePlan(name="Ben"))
+    reply = club.organize(m.ErasePerson(person=plan["person"], confirmed=tuple(plan["documents"])))
+    assert (reply["corrections_total"], club.fees(), has(club.objects, "February")) == (1, [FEES], False)
+
+
 def test_a_correction_that_waits_follows_further_changes():
     club = Club(approvals=2)
     id = club.correct()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import islice
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -12,6 +13,10 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import moment, print_fields, print_json, print_result, print_table, warn
+from dcnr.errors import DCNRError
+
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
 
 _TITLE_CHARACTERS = 80
 
@@ -37,6 +42,13 @@ def corrections_note(reply: Mapping[str, Any]) -> str:
     if more := reply.get("corrections_total", 0) - len(named):
         named.append(f"`dcnr examples list` shows {more:,} more such corrections")
     return "; ".join(named)
+
+
+def tell_corrections(net: Client) -> None:
+    """Names the paused corrections after a person's documents were withdrawn, if the caller may list examples."""
+    with suppress(DCNRError):
+        if note := corrections_note(net.paused_corrections()):
+            warn(note)
 
 
 def _status(submission: dict[str, Any]) -> str:

@@ -242,6 +242,7 @@ class Client(Blocking[AsyncClient]):
     drain = waits(AsyncClient.drain)
     block = waits(AsyncClient.block)
 
+    paused_corrections = waits(AsyncClient.paused_corrections)
     add_document = waits(AsyncClient.add_document)
     documents = waits(AsyncClient.documents)
     document_list = waits(AsyncClient.document_list)

@@ -101,6 +101,10 @@ class DocumentRequests(ReleaseRequests):
         frozen ``datasets`` that still hold its text. Raises :class:`~dcnr.errors.Refused` while an older orchestrator shares the store."""
         return await self.document(m.ModerateSubmission(submission=str(submission), action=action, reason=reason))
 
+    async def paused_corrections(self) -> dict[str, Any]:
+        """The first ``corrections`` whose passages have changed, and that are not approved again, with ``corrections_total``."""
+        return await self.document(m.SearchSubmissions(summary=True))
+
     async def submission(self, submission: str | int) -> dict[str, Any]:
         """An example or document with its author and history, by its id or number. Raises :class:`~dcnr.errors.UnknownName`."""
         found: dict[str, Any] = (await self.document(m.SearchSubmissions(submission=str(submission))))["submissions"][0]

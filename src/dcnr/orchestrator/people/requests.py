@@ -154,6 +154,8 @@ class People:
             case m.AnnounceGateway():
                 await self.directory.commit(lambda directory: announcement(self._effects, directory, message))
                 return await self._list([])
+            case m.ErasePerson():
+                return await self._rebinding.naming(partial(self.erasure.answer, message, actor))
             case _ if isinstance(message, m.ErasureRequest):
                 return await self.erasure.answer(message, actor)
             case m.GetProfile(key=key):
