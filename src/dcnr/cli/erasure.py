@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import open_client
+from dcnr.cli.examples import tell_corrections
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, printable, say, warn
 from dcnr.errors import Unavailable, UsageError
@@ -53,6 +54,7 @@ def erase(
         if not yes:
             _ask(plan)
         done, statuses = net.erase_person(plan), None
+        tell_corrections(net)
         with suppress(Unavailable):
             statuses = [net.status(part) for part in PARTS]
     done = replace(done, remains=done.remains | lagging_copies(statuses))

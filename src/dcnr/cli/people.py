@@ -8,6 +8,7 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.erasure import erase
+from dcnr.cli.examples import tell_corrections
 from dcnr.cli.gateway import parse_url, warn_of_plain_http
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
@@ -162,6 +163,7 @@ def remove(
         if withdraw:
             warn("The name, the reasons of reviews, and the texts in frozen datasets and trained releases remain.")
             warn("To see which, and to delete the name, the reasons and the datasets:  dcnr people erase NAME")
+            tell_corrections(net)
         tell_mirrored(net, "people", _BLOCK)
 
 

@@ -3,6 +3,7 @@
 import { Failure } from "../../failures.js";
 import { useAction } from "../../live.js";
 import { Asked, Card, Empty, Search, useSome } from "../../parts.js";
+import { Corrections } from "../../submissions.js";
 import { t } from "../../texts.js";
 import { html, useState } from "../../vendor/htm-preact.js";
 import { dayAndTime } from "../../words.js";
@@ -82,7 +83,7 @@ const Erased = ({ plan, onClose }) => html`
     buttons=${html`<button onClick=${onClose}>${t("common.close")}</button>`}
     onClose=${onClose}
   >
-    <${Remains} plan=${plan} />
+    <${Corrections} reply=${plan} /><${Remains} plan=${plan} />
   <//>`;
 
 function note({ stage, removed, organizer, added_unix_s }) {
