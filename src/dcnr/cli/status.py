@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Show the orchestrator's state, version and disk, and why sessions wait.
+    """Show the orchestrator's state, and why sessions wait.
 
-    Also shows the addresses of the other orchestrators on its store, and the state of each standby.
+    Also shows its version and disk, the addresses of the other orchestrators on its store, and the state of each standby.
     """
     from dcnr.client.requests import ENDED_STATES
     from dcnr.membership.health import domains as domains_of
