@@ -2,6 +2,7 @@
 
 import { useDraft } from "../drafts.js";
 import { Details, Failure } from "../failures.js";
+import { signOut } from "../key-cookie.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { Sharing, thanks } from "../sharing.js";
@@ -155,21 +156,17 @@ function Profile({ me }) {
       setNamed(me.named);
     }
   });
-  function signOut() {
-    if (!confirm(t("profile.confirm_sign_out"))) return;
-    key.set("");
-    location.replace(location.pathname);
-  }
+  const [leave, leaving] = useAction(async () => confirm(t("profile.confirm_sign_out")) && signOut());
   return html`
     <${Card}
       title=${t("profile.title", { name: me.name })}
-      aside=${key.get() && html`<button class="quiet" onClick=${signOut}>${t("profile.sign_out")}</button>`}
+      aside=${key.get() && html`<button class="quiet" onClick=${leave}>${t("profile.sign_out")}</button>`}
     >
       <label class="check">
         <input type="checkbox" checked=${named} disabled=${Boolean(me.waits_for)} onChange=${agree} />
         ${t("profile.consent")}
       </label>
-      <${Waits} me=${me} what=${t("waits.consent")} /><${Failure} error=${error} />
+      <${Waits} me=${me} what=${t("waits.consent")} /><${Failure} error=${error || leaving.error} />
     <//>`;
 }
 
