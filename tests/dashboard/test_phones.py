@@ -92,11 +92,15 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
         await pictured(page, "locked-out")
 
         club.keys.append(ANA)
-        await visit(page, f"{url}/#/devices")
-        await page.get_by_role("button", name="Sign out").click()
-        await shows(page, "ask an organizer for a new one")
-        assert "API" not in await page.text_content("body")
-        assert (await page.context.cookies(), await page.evaluate("localStorage['dcnr-key']")) == ([], None)
+        await page.route("**/submissions?*", lambda route: route.fulfill(json={"total": 0, "submissions": []}))
+        for view in ("devices", "examples"):
+            async with page.expect_response("**/cookie/key"):
+                await visit(page, f"{url}/#key={ANA}")
+            await page.goto(f"{url}/#/{view}")
+            await page.get_by_role("button", name="Sign out").click()
+            await shows(page, "ask an organizer for a new one")
+            assert "API" not in await page.text_content("body")
+            assert (await page.context.cookies(), await page.evaluate("localStorage['dcnr-key']")) == ([], None)
 
 
 async def test_an_answer_that_the_locked_screen_has_ended_is_asked_again():
