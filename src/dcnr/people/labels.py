@@ -7,13 +7,12 @@ They are the names of people and of uploaded files, and the reasons of reviews a
 from __future__ import annotations
 
 import json
-import re
 from contextlib import suppress
 
-from dcnr.ids import sha256_of
+from dcnr.ids import is_sha256, sha256_of
 from dcnr.people.log import DAMAGED, DOCUMENT, LABEL, Entry
 
-_ID = re.compile(rf"{LABEL}([0-9a-z]{{1,32}})-([0-9a-f]{{64}})")
+_OWNER_CHARACTERS = 32
 _PRODUCER = "producer"
 """The owner of the labels that no person has written."""
 _PLACEHOLDER_DIGITS = 8
@@ -73,8 +72,9 @@ def concealed(entry: Entry, salt: str) -> tuple[Entry, bytes]:
 
 def owner_of(label: object) -> str:
     """Returns the id of a label's person; '' = it is not the id of a label."""
-    match = _ID.fullmatch(str(label))
-    return "" if match is None else match[1]
+    owner, _, sha256 = str(label).removeprefix(LABEL).partition("-")
+    is_plain = owner.isascii() and owner.isalnum() and len(owner) <= _OWNER_CHARACTERS
+    return owner if str(label).startswith(LABEL) and is_plain and is_sha256(sha256) else ""
 
 
 def text_of(label: str, data: bytes | None) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -24,7 +23,8 @@ from dcnr.people.votes import Votes
 from dcnr.training.dataset import ADDED
 from dcnr.trust.evidence import PREFIX as EVIDENCE
 
-_FROZEN = re.compile(rf"{DATASET}-v\d+")
+_FROZEN = f"{DATASET}-v"
+"""The name of a frozen dataset, before its number."""
 _ID_DIGITS = 12
 
 
@@ -91,7 +91,9 @@ class ErasurePlans:
         added = await concurrently(self.effects, self.effects.read, await self.effects.listed(ADDED))
         ids = dict.fromkeys(data.decode(errors="replace") for data in added if data)
         stored = await self._stored([id for id in ids if id not in self.submissions.log.state.datasets])
-        return [id for id, name in stored.items() if _FROZEN.fullmatch(name)]
+        return [
+            id for id, name in stored.items() if name.startswith(_FROZEN) and name.removeprefix(_FROZEN).isdecimal()
+        ]
 
     async def _stored(self, datasets: Sequence[str]) -> dict[str, str]:
         """Returns the names of those datasets that are not deleted, by id."""

@@ -52,7 +52,7 @@ function Plan({ plan, onErased, onChanged, onClose }) {
     try {
       await onErased(await organize("erasure", { person: plan.person, confirmed }));
     } catch (refusal) {
-      await onChanged().catch(() => {}); // The first error says more.
+      await onChanged(plan).catch(() => {}); // The first error says more.
       throw refusal;
     }
   });
@@ -115,7 +115,8 @@ function Lists({ people, ...choice }) {
   const found = people.filter(({ stage, name }) => !stage && name.toLowerCase().includes(wanted.trim().toLowerCase()));
   return html`
     <${Card} title=${t("erasure.requests")}>
-      ${waiting.length ? html`<${People} people=${waiting} ...${choice} />` : html`<${Empty}>${t("erasure.no_requests")}<//>`}
+      ${!waiting.length && html`<${Empty}>${t("erasure.no_requests")}<//>`}
+      <${People} people=${waiting} ...${choice} />
     <//>
     <${Card} title=${t("erasure.others")}>
       <p class="muted">${t("erasure.others_help")}</p>
@@ -140,8 +141,10 @@ function View() {
   }
   return html`
     <${Failure} error=${error} />
-    <${Asked} answer=${answer}>${({ people }) => html`<${Lists} people=${people} busy=${busy} onChoose=${choose} />`}<//>
-    ${plan && html`<${Plan} plan=${plan} onErased=${onErased} onChanged=${() => loadPlan(plan)} onClose=${() => setPlan(null)} />`}
+    <${Asked} answer=${answer}>
+      ${({ people }) => html`<${Lists} people=${people} busy=${busy} onChoose=${choose} />`}
+    <//>
+    ${plan && html`<${Plan} plan=${plan} onErased=${onErased} onChanged=${loadPlan} onClose=${() => setPlan(null)} />`}
     ${erased && html`<${Erased} plan=${erased} onClose=${() => setErased(null)} />`}`;
 }
 
