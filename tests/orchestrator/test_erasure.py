@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from dcnr.config import LIMITS
 from dcnr.ids import sha256_of
 from dcnr.machine import StoreCreate
 from dcnr.model.graph import json_bytes
@@ -14,11 +15,14 @@ from dcnr.orchestrator.people import stored_log
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.people.erasure import lagging_copies
 from dcnr.people.examples import RatedExample
-from dcnr.people.log import LABELS, SNAPSHOTS, TOMBSTONES
+from dcnr.people.labels import concealed
+from dcnr.people.log import LABELS, SNAPSHOTS, TOMBSTONES, text_key
+from dcnr.people.set_aside import SetAside
 from dcnr.protocol import messages as m
 from dcnr.session.release import description_key, entry_key
 from dcnr.store.mirror import layout
-from dcnr.training.dataset import ADDED, Column, Manifest, Shard, Split, TokenizerRef, manifest_key
+from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, shard_key
+from dcnr.trust.evidence import description_key as evidence_key
 from tests.orchestrator.test_join_links import confirm, join, link, names
 from tests.orchestrator.test_moderation import document, moderate, own
 from tests.orchestrator.test_organizers import by, changes
@@ -35,7 +39,6 @@ def dataset(objects, name):
     column = Column(name="tokens", dtype="int64", shape=(1,))
     manifest = Manifest(name=name, kind="columns", stored=(column,), train=rows, validation=rows)
     objects[manifest_key(manifest.id)] = manifest.to_bytes()
-    objects[f"{ADDED}{len(objects):020}"] = manifest.id.encode()
     return manifest.id
 
 
@@ -216,6 +219,22 @@ def test_descendants_of_a_trained_release_remain_and_a_vote_on_one_or_a_training
     assert [[*plan_of(server, name)["obstacles"]] for name in ("Ana", "Ben")] == [["training"], []]
 
 
+def test_evidence_and_the_shards_of_a_killed_freeze_are_named():
+    objects = {shard_key(sha256_of(b"community-v1")): b"in a dataset", shard_key("a" * 64): b"in none"}
+    objects[evidence_key("e" * 64)] = b"{}"
+    orchestrator = community(objects)
+    assert orchestrator.ask(erase(plan_of(orchestrator)))["remains"] == {"shards": ["1"], "evidence": ["e" * 12]}
+
+
+def test_a_name_that_several_have_had_does_not_choose_whom_to_erase():
+    orchestrator = community({})
+    removed = plan_of(orchestrator)["person"]
+    orchestrator.ask(m.ChangePerson(action="remove", name="Cemil"))
+    assert f"(present), {removed} (removed)" in plan_of(orchestrator.add("Cemil")).reason
+    orchestrator.ask(erase(plan_of(orchestrator, removed)))
+    assert names(orchestrator) == ["Ana", "Cemil"]
+
+
 def test_copies_that_lag_or_are_older_are_named():
     current = m.StandbyState(peer="a" * 40, confirmed=True, silent_s=0.0, version="0.6.0")
     standbys = current, replace(current, peer="b" * 40, confirmed=False), replace(current, url="old", version="")
@@ -282,6 +301,45 @@ def test_a_name_that_a_crash_has_left_without_an_entry_is_erased_with_its_person
     orchestrator = Orchestrator(objects).add("Cemil")
     orchestrator.ask(erase(plan_of(orchestrator)))
     assert (has(objects, "Cemil"), has(objects, "Ida")) == (False, True)
+
+
+@pytest.mark.parametrize("is_logged", [False, True])
+def test_an_erasure_spares_the_name_of_a_namesake_who_is_being_added(is_logged):
+    objects = {}
+    orchestrator, other = Orchestrator(objects).add("Cemil"), Orchestrator(objects)
+    erasure = erase(plan_of(orchestrator))
+    orchestrator.ask(m.ChangePerson(action="remove", name="Cemil"))
+    erasing = orchestrator.send(erasure)
+    while getattr(orchestrator.out[0], "prefix", "") != LABELS:
+        orchestrator.store.perform(orchestrator.out.pop(0))
+    addition = other.send(adding("Cemil", "new"))
+    while not (isinstance(other.out[0], StoreCreate) and other.out[0].key.startswith(Directory.prefix())):
+        other.store.perform(other.out.pop(0))
+    while not is_logged and not getattr(orchestrator.out[0], "key", "").startswith(TOMBSTONES):
+        orchestrator.store.perform(orchestrator.out.pop(0))
+    other.store.settle()
+    assert orchestrator.reply(erasing)["stage"] == "erased"
+    assert (other.reply(addition).people[0].name, names(Orchestrator(objects))) == ("Cemil", ["Cemil"])
+
+
+def test_the_name_of_a_namesake_who_waits_for_a_governor_stays_and_is_named():
+    entry, label = concealed(Directory().add("Cemil", "0" * 64, 1.0), "salt")
+    offer = SetAside().offer([entry | {"log": "directory"}], "standby")
+    objects = {SetAside.key(1): json_bytes(offer), text_key(entry["label"]): label}
+    orchestrator = Orchestrator(objects).add("Cemil")
+    assert orchestrator.ask(erase(plan_of(orchestrator)))["remains"] == {"namesakes": [entry["person"]]}
+    assert text_key(entry["label"]) in objects
+
+
+def test_a_store_that_an_older_version_has_copied_loses_the_erased_labels_and_no_other():
+    objects = {}
+    orchestrator = community(objects)
+    kept = {key: data for key, data in objects.items() if key.startswith(LABELS)}
+    orchestrator.ask(erase(plan_of(orchestrator)))
+    successor = Orchestrator(copy := objects | kept)
+    names(successor)
+    successor.run_for(2 * LIMITS.request_timeout_s + 1)
+    assert (traces(copy), names(Orchestrator(copy))) == ([], ["Ana"])
 
 
 def test_a_name_that_arrives_after_its_entry_replaces_the_placeholder():

@@ -100,9 +100,10 @@ async def test_a_text_that_is_withdrawn_meanwhile_is_not_in_the_file(store, list
     assert await (await verified(data)).list("people/") == await store.list("people/")
 
 
-async def test_an_entry_is_never_copied_without_its_text(store):
+@pytest.mark.parametrize(("log", "id"), [("submissions", ""), ("directory", "label-person-")])
+async def test_an_entry_is_never_copied_without_its_text(store, log, id):
     """A listing of a folder may pass the texts before a submission, and the log after it."""
-    entry, text = "people/submissions/00000000000000000001", text_key(sha256(SECRET))
+    entry, text = f"people/{log}/00000000000000000001", text_key(id + sha256(SECRET))
 
     class Torn(Changing):
         async def list(self, prefix):

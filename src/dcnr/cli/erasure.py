@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from dcnr.client.blocking import Client
 
 _ALWAYS_REMAINING = (
-    "backups, exported models and downloads that were made before",
+    "earlier backups, exported models and downloads, and what was left over from a takeover",
     "what others have written about the person, and conversations in browsers",
     "the times and hashes of submissions, the verdicts of reviews, and ballots, under an id without a name",
 )
@@ -29,13 +29,16 @@ _ALWAYS_REMAINING = (
 
 def erase(
     name: Annotated[
-        str, typer.Argument(help="A present or removed person. Without it, list requests and unfinished erasures.")
+        str,
+        typer.Argument(
+            help="The name or id of a present or removed person. Without it, list requests and unfinished erasures."
+        ),
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Remove a person, and delete the name and all texts from the store and its copies.
+    """Erase a person's name and texts from the store and its copies.
 
     It first shows which datasets and approved documents go with them, what must end first, and what remains. With --json and without --yes, it
     only prints that plan. Repeat an interrupted erasure.

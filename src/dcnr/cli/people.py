@@ -134,7 +134,7 @@ def organizer(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Make a person an organizer, who runs the community from a browser.
+    """Let a person run the community from a browser.
 
     The person's own link then opens the page "Organize": people, documents, training, votes and health. The charter and the trust in machines
     stay with their keys. Only a producer appoints, renews or removes an organizer.

@@ -28,7 +28,6 @@ from dcnr.session import tokens
 from dcnr.session.pieces import piece_in
 from dcnr.session.release import UPLOAD, weights_key
 from dcnr.training.dataset import (
-    ADDED,
     DELETED,
     ITEM_BYTES,
     TEXT_DTYPES,
@@ -48,6 +47,7 @@ SHARDS_AT_ONCE = 32
 """Shards that are checked concurrently, because a bucket takes some 10 ms for each."""
 _TOKEN_DTYPES = (*TEXT_DTYPES, "int64")
 _TOKEN_BYTES_MOST = max(ITEM_BYTES[dtype] for dtype in _TOKEN_DTYPES)
+_ADDED = "datasets/added/"
 _SESSION_OBJECT = re.compile(r"sessions/([A-Za-z0-9_-]+)/objects/([0-9a-f]{64})\.safetensors")
 _SESSION_MANIFEST = re.compile(r"sessions/([A-Za-z0-9_-]+)/manifests/([0-9a-f]{64})\.json")
 _EVIDENCE = re.compile(r"community/evidence/[0-9a-f]{64}/([0-9a-f]{64})\.(bin|json)")
@@ -394,18 +394,18 @@ class DataService:
     async def _added(self) -> list[str]:
         """Returns the ids of all datasets in the order in which they were last added, deleted ones included."""
         order: dict[str, None] = {}
-        for key in await self._store.list(ADDED):
+        for key in await self._store.list(_ADDED):
             dataset = (await self._store.get(key)).decode("ascii", "replace")
             order.pop(dataset, None)
             order[dataset] = None
         return list(order)
 
     async def _append_added(self, dataset: str) -> None:
-        names = await self._store.list(ADDED)
-        number = int(names[-1].removeprefix(ADDED)) + 1 if names else 1
+        names = await self._store.list(_ADDED)
+        number = int(names[-1].removeprefix(_ADDED)) + 1 if names else 1
         while True:
             try:
-                await self._store.create(f"{ADDED}{number:020}", dataset.encode())
+                await self._store.create(f"{_ADDED}{number:020}", dataset.encode())
                 return
             except AlreadyExists:
                 number += 1

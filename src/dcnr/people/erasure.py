@@ -6,8 +6,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any
 
-from dcnr.errors import Refused, UnknownName
-from dcnr.people.directory import BEGUN, Directory, Person
+from dcnr.documents.language.folding import fold_case
+from dcnr.errors import Refused, UnknownName, UsageError
+from dcnr.people.directory import Directory, Person
 from dcnr.people.log import Entry
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
@@ -26,7 +27,8 @@ REMAINS = {
     "sessions": "checkpoints of sessions that were trained on them (`dcnr session delete`)",
     "submissions": "submissions of others that repeat a question or replace a document of the person (`dcnr examples show`)",
     "documents": "documents that the person has added for the community as an organizer (`dcnr documents remove`)",
-    "entries": "log entries in which version 0.5 or older has written the name, a file's name or a reason",
+    "entries": "what version 0.5 or older has written: a founder's name in `init/record.json`, and the name, a file's name or a reason in the log entries",
+    "shards": "shards of interrupted datasets, which may have tokens of the texts (`dcnr store clean`)",
     "evidence": "evidence of wrong results, which may have tokens of the texts",
     "invites": "the machines of the person's invites, with their names (`dcnr invite revoke`)",
     "namesakes": "other people who have or had this name",
@@ -70,14 +72,33 @@ class Plan:
 
 
 def find(directory: Directory, id: str, name: str) -> Person:
-    """Finds a present or removed person by id, or else by name, where an unfinished erasure comes first. Raises :class:`UnknownName`."""
-    if person := directory.present_or_removed(id):
+    """Finds a present or removed person by id, or else by a name, which may be an id. Raises :class:`UnknownName`, and
+    :class:`UsageError` if several have had the name."""
+    if person := directory.present_or_removed(id or name):
         return person
-    if named := [] if id else directory.all_named(name):
-        return next((person for person in named if person.erasure == BEGUN), named[0])
-    raise UnknownName(
-        f"there is no person {name or id!r}: `dcnr people erase` lists unfinished erasures", reason_code="removed"
-    )
+    named = [] if id else directory.all_named(name)
+    if len(named) > 1:
+        ids = ", ".join(f"{person.id} ({_standing(directory, person)})" for person in named)
+        raise UsageError(f"several people have had the name {name!r}, so give the id of one: {ids}")
+    if not named:
+        raise UnknownName(
+            f"there is no person {name or id!r}: `dcnr people erase` lists unfinished erasures", reason_code="removed"
+        )
+    return named[0]
+
+
+def _standing(directory: Directory, person: Person) -> str:
+    standing = "present" if person.id in directory.people else "removed"
+    return f"{standing}, erasure {person.erasure}" if person.erasure else standing
+
+
+def is_name_of(person: Person, text: str) -> bool:
+    return bool(text) and fold_case(text) == fold_case(person.name)
+
+
+def fence(directory: Directory, person: str) -> Entry:
+    """Returns an entry that changes nothing. After it, each label that was stored before has its entry, or never gets one."""
+    return {"do": "erasure", "person": person, "stage": directory.removed[person].erasure}
 
 
 def seal(state: Submissions, person: str) -> Entry | None:

@@ -21,7 +21,7 @@ TEXT_PREFIXES = TEXTS, DOCUMENTS, UNCONFIRMED_TEXTS
 DOCUMENT = "document-"
 """Prefix of the id of a submission that is a document."""
 LABELS = f"{PREFIX}labels/"
-"""Key prefix of the objects of :mod:`~.labels`. They are deleted like texts, and no version sweeps them."""
+"""Key prefix of the objects of :mod:`~.labels`. They are deleted like texts, but never for lack of a log entry."""
 LABEL = "label-"
 """Prefix of the id of a label."""
 TOMBSTONES = f"{PREFIX}withdrawn/"

@@ -42,8 +42,6 @@ NAME_CHARACTERS = 200
 _COLUMNS_SHOWN = 10
 
 
-ADDED = "datasets/added/"
-"""Key prefix of the numbered list of the ids of all datasets that were ever added."""
 DELETED = "datasets/deleted/"
 """Key prefix of the tombstones of datasets that were deleted on purpose, so that a mirror may delete them too."""
 

@@ -12,7 +12,7 @@ from dcnr.errors import NoCapacity, StoreUnavailable, Unreachable
 from dcnr.model.graph import json_bytes
 from dcnr.people.directory import Directory
 from dcnr.people.labels import concealed
-from dcnr.people.log import text_key
+from dcnr.people.log import LABELS, TOMBSTONE, text_key, tombstone_key
 from dcnr.protocol import messages as m
 from dcnr.session import release, standby
 from dcnr.store.mirror import layout, markers
@@ -20,9 +20,11 @@ from dcnr.store.mirror.checking import check
 from dcnr.store.mirror.copying import Copier
 from dcnr.store.standby import history, queue
 from dcnr.store.standby.downloads import Disk, Downloads
+from dcnr.store.standby.hand_over import hand_over
 from dcnr.store.standby.remote import RemoteStore
 from dcnr.store.standby.replication import CurrentCopier, Replication
 from dcnr.store.standby.served import ServedMirror
+from dcnr.store.standby.set_aside import differing
 from dcnr.store.standby.source import Source
 from dcnr.store.standby.takeover import prepare
 from dcnr.transport.grpc.codec import to_proto
@@ -313,3 +315,18 @@ async def test_a_label_is_delivered_with_its_decision_and_is_not_kept_among_what
     queued = [json.loads(await mirror.get(key)) for key in await mirror.list(standby.QUEUE)]
     assert [(entry["do"], "Olga" in str(entry)) for entry in queued] == [("label", True), ("decision", False)]
     assert await mirror.list(standby.ASIDE) == [f"{standby.ASIDE}1/{Directory.key(1)}"]
+
+
+async def test_a_replaced_store_deletes_the_names_that_its_successor_has_erased(tmp_path):
+    replaced, successor = (await pair(tmp_path))[0], (await pair(tmp_path / "successor"))[0]
+    erased, living = (concealed(Directory().add(name, "0" * 64, 1.0), "salt") for name in ("Olga", "Ida"))
+    for entry, data in (erased, living):
+        await replaced.create(text_key(entry["label"]), data)
+    await successor.create(tombstone_key(erased[0]["label"]), TOMBSTONE)
+
+    async def call(message):
+        hashes = dict(zip(message.keys, message.sha256s, strict=True))
+        return m.StoreDifferences(keys=tuple(await differing(successor, hashes)))
+
+    await hand_over(replaced, call)
+    assert await replaced.list(LABELS) == [text_key(living[0]["label"])]

@@ -10,7 +10,6 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any
 
-from dcnr.documents.language.folding import fold_case
 from dcnr.errors import Refused
 from dcnr.flow import Flow
 from dcnr.orchestrator.people.changes import PeopleChanges
@@ -109,13 +108,19 @@ class Erasure:
         stored = list(map(submission_of, await self._effects.listed(LABELS)))
         own = [submission for submission in self._submissions.log.state.all if submission.author == person.id]
         about = {entry.get("label") for history in await self._submissions.histories(own) for entry in history}
-        strays = [label for label in stored if not self._directory.state.present_or_removed(labels.owner_of(label))]
-        texts = await concurrently(self._effects, partial(read_label, self._effects), strays)
-        about.update(label for label, text in zip(strays, texts, strict=True) if _is_name(text, person))
+        about.update(await self._unlogged_names(person, stored))
         due = [label for label in stored if label in about or labels.owner_of(label) == person.id]
         await self._submissions.delete_texts([label for label in due if label != person.label])
         await self._submissions.delete_texts([person.label] if person.label else [])
 
-
-def _is_name(text: str, person: Person) -> bool:
-    return bool(text) and fold_case(text) == fold_case(person.name)
+    async def _unlogged_names(self, person: Person, stored: list[str]) -> list[str]:
+        """Returns those labels that have the person's name, and that belong to nobody and never will."""
+        strays = [label for label in stored if not self._directory.state.present_or_removed(labels.owner_of(label))]
+        texts = await concurrently(self._effects, partial(read_label, self._effects), strays)
+        named = [label for label, text in zip(strays, texts, strict=True) if erasure.is_name_of(person, text)]
+        if not named:
+            return []
+        await self._directory.commit(partial(erasure.fence, person=person.id))
+        namesakes = await self.plans.namesakes(person)
+        present = self._directory.state.present_or_removed
+        return [label for label in named if (owner := labels.owner_of(label)) not in namesakes and not present(owner)]

@@ -10,17 +10,18 @@ from typing import Any
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
-from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
+from dcnr.orchestrator.people.datasets import stored_datasets
+from dcnr.orchestrator.people.labels import revealed
+from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people import moderation
 from dcnr.people.directory import Directory, Person
-from dcnr.people.erasure import Plan
+from dcnr.people.erasure import Plan, is_name_of
 from dcnr.people.set_aside import SetAside
 from dcnr.people.submissions import APPROVED, DATASET, REPLACED, WITHDRAWN, Submission
 from dcnr.people.votes import Votes
-from dcnr.training.dataset import ADDED
 from dcnr.trust.evidence import PREFIX as EVIDENCE
 
 _FROZEN = f"{DATASET}-v"
@@ -46,7 +47,7 @@ class ErasurePlans:
         own = [submission for submission in state.all if submission.author == person.id]
         was_approved = any(submission.spans or submission.status == APPROVED for submission in own)
         holding = dict(moderation.holding(state, own))
-        datasets = await self._stored([*holding, *await self._unrecorded()]) if was_approved else {}
+        datasets, loose_shards = await self._frozen(holding) if was_approved else ({}, set())
         await self.sessions.all_fresh()
         await self.releases.fresh()
         sessions, releases = self._trained_on({*holding, *datasets})
@@ -67,9 +68,10 @@ class ErasurePlans:
                 if submission.document and submission.organizer == person.id and submission.status != WITHDRAWN
             ],
             "entries": await self._entries([person.id, *(submission.id for submission in own)]),
+            "shards": [str(len(loose_shards))] if loose_shards else [],
             "evidence": await self._evidence(),
             "invites": list(person.invites),
-            "namesakes": [other.id for other in self.directory.state.all_named(person.name) if other is not person],
+            "namesakes": await self.namesakes(person),
         }
         return Plan(
             person=person.id,
@@ -86,19 +88,23 @@ class ErasurePlans:
             remains={kind: names for kind, names in remains.items() if names},
         )
 
-    async def _unrecorded(self) -> list[str]:
-        """Returns the ids of the datasets that no freeze has recorded. One that was interrupted has left a dataset with unknown examples."""
-        added = await concurrently(self.effects, self.effects.read, await self.effects.listed(ADDED))
-        ids = dict.fromkeys(data.decode(errors="replace") for data in added if data)
-        stored = await self._stored([id for id in ids if id not in self.submissions.log.state.datasets])
-        return [
-            id for id, name in stored.items() if name.startswith(_FROZEN) and name.removeprefix(_FROZEN).isdecimal()
-        ]
+    async def namesakes(self, person: Person) -> list[str]:
+        """Returns the ids of the others who have or had a person's name, also of those whose addition waits for a governor."""
+        ids = [other.id for other in (await self.directory.fresh()).all_named(person.name)]
+        for offer in list((await self._set_aside.fresh()).waiting.values()):
+            if offer.decision["log"] == "directory" and "name" in offer.decision:
+                decision = await revealed(self.effects, offer.decision)
+                if is_name_of(person, str(decision["name"])):
+                    ids.append(str(decision.get("person")))
+        return [id for id in dict.fromkeys(ids) if id != person.id]
 
-    async def _stored(self, datasets: Sequence[str]) -> dict[str, str]:
-        """Returns the names of those datasets that are not deleted, by id."""
-        manifests = await concurrently(self.effects, self.effects.dataset, datasets)
-        return {id: manifest.name for id, manifest in zip(datasets, manifests, strict=True) if manifest is not None}
+    async def _frozen(self, holding: Collection[str]) -> tuple[dict[str, str], set[str]]:
+        """Returns the names of the stored ones of these datasets, by id, and the shards of no dataset. An interrupted freeze leaves
+        such shards, or a dataset that is not recorded. That counts too, because its examples are unknown."""
+        stored, loose_shards = await stored_datasets(self.effects)
+        recorded = self.submissions.log.state.datasets
+        unrecorded = (id for id, manifest in stored.items() if id not in recorded and _is_frozen(manifest.name))
+        return {id: stored[id].name for id in (*holding, *unrecorded) if id in stored}, loose_shards
 
     def _trained_on(self, datasets: Collection[str]) -> tuple[list[Owner], dict[str, str]]:
         """Returns the sessions, and the names of the releases by id, whose weights were trained on these datasets, also in an ancestor."""
@@ -137,6 +143,10 @@ class ErasurePlans:
     async def _evidence(self) -> list[str]:
         parts = (key.removeprefix(EVIDENCE).partition("/") for key in await self.effects.listed(EVIDENCE))
         return sorted({id[:_ID_DIGITS] for id, _, name in parts if name})
+
+
+def _is_frozen(name: str) -> bool:
+    return name.startswith(_FROZEN) and name.removeprefix(_FROZEN).isdecimal()
 
 
 def _session_name(owner: Owner) -> str:

@@ -24,7 +24,18 @@ from dcnr.people import labels, moderation
 from dcnr.people.corrections import kind_of
 from dcnr.people.directory import Person
 from dcnr.people.examples import BATCH_EXAMPLES, RatedExample, check_batch
-from dcnr.people.log import DOCUMENT, TEXT_PREFIXES, TOMBSTONE, Entry, submission_of, text_key, text_keys, tombstone_key
+from dcnr.people.log import (
+    DOCUMENT,
+    LABELS,
+    TEXT_PREFIXES,
+    TOMBSTONE,
+    TOMBSTONES,
+    Entry,
+    submission_of,
+    text_key,
+    text_keys,
+    tombstone_key,
+)
 from dcnr.people.submissions import (
     DATASET,
     PENDING,
@@ -219,7 +230,17 @@ class StoredSubmissions:
             except Unavailable:
                 continue
             await concurrently(effects, self._delete, [id for id in stored if id in state.withdrawn])
+            if state.erased:
+                await self._sweep_labels()
             await effects.pause(limits.text_sweep_s)
+
+    async def _sweep_labels(self) -> None:
+        """Deletes the labels that have a tombstone. A store has some if an older version has made it as a copy."""
+        tombstones = set(await self._effects.listed(TOMBSTONES))
+        stored = map(submission_of, await self._effects.listed(LABELS))
+        await concurrently(
+            self._effects, self._delete, [label for label in stored if tombstone_key(label) in tombstones]
+        )
 
     # --- listing and reviewing ------------------------------------------------------------------------------
 

@@ -22,8 +22,8 @@ from dcnr.store.mirror.copying import Copier
 from dcnr.store.mirror.objects import listed
 from dcnr.store.opening import open_store
 
-_DEPENDENT_LOGS = ("people/votes/", "people/submissions/")
-"""Key prefixes of the logs whose entries name people, texts, datasets and releases that :mod:`~dcnr.store.mirror.layout` does not know of."""
+_DEPENDENT_LOGS = ("people/votes/", "people/submissions/", "people/directory/")
+"""Key prefixes of the logs whose entries name people, texts, labels, datasets and releases that :mod:`~dcnr.store.mirror.layout` does not know of."""
 _CATCH_UP_ROUNDS = 5
 """Most rounds after the first. One more is needed if a withdrawal or a dropped checkpoint has disturbed the last."""
 _FILE_BYTES = 4096

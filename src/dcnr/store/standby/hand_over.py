@@ -1,4 +1,4 @@
-"""A replaced store's last task: it delivers what only it has to its successor, and deletes the texts that were withdrawn there."""
+"""A replaced store's last task: it delivers what only it has to its successor, and deletes the texts and labels that were deleted there."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def hand_over(store: Store, call: Call) -> int:
     entries += [await store.get(key) for key in await store.list(QUEUE)]
     for batch in queue.in_batches(entries):
         await call(m.DeliverSetAside(entries=batch))
-    texts = sorted(key for key in keys if key.startswith(people.TEXT_PREFIXES))
+    texts = sorted(key for key in keys if key.startswith((*people.TEXT_PREFIXES, people.LABELS)))
     for start in range(0, len(texts), set_aside.COMPARED_KEYS):
         some = texts[start : start + set_aside.COMPARED_KEYS]
         tombstones = {key: people.tombstone_key(people.submission_of(key)) for key in some}

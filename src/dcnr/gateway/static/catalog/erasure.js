@@ -124,6 +124,12 @@ export default {
     en: "Documents that the person has added for the community as an organizer: {names}.",
     de: "Dokumente, die die Person im Orga-Team für die Community hinzugefügt hat: {names}.",
   },
+  "erasure.remains_shards": {
+    en: "Leftovers of interrupted training data, which may have parts of the texts. Freeing space deletes them.",
+    de:
+      "Reste unvollständiger Trainingsdaten; sie können Teile der Texte enthalten. Sie verschwinden, wenn du " +
+      "Platz freigibst.",
+  },
   "erasure.remains_evidence": {
     en: "Evidence that a machine has computed wrongly, which may have parts of the texts: {names}.",
     de: "Nachweise, dass ein Rechner falsch gerechnet hat; sie können Teile der Texte enthalten: {names}.",
@@ -151,8 +157,8 @@ export default {
     de: "Der Name und die Begründungen auf Rechnern mit älterer Version, bis sie aktualisiert sind: {names}.",
   },
   "erasure.remains_backups": {
-    en: "Earlier backups, exported models and downloads.",
-    de: "Frühere Sicherungen, exportierte Modelle und Downloads.",
+    en: "Earlier backups, exported models and downloads, and leftovers from a change of servers.",
+    de: "Frühere Sicherungen, exportierte Modelle und Downloads sowie Reste eines Serverwechsels.",
   },
   "erasure.remains_others": {
     en: "What others have written about the person, and conversations in browsers.",

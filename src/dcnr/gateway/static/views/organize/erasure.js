@@ -21,6 +21,7 @@ const REMAINS = {
   submissions: "erasure.remains_submissions",
   documents: "erasure.remains_documents",
   entries: "erasure.remains_entries",
+  shards: "erasure.remains_shards",
   evidence: "erasure.remains_evidence",
   invites: "erasure.remains_invites",
   namesakes: "erasure.remains_namesakes",
