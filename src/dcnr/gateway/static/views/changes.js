@@ -41,10 +41,11 @@ export function Changes() {
   });
   useEffect(() => void load(), []);
   const names = list?.organizers.join(", ");
+  const organizers = names ? rich("changes.organizers", { names: named(names) }) : t("changes.no_organizers");
   return html`
     <${Card}>
       <h1>${t("view.changes")}</h1>
-      ${list && html`<p>${names ? rich("changes.organizers", { names: named(names) }) : t("changes.no_organizers")}</p>`}
+      ${list && html`<p>${organizers}</p>`}
       <p class="muted">${t("changes.help")}</p>
       ${list?.changes.length === 0 && html`<${Empty}>${t("changes.none")}<//>`}
       <ul>${list?.changes.map((change) => html`<${Change} key=${change.number} ...${change} />`)}</ul>

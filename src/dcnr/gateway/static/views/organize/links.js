@@ -35,10 +35,16 @@ function Creation({ me, onCreated, onClose }) {
   const field = (ref, label, initial, most) => html`
     <label class="field">
       ${label}
-      <input ref=${ref} type="number" inputmode="numeric" required min="1" max=${most} defaultValue=${initial} onInput=${check} />
+      <input ref=${ref} type="number" required min="1" max=${most} defaultValue=${initial} onInput=${check} />
     </label>`;
   return html`
-    <${Confirm} title=${t("links.new")} action=${t("links.create")} disabled=${!valid} onConfirm=${create} onClose=${onClose}>
+    <${Confirm}
+      title=${t("links.new")}
+      action=${t("links.create")}
+      disabled=${!valid}
+      onConfirm=${create}
+      onClose=${onClose}
+    >
       <p>${t("links.warning")}</p>
       ${field(uses, t("links.uses", { most: USES_MOST }), USES, USES_MOST)}
       ${field(days, t("links.days", { most: DAYS_MOST }), DAYS, DAYS_MOST)}

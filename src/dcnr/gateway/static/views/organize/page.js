@@ -13,7 +13,7 @@ import { useLoaded } from "./parts.js";
 import people from "./people.js";
 
 // A section has a `route` below `#/organize/`, a `title`, a line of `help`, and a `View` that gets the profile as `me`.
-// Its `attention()` resolves to what an organizer should look at, each a `text`, and `urgent` if members suffer from it.
+// Its `attention()` resolves to what an organizer should look at, each a `text`, and `urgent` if members suffer.
 const SECTIONS = [people, documents, model, health, erasure];
 
 // One section that fails does not hide what the others report.

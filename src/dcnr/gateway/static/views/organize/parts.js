@@ -5,8 +5,8 @@ import { ask, useAction, usePolling } from "../../live.js";
 import { t } from "../../texts.js";
 import { html, useLayoutEffect, useRef, useState } from "../../vendor/htm-preact.js";
 
-// Returns the JSON reply of a route below `api/v1/organize/`. With a `body`, it is a POST. It is not repeated, so that a
-// standby says at once why it cannot decide.
+// Returns the JSON reply of a route below `api/v1/organize/`. With a `body`, it is a POST. It is not repeated, so that
+// a standby says at once why it cannot decide.
 export const organize = async (path, body) => (await ask(`api/v1/organize/${path}`, { body })).json();
 
 // Polls what `load` returns. Returns `{ data }` or `{ error }` for `Asked`, and a function that loads it at once.

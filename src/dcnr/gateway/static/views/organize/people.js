@@ -12,6 +12,8 @@ import { Confirm, organize, useLoaded } from "./parts.js";
 
 const PEOPLE_AT_ONCE = 20;
 
+const isNewcomer = ({ unconfirmed }) => unconfirmed;
+const isConfirmed = ({ unconfirmed }) => !unconfirmed;
 const change = (action, { person, name }, more) => organize(`people/${action}`, { person, name, ...more });
 
 const Person = ({ person, note, children }) => html`
@@ -79,7 +81,12 @@ function Renewal({ me, person, voting, onRenewed, onClose }) {
   const [nonce] = useState(newNonce);
   const renew = async () => onRenewed(await change("renew", person, { nonce, url: linkAddress(me) }));
   return html`
-    <${Confirm} title=${t("people.renew_title", person)} action=${t("people.renew")} onConfirm=${renew} onClose=${onClose}>
+    <${Confirm}
+      title=${t("people.renew_title", person)}
+      action=${t("people.renew")}
+      onConfirm=${renew}
+      onClose=${onClose}
+    >
       <p>${t("people.renew_help", person)}</p>
       ${voting && html`<p class="audience">${t("people.renew_voting")}</p>`}
     <//>`;
@@ -109,8 +116,8 @@ function View({ me }) {
   return html`
     <${Asked} answer=${answer}>
       ${({ people, links, unix_s }) => html`
-        <${Newcomers} people=${people.filter(({ unconfirmed }) => unconfirmed)} onRemove=${setRemoving} reload=${reload} />
-        <${Members} people=${people.filter(({ unconfirmed }) => !unconfirmed)} onRenew=${setRenewing} onRemove=${setRemoving} />
+        <${Newcomers} people=${people.filter(isNewcomer)} onRemove=${setRemoving} reload=${reload} />
+        <${Members} people=${people.filter(isConfirmed)} onRenew=${setRenewing} onRemove=${setRemoving} />
         <${JoinLinks} me=${me} links=${links} people=${people} nowUnixS=${unix_s} reload=${reload} />`}
     <//>
     ${
@@ -135,7 +142,7 @@ function View({ me }) {
 }
 
 async function attention() {
-  const count = (await organize("people")).people.filter(({ unconfirmed }) => unconfirmed).length;
+  const count = (await organize("people")).people.filter(isNewcomer).length;
   return count ? [{ text: t("people.waiting", { count }) }] : [];
 }
 
