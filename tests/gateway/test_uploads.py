@@ -14,7 +14,10 @@ from dcnr.documents.content.passages import DocumentText
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, served
 from tests.gateway.test_joining import Calls
+from tests.gateway.test_organizers import FORMER, MEMBER, ORGANIZER, UNCONFIRMED
+from tests.gateway.test_organizers import community as with_organizers
 from tests.gateway.test_people import KEYED, Watched
+from tests.gateway.test_siblings import EXPOSED, SECOND, STRANGER
 from tests.orchestrator.test_join_links import EVE, MAX, confirm
 from tests.orchestrator.test_versions import BOATS, FEES
 
@@ -86,3 +89,24 @@ async def test_only_an_organizer_uploads_without_a_review_and_an_offer_stores_no
         assert len(calls.orchestrator.ask(m.SearchSubmissions(documents=True))["submissions"]) == 1
         assert (await upload(MAX, f"replaces={offer['id']}"))["status"] == "pending"
         assert (await upload(EVE, f"replaces={offer['id']}&organize=1"))["status"] == "approved"
+
+
+@pytest.mark.trial
+async def test_an_upload_without_a_review_refuses_all_but_organizers_at_the_communitys_gateways():
+    calls, limits = with_organizers(), {"people_refresh_s": 3600, "people_stale_s": 7200}
+    async with served(Model(), EXPOSED, Watched(), calls, **limits) as url, aiohttp.ClientSession(url) as session:
+
+        async def outcome(key, origin=SECOND):
+            headers = {"Authorization": f"Bearer {key}"}
+            headers |= {"Origin": origin, "Sec-Fetch-Site": "cross-site"} if origin else {}
+            path = "/api/v1/documents/upload?name=rules.md&organize=1"
+            async with session.post(path, data=RULES.encode(), headers=headers) as response:
+                reply = await response.json()
+            return reply["status"] if response.ok else (response.status, reply["error"]["reason"])
+
+        assert await outcome(ORGANIZER, STRANGER) == (403, "wrong_address")
+        calls.orchestrator.ask(m.SetOrganizer(name="Ida", organizer=False))  # The gateway has not heard of that.
+        for key in (MEMBER, UNCONFIRMED, FORMER, "operator"):
+            assert await outcome(key, origin="") == (403, "not_an_organizer"), key
+        assert calls.orchestrator.ask(m.SearchSubmissions(documents=True))["submissions"] == []
+        assert await outcome(ORGANIZER) == "approved"

@@ -9,8 +9,10 @@ import pytest
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.examples import EXAMPLE_BYTES, RatedExample
+from dcnr.people.rebinding import Change
 from dcnr.people.submissions import Submissions
 from dcnr.protocol import messages as m
+from dcnr.training.dataset import manifest_key
 from tests.orchestrator.test_people import Orchestrator, has
 from tests.orchestrator.test_set_aside import edition, simulated
 from tests.transport.community import CHARTER
@@ -159,15 +161,59 @@ def test_a_second_replacement_is_reviewed_anew_against_the_first():
     assert club.fees() == [LATER]
 
 
-def test_a_replacement_follows_its_document_when_that_is_replaced_or_removed_first():
+def test_a_replacement_follows_its_document_when_that_is_replaced_first():
     club = Club()
     id, second = club.upload("Ben", DEARER), club.produce(LATER)["id"]
     assert club.to_review("Ana")["replaces"] == second
-    club.ask(m.ModerateSubmission(submission=second, action="remove"))
-    assert "replaces" not in club.to_review("Ana")
-    assert club.ask(m.UploadDocument(key="Cem", text=rules().to_bytes(), replaces=second)).reason_code == "removed"
     club.review("Ana", id)
     assert club.fees() == [DEARER]
+
+
+def test_removing_a_document_deletes_its_waiting_and_rejected_versions():
+    club = Club()
+    waiting, rejected = club.upload("Ben", DEARER), club.upload("Cem", LATER)
+    club.review("Ana", rejected, approve=False)
+    club.ask(m.ModerateSubmission(submission=club.first, action="remove"))
+    assert not has(club.objects, BOATS)
+    assert club.ask(m.UploadDocument(key="Cem", text=rules().to_bytes(), replaces=club.first)).reason_code == "removed"
+    club.produce(FEES)
+    club.review("Ana", waiting)
+    assert club.fees() == [FEES]
+
+
+def test_removing_a_version_that_is_not_in_use_leaves_the_others():
+    club = Club()
+    club.replace("Ben", DEARER)
+    club.ask(m.ModerateSubmission(submission=club.upload("Cem", LATER), action="remove"))
+    assert (club.fees(), club.status(club.first), has(club.objects, "February")) == ([DEARER], "replaced", False)
+
+
+def test_removing_a_document_names_the_datasets_with_a_deleted_version_of_another_name():
+    club, dataset = Club(), "d" * 64
+    club.objects[manifest_key(dataset)] = b"{}"
+    club.ask(
+        m.RecordDataset(dataset=dataset, version=1, position=2, held_out=(), questions=(), documents=(club.first,))
+    )
+    renamed = club.organize(m.AddDocument(text=rules(DEARER, "fees.md").to_bytes(), replaces=club.first))
+    removed = club.ask(m.ModerateSubmission(submission=renamed["id"], action="remove"))
+    assert removed["datasets"] == renamed["datasets"] == [f"community-v1 ({dataset[:12]})"]
+
+
+@pytest.mark.parametrize("author", ["a producer", "Ben"])
+def test_the_file_of_a_kept_version_replaces_a_version_with_which_it_shares_nothing(author):
+    def send(key, price, replaces=""):
+        text = DocumentText(
+            name="tea.md", title="Tea", source_sha256=price, passages=(Passage(title="Tea", text=price),)
+        )
+        fields = {"text": text.to_bytes(), "replaces": replaces}
+        request = m.AddDocument(**fields) if key == "a producer" else m.UploadDocument(key=key, **fields)
+        (id,) = {club.ask(request)["id"] for _ in range(2)}
+        club.review("Ana", id)
+        return id
+
+    club = Club()
+    send(author, "One euro.", send("Cem", "Two euros.", send(author, "One euro.")))
+    assert club.fees() == [FEES, "One euro."]
 
 
 def test_removing_a_document_deletes_its_kept_versions_whenever_the_orchestrator_is_killed():
@@ -370,6 +416,16 @@ def test_a_correction_without_a_passage_is_outdated_until_a_document_has_one():
     )
     assert "corrections" not in club.produce("")
     assert (club.produce(LATER)["corrections"][0]["status"], club.status(id)) == ("pending", "changed")
+
+
+def test_each_new_document_is_searched_once_for_an_outdated_correction(monkeypatch):
+    club, searched = Club(), []
+    club.correct()
+    club.ask(m.ModerateSubmission(submission=club.first, action="remove"))
+    monkeypatch.setattr(Change, "consider", lambda _, passage, *more: searched.append(passage.text))
+    for name in "abc":
+        club.ask(m.AddDocument(text=rules(name, f"{name}.md").to_bytes()))
+    assert searched == ["a", BOATS, "b", BOATS, "c", BOATS]
 
 
 def test_no_correction_stays_approved_whenever_the_orchestrator_is_killed():

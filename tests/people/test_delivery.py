@@ -49,7 +49,7 @@ def test_a_withdrawal_at_the_store_is_not_undone_by_a_repeated_delivery():
 
 def test_an_example_can_be_submitted_again_after_its_withdrawal_from_a_queue():
     state = Submissions()
-    again = state.text_of(EXAMPLE, "ana", retracted={QUEUED})[0]
+    again = state.text_of(EXAMPLE, "ana", avoided={QUEUED})[0]
     STEPS["retract"](state)
     assert state.text_of(EXAMPLE, "ana")[0] == again != QUEUED
     assert state.awaits(again)

@@ -167,7 +167,7 @@ def _addressing(document: DocumentText) -> str:
 
 
 def _delete(net: Client, document: DocumentInfo) -> dict[str, Any]:
-    """Deletes a document with its earlier versions, and the index of `dcnr documents search`. Returns the reply."""
+    """Deletes a document with all its versions, and the index of `dcnr documents search`. Returns the reply."""
     from dcnr.answers.search.index import Index
 
     Index(state_folder() / "search", "").delete()

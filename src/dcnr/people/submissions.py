@@ -226,16 +226,16 @@ class Submissions(LogState):
         return len(self.versions) + (not unchanged)
 
     def text_of(
-        self, example: RatedExample | DocumentText, author: str, retracted: Collection[str] = ()
+        self, example: RatedExample | DocumentText, author: str, avoided: Collection[str] = ()
     ) -> tuple[str, bytes]:
         """Returns the id and the stored text of a submission. An equal one by the same author has the same id, unless that was withdrawn.
-        ``retracted``: ids whose withdrawals wait at a standby."""
+        ``avoided``: further ids that it must not get, such as those whose withdrawals wait at a standby."""
         prefix = DOCUMENT if isinstance(example, DocumentText) else ""
         attempt = 0
         while True:
             data = example.to_bytes(author=author, attempt=attempt)
             id = prefix + hashlib.sha256(data).hexdigest()
-            if id not in self.withdrawn and id not in retracted:
+            if id not in self.withdrawn and id not in avoided:
                 return id, data
             attempt += 1
 
@@ -603,9 +603,7 @@ class Submissions(LogState):
             self.documents[lineage] = current
             self.revision ^= self._document_hash(current.id)
         for version in self.lineages[lineage]:
-            if (
-                version.status == PENDING and version is not cause
-            ):  # Its reviewers have compared it with another version.
+            if version.status == PENDING and version is not cause:  # Its reviewers compared it with another one.
                 self._barred.subtract(version.reviews.keys())
                 version.reviews, version.revised_at = {}, self.position
                 self._cursors.clear()

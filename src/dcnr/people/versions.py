@@ -18,10 +18,10 @@ def official(state: Submissions, version: Submission | None) -> list[Submission]
     return [other for other in lineage if not other.author and other.status != WITHDRAWN]
 
 
-def kept(state: Submissions, version: Submission) -> list[Submission]:
-    """Returns the versions that could come back in place of this one; none unless it is in use."""
-    lineage = state.lineages.get(version.lineage, ()) if version.status == APPROVED else ()
-    return [other for other in lineage if other.status == REPLACED]
+def kept(state: Submissions, version: Submission | None) -> list[str]:
+    """Returns the ids of the replaced versions of a document, which can come back."""
+    lineage = state.lineages[version.lineage] if version else ()
+    return [other.id for other in lineage if other.status == REPLACED]
 
 
 def is_last_left(state: Submissions, version: Submission) -> bool:
@@ -73,6 +73,15 @@ def replaced_by_official(
     return previous
 
 
-def delete_kept(state: Submissions, version: Submission) -> Entry | None:
-    """Logs the first step of a document's removal. It is an entry of its own, so that older orchestrators delete these versions too."""
-    return state.withdraw(other.id for other in kept(state, version))
+def delete_others(state: Submissions, version: Submission) -> Entry | None:
+    """Logs the first step of the removal of a version in use. Waiting and rejected versions go too, because they have most of its text.
+    It is an entry of its own, so that older orchestrators delete them too."""
+    lineage = state.lineages.get(version.lineage, ()) if version.status == APPROVED else ()
+    return state.withdraw(other.id for other in lineage if other is not version)
+
+
+def removed_with(state: Submissions, submission: Submission) -> list[Submission]:
+    """Returns a removed submission, or all deleted versions of its document if none is in use any more."""
+    if not submission.document or submission.lineage in state.documents:
+        return [submission]
+    return [version for version in state.lineages[submission.lineage] if version.status == WITHDRAWN]

@@ -93,7 +93,7 @@ class DocumentText:
     inherited: tuple[Inherited, ...] = ()
     """The text that is older than this edition."""
     changed: tuple[Passage, ...] = ()
-    """Passages of a deleted edition that this one has changed, and that corrections refer to. Only their reviewers see them."""
+    """Passages of a deleted edition that this one has changed, and that corrections refer to. Pages show them only in their reviews."""
 
     @property
     def citable(self) -> tuple[Passage, ...]:

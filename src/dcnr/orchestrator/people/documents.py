@@ -76,7 +76,8 @@ class StoredDocuments:
 
         state = await submissions.fresh()
         previous, document = await self._succeeding(replaced, sent, reader, author)
-        id, data = state.text_of(document, author.id)
+        # The file of a kept version becomes a new version, also if it inherits nothing and so has that one's text.
+        id, data = state.text_of(document, author.id, versions.kept(state, previous))
         if new := id not in state.by_id:
             if author.id:
                 moderation.check_new(state, document.source_sha256)

@@ -101,14 +101,12 @@ class Moderation:
         await self.refuse_beside_older("submissions cannot be removed or reopened")
         submissions = self._submissions
         submission = moderation.find(await submissions.fresh(), message.submission)
-        state, affected = submissions.log.state, [submission]
         if message.action in ("remove", "delete"):
-            affected += versions.kept(state, submission)
-            await submissions.log.commit(lambda state: versions.delete_kept(state, submission))
-        await submissions.log.commit(lambda state: moderation.moderate(submission, message.action, who))
-        if submission.status == WITHDRAWN:  # With the versions whose texts an interrupted request has not deleted.
-            lineage = state.lineages.get(submission.lineage, affected)
-            await submissions.delete_texts([version.id for version in lineage if version.status == WITHDRAWN])
+            await submissions.log.commit(lambda state: versions.delete_others(state, submission))
+        state = await submissions.log.commit(lambda state: moderation.moderate(submission, message.action, who))
+        affected = versions.removed_with(state, submission)
+        if submission.status == WITHDRAWN:
+            await submissions.delete_texts([version.id for version in affected])
         datasets = [] if message.action == "reopen" else await submissions.datasets_holding(affected)
         return {"submission": (await self._described([submission]))[0], "datasets": datasets}
 

@@ -157,7 +157,7 @@ class Rebinding:
                 continue
             changes = {id: Change(example.chosen, *earlier.get(id, (None, ""))) for id in ids}
             for id in (old for old, new in correction.changes if not new and old in changes):
-                changes[id].lineage, changes[id].after = "", correction.revised_at
+                changes[id].lineage, changes[id].after = "", max(correction.revised_at, self._checked_at)
             searches[key] = example, changes
         await self._find_successors([change for _, changes in searches.values() for change in changes.values()])
         return {key: rebinding(example, changes) for key, (example, changes) in searches.items()}

@@ -95,8 +95,8 @@ export default {
   "library.save": { en: "Save", de: "Speichern" },
   "library.remove_title": { en: "Remove {name}?", de: "{name} entfernen?" },
   "library.remove_help": {
-    en: "Its text is deleted, with all earlier versions. This cannot be undone.",
-    de: "Der Text wird mit allen früheren Fassungen gelöscht. Das lässt sich nicht rückgängig machen.",
+    en: "Its text is deleted, with all its versions, also those in review. This cannot be undone.",
+    de: "Der Text wird mit allen Fassungen gelöscht, auch ungeprüften. Das lässt sich nicht rückgängig machen.",
   },
   "failure.wrong_date": {
     en: "Write the date as 2025-07-31, 2025-07 or 2025.",
