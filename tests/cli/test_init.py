@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from dcnr.cli.founding import command, questions
-from dcnr.cli.founding.record import charter_file
+from dcnr.cli.founding.record import Record, charter_file, folder
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.planning.proposal import offered_bytes, pnode_of, propose, why_not_larger
 from dcnr.roles.state import state_folder
@@ -117,3 +117,10 @@ def test_an_occupied_port_is_named(monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as other:
         monkeypatch.setattr(command, "ORCHESTRATOR_PORT", port := other.getsockname()[1])
         assert f"port {port} is in use" in dcnr("init").output
+
+
+def test_the_record_keeps_the_founders_name_only_until_the_founding_is_finished():
+    folder().mkdir(parents=True)
+    for finished in (False, True):
+        Record(answers={"founder": "Ana"}, finished=finished).save()
+        assert Record.load().answers == ({} if finished else {"founder": "Ana"})

@@ -44,4 +44,6 @@ class Record:
             return Record(answers=dict(saved["answers"]), done=dict(saved["done"]), finished=saved["finished"])
 
     def save(self) -> None:
+        if self.finished:  # No erasure reaches this file.
+            self.answers.pop("founder", None)
         replace_durably(folder() / "record.json", json.dumps(asdict(self), indent=1).encode())
