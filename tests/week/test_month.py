@@ -202,13 +202,18 @@ class Month:
             await press(ana, action)
             await press(ana.get_by_role("dialog"), action)
             await current.get_by_text(release, exact=True).wait_for()
-            await open_view(self.ben, "chat")
-            await press(self.ben, "Settings")
-            await eventually(self.ben, self.ben.get_by_text(f"Version of the model: {release}"))
-            await press(self.ben, "Settings")
+            while not release.endswith(await self._served_release()):
+                await self.ben.wait_for_timeout(POLL_MS)
         await organize(ana, "Health")
         await shows(ana, "Up to date.", "Secure connection to chat.example.org")
         await pictured(ana, "health")
+
+    async def _served_release(self):
+        assert "Tuesdays" in await answer(self.ben, texts.QUESTION)
+        await press(self.ben, "Settings")
+        shown = await self.ben.get_by_text("Version of the model").inner_text()
+        await press(self.ben, "Settings")
+        return shown.partition(": ")[2]
 
     async def erasure(self):
         ana, cemil = self.ana, self.cemil
