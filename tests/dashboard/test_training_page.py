@@ -61,6 +61,13 @@ async def test_an_organizer_trains_cancels_closes_promotes_and_rolls_back(langua
         await shows(page, text("training.steps", step=20, steps=60), text("training.model_changed", name="base"))
         await shows(page, {"en": "about 2 hours", "de": "etwa 2 Stunden"}[language])
         await pictured("training")
+        later["training"] |= {"left_s": None}
+        await page.route("**/organize/model/forecast", lambda route: route.fulfill(json={"expected_s": 900}))
+        later["machines"] += 1
+        await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+        ten_minutes = {"en": "about 10 minutes", "de": "etwa 10 Minuten"}[language]
+        await shows(page, text("training.predicted", time=ten_minutes))
+        await pictured("predicted")
         later["training"] |= {"waits": "waiting", "waits_reason": "no PNode"}
         await follow(text("training.waits_for_machine"))
         await page.get_by_role("progressbar").wait_for()

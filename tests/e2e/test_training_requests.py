@@ -76,7 +76,7 @@ def club_in(folder, **options):
         yield club
 
 
-@pytest.mark.trial
+@pytest.mark.trial(long=True)
 def test_a_request_survives_its_server_and_opens_one_vote(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "community").write_text("A file with the name of the examples, in the server's folder.")

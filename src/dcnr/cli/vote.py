@@ -75,7 +75,7 @@ def training(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Show the newest training that an organizer has requested, after which the server opens the vote."""
+    """Show the newest training that an organizer has requested."""
     with open_client(network) as net:
         request = net.training_request()
         if cancel:

@@ -142,11 +142,12 @@ class PeopleRequests(DocumentRequests):
         """Open a blind vote between a candidate and ``current``, with ``ballots`` per person. Returns the tally.
 
         ``candidate``: a release, or ``SESSION[@STEP]``, of which an unpromoted release ``name`` is made (by default ``SESSION-step-N``).
-        ``training``: the number of the training request for which this is done. Nothing is opened if that has ended.
+        ``training``: the number of the training request for which this is done. Nothing is opened if that has ended. Since nobody
+        could react to a refusal, the PNodes' memory is then not checked, and an existing release may have any name.
         Raises :class:`~dcnr.errors.Refused` if another vote is open, or if these weights have had one, and
         :class:`~dcnr.errors.NoCapacity` if the connected PNodes have too little memory for its ballots.
         """
-        for side in (candidate, CURRENT):
+        for side in () if training else (candidate, CURRENT):
             fit = await self.memory_fit(model=side)
             if obstacle := fit.refusal or fit.unaudited:
                 raise NoCapacity(f"no ballot could be answered: {obstacle}")
@@ -163,7 +164,7 @@ class PeopleRequests(DocumentRequests):
                 check_release_name(name := name or f"{checkpoint_named(candidate)[0][:40]}-step-{step}")
                 request = m.FreezeCandidate(session=session, step=step, release=name, quota=ballots)
                 release = await self._await_release(request, "copying", on_progress)
-        if name not in ("", release.release.name):
+        if name not in ("", release.release.name) and not training:
             raise UsageError(
                 f"name must be left out: this is release {release.release.name!r} already", argument="name"
             )

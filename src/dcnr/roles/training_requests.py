@@ -31,6 +31,8 @@ _STEP_S = 3600.0
 """Time after which a step is taken to hang, and is killed. It usually takes seconds."""
 _RETRIES_S = (2.0, 10.0, 30.0)
 """Pauses after failed steps. A lost race or a PNode that reconnects is over by then, so the next failure ends the request."""
+STORE_AWAY = "store_away"
+"""The ``reason_code`` of a step that has found the store away or full. It is repeated until that is over, or the request is canceled."""
 
 
 async def carry_out(trainings: Trainings, calls: ClientCalls, store: Store, address: str) -> None:
@@ -51,9 +53,12 @@ async def carry_out(trainings: Trainings, calls: ClientCalls, store: Store, addr
         if (failure := await _step(address)) is None:
             failures = 0
             continue
+        logger.warning("training request %d: %s", number, failure["reason"])
+        if failure["reason_code"] == STORE_AWAY:
+            await asyncio.sleep(_RETRIES_S[-1])
+            continue
         failures = failures + 1 if number == attempted else 1
         attempted = number
-        logger.warning("training request %d: %s", number, failure["reason"])
         if failures <= len(_RETRIES_S):
             await asyncio.sleep(_RETRIES_S[failures - 1])
             continue
@@ -64,6 +69,7 @@ async def carry_out(trainings: Trainings, calls: ClientCalls, store: Store, addr
 
 async def _read_at_start(calls: ClientCalls, store: Store) -> None:
     """Lets the orchestrator read the votes' log, if the store has one."""
+    pause_s = _LOOK_S
     while True:
         with suppress(StoreError):
             try:
@@ -72,7 +78,8 @@ async def _read_at_start(calls: ClientCalls, store: Store) -> None:
                 return
             if not isinstance(await calls.call(m.GetTraining()), m.Refusal):
                 return
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, _READ_S)
 
 
 async def _step(address: str) -> dict[str, str] | None:

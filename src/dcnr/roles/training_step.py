@@ -7,9 +7,10 @@ import asyncio
 import sys
 from collections.abc import Iterator
 
-from dcnr.errors import DCNRError, InvalidData, NoCapacity
+from dcnr.errors import DCNRError, InvalidData, NoCapacity, StoreUnavailable
 from dcnr.platform import allocator
 from dcnr.roles.child import json_lines
+from dcnr.roles.training_requests import STORE_AWAY
 
 _REASON_CHARACTERS = 2000
 """Length limit of the reason, which the votes' log keeps for ever."""
@@ -24,20 +25,24 @@ async def _advance(address: str) -> None:
         await advance(client)
 
 
+def failure_of(error: DCNRError) -> dict[str, str]:
+    reason_code, reason = "training_failed", str(error)
+    if isinstance(error, StoreUnavailable):
+        reason_code = STORE_AWAY
+    elif isinstance(error, NoCapacity):
+        reason_code = "no_training_memory"
+    elif isinstance(error, InvalidData):  # Its text may quote an example, which nobody could erase from the log.
+        reason_code, reason = "unusable_examples", "`dcnr train current --data community --lora` says why"
+    return {"reason_code": reason_code, "reason": reason[:_REASON_CHARACTERS]}
+
+
 @json_lines
 def main() -> Iterator[dict[str, str]]:
     allocator.use_one_arena()  # A thread then reuses what another has freed.
     try:
         asyncio.run(_advance(sys.argv[1]))
     except DCNRError as error:
-        reason_code = "training_failed"
-        reason = str(error)
-        if isinstance(error, NoCapacity):
-            reason_code = "no_training_memory"
-        elif isinstance(error, InvalidData):
-            reason_code = "unusable_examples"
-            reason = reason.partition(". ")[0]  # The rest may quote an example, which nobody could erase from the log.
-        yield {"reason_code": reason_code, "reason": reason[:_REASON_CHARACTERS]}
+        yield failure_of(error)
     else:
         yield {}
 

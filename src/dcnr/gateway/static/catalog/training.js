@@ -18,6 +18,10 @@ export default {
   },
   "training.under_a_minute": { en: "less than a minute", de: "weniger als eine Minute" },
   "training.about": { en: "about {time}", de: "etwa {time}" },
+  "training.predicted": {
+    en: "{time}; on busy machines twice as long or more",
+    de: "{time}; auf ausgelasteten Rechnern doppelt so lange oder länger",
+  },
   "training.few": {
     en: "With fewer than {least} examples, the model learns little, and the vote has no test questions.",
     de: "Mit weniger als {least} Beispielen lernt das Modell wenig, und die Abstimmung hat keine Testfragen.",

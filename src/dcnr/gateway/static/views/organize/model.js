@@ -34,6 +34,9 @@ function roughly(seconds) {
   return t("training.about", { time: format.format(value) });
 }
 
+// A prediction assumes machines that do nothing else.
+const predicted = (seconds) => t("training.predicted", { time: roughly(seconds) });
+
 function whyItWaits({ training, unix_s }) {
   const isStuck = training.phase === "preparing" && unix_s - training.unix_s > STUCK_S;
   return isStuck ? t("training.waits_for_server") : WAITS[training.waits];
@@ -87,7 +90,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
   const blocked = obstacle ? failure(obstacle.reason) : forecast?.lacks_memory && failure("no_training_memory");
   const areFew = examples.approved < ENOUGH_EXAMPLES;
   const expected =
-    forecast?.expected_s === null ? t("training.time_unknown") : forecast && roughly(forecast.expected_s);
+    forecast?.expected_s === null ? t("training.time_unknown") : forecast && predicted(forecast.expected_s);
   return html`
     <${Card} title=${t("training.title")}>
       ${
@@ -115,16 +118,16 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
 
 function Progress({ model, forecast, reload }) {
   const { phase, step = 0, steps, left_s, base, waits_reason } = model.training;
-  const predicted = forecast?.expected_s && forecast.expected_s * (steps ? 1 - step / steps : 1);
+  const expected = forecast?.expected_s && predicted(forecast.expected_s * (steps ? 1 - step / steps : 1));
   const waits = whyItWaits(model);
-  const left = !waits && phase !== "opening" && (left_s ?? predicted);
+  const left = !waits && phase !== "opening" && (left_s ? roughly(left_s) : expected);
   return html`
     <${Card} title=${t("training.running")}>
       <p role="status"><b>${PHASES[phase]}</b></p>
       <progress aria-label=${t("training.progress")} max=${steps ?? 1} value=${step} />
       <${Facts} rows=${[
         [t("training.progress"), steps && t("training.steps", { step, steps })],
-        [t("training.left"), left && roughly(left)],
+        [t("training.left"), left],
       ]} />
       ${waits && html`<div class="banner warning failure"><p>${waits}</p><${Details} message=${waits_reason} /></div>`}
       ${model.current && base !== model.current.id && html`<p>${t("training.model_changed", model.current)}</p>`}
