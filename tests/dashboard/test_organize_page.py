@@ -71,10 +71,14 @@ async def test_an_organizer_confirms_renews_removes_and_handles_join_links(langu
         await press("links.new", page)
         await dialog.get_by_role("spinbutton").first.fill("3")
         await pictured("new-link")
-        await press("links.create", dialog)
+        await page.route("**/organize/people", lambda route: route.abort())  # The link is shown only once.
+        async with page.expect_event("requestfailed"):
+            await press("links.create", dialog)
+        await page.get_by_role("spinbutton").first.wait_for(state="detached")
         created = await dialog.get_by_role("textbox").input_value()
         assert orchestrator.ask(join("Uli", created.partition("#join=")[2]))["name"] == "Uli"
         assert orchestrator.ask(m.ListJoinLinks()).links[-1].uses == 3
+        await page.unroute("**/organize/people")
 
         await page.goto(f"{url}/#/changes")
         await shows(page, text("changes.remove").format(by="Eve", name=MARKUP))

@@ -19,7 +19,9 @@ export function useLoaded(load) {
       (data) => ({ data }),
       (error) => ({ error }),
     );
-    if (request === newest.current) setAnswer(outcome);
+    // An error would replace the view together with its dialog, which may show a link for the only time.
+    const keepsView = outcome.error && document.querySelector("dialog[open]");
+    if (request === newest.current && !keepsView) setAnswer(outcome);
   }
   usePolling(reload, []);
   return [answer, reload];
