@@ -2,7 +2,7 @@
 
 export default {
   "view.organize": { en: "Organize", de: "Verwalten" },
-  "view.changes": { en: "Organizers", de: "Orga-Team" },
+  "view.changes": { en: "Logbook", de: "Logbuch" },
   "organize.attention": { en: "Needs attention", de: "Zu erledigen" },
   "organize.all_well": { en: "Nothing needs your attention.", de: "Gerade ist nichts zu tun." },
   "organize.back": { en: "‹ Overview", de: "‹ Übersicht" },
