@@ -206,6 +206,7 @@ class Month:
                 await self.ben.wait_for_timeout(POLL_MS)
         await organize(ana, "Health")
         await shows(ana, "Up to date.", "Secure connection to chat.example.org")
+        assert not await ana.get_by_text("older version").count()
         await pictured(ana, "health")
 
     async def _served_release(self):
@@ -238,6 +239,7 @@ class Month:
         await pictured(ana, "erasure")
         await press(ana, "Erase for good")
         await shows(ana, f"{ERASED} is erased")
+        assert not await ana.get_by_text("older version").count()
         await eventually(cemil, cemil.get_by_text("ask Ana for a new one"))
         assert NUMBER not in await answer(self.ben, FEE)
 

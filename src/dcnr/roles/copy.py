@@ -14,7 +14,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, VERSION
 from dcnr.dataservice.pacer import Pacer
 from dcnr.errors import DCNRError
 from dcnr.machine import Effect, Event, Instant, Persist
@@ -42,6 +42,7 @@ from dcnr.store.standby.remote import RemoteStore
 from dcnr.store.standby.reports import Standbys
 from dcnr.store.standby.served import ServedMirror
 from dcnr.system import clock
+from dcnr.system.disk import DiskWatch
 from dcnr.system.home import community_of
 from dcnr.system.home_lock import lock_home
 from dcnr.transport.grpc.client import OrchestratorClient
@@ -83,6 +84,7 @@ class _Copy:
             signer=key, peer=peer_of(key.key), community=self._community, http_proxy=http_proxy, environment=os.environ
         )
         self._disk = Disk(mirror=self._home / "store", partial=self._home / "downloads", cache=pnode_home / "serving")
+        self._disk_watch = DiskWatch(self._home)
         self._unsaved: list[Effect] = []
         self._saved, self._told = b"", ""
         self._charters_read = 0
@@ -180,7 +182,8 @@ class _Copy:
     def own_state(self) -> m.StandbyState:
         self._advance_age()
         age_s = -1.0 if self._age.seconds == math.inf else self._age.seconds
-        return m.StandbyState(peer=self._security.peer, age_s=age_s, copy_only=True)
+        disk = self._disk_watch.space()
+        return m.StandbyState(peer=self._security.peer, age_s=age_s, copy_only=True, version=VERSION, disk=disk)
 
     def reader(self, remote: RemoteStore, lane: str) -> Store:
         return Downloads(remote, self._disk, lane)
