@@ -194,6 +194,25 @@ def test_a_suspended_session_and_its_dataset_stay():
     assert club.shown(unreleased=True) == {"trained": "released", "lost": "closed"}
 
 
+def test_sessions_stay_while_only_they_tell_an_erasure_on_what_a_release_was_trained():
+    club = Club()
+    club.train("continued", init_from=club.session, then="stop")
+    assert {"trained", "continued"} < set(club.shown())
+    (continued,) = (info.session for info in club.ask(m.SessionQuery()).sessions if info.session != club.session)
+    club.add("grandchild", dataset="d" * 64, origin={"session": continued, "step": 0})
+    assert club.shown(unreleased=True) == {"lost": "closed"}
+
+
+@pytest.mark.parametrize(("parent", "left"), [("lost", {"trained": "released"}), ("", {"lost": "closed"})])
+def test_what_a_session_needs_stays_if_this_orchestrator_has_not_read_it(parent, left):
+    club = Club()
+    unaware = club.orchestrator
+    club.restart()
+    club.train("elsewhere", init_from=parent or club.session, then="suspend")
+    club.orchestrator = unaware
+    assert club.shown(unreleased=True) == left
+
+
 def test_a_session_stays_if_it_has_trained_on_since_the_plan():
     stage = Stage(pnodes=1, recipe=RECIPE)
     stage.run_to_end()
@@ -228,9 +247,10 @@ def test_a_training_request_and_an_open_vote_keep_their_sessions_and_data():
     club = Club()
     request = {"number": 1, "id": "r", "name": "v1", "base": club.releases["lost"].id, "organizer": "", "unix_s": 0}
     club.log(Votes.key, do="training", **request)
+    club.objects[shard_key("f" * 64)] = b"the examples that it is freezing"
     assert club.shown(unreleased=True) == {"trained": "released"}
     club.train("its session", nonce=f"{NONCE_PREFIX}r-1", then="stop")
-    assert club.shown(unreleased=True) == {"trained": "released"}
+    assert club.shown(unreleased=True) == {"trained": "released", "uploads": "unused"}
     club = Club()
     club.vote(club.add("open", origin={"session": club.session, "step": 1}), close=False)
     assert club.shown(unreleased=True) == {"lost": "closed"}

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from dcnr.documents.encoder_pieces import DELETED_ENCODERS, ENCODERS, hashes_in, piece_key
-from dcnr.errors import DCNRError, InvalidData, StoreUnavailable
+from dcnr.errors import DCNRError, ProtocolError, StoreUnavailable
 from dcnr.flow import Flow
 from dcnr.ids import SessionId, sha256_of
 from dcnr.machine import StoreCreate, StoreDelete, StoreFailed, StoreMeasure
@@ -18,6 +18,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.datasets import shard_keys, stored_datasets
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.releases import StoredReleases
@@ -34,8 +35,8 @@ from dcnr.orchestrator.requests.releases.unneeded import (
 )
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
-from dcnr.session.log import objects_prefix
-from dcnr.training.dataset import Manifest, shard_key
+from dcnr.session.log import objects_prefix, record_key
+from dcnr.session.record import Record
 
 _UPLOAD_PAUSE_S = 1.0
 """Time in which a running upload adds an object or ends, so that it is not taken for the interrupted one that was shown."""
@@ -80,14 +81,16 @@ class Cleanup:
     # --- the plan -------------------------------------------------------------------------------------------
 
     async def _plan(self, is_chosen: Callable[[Item], bool]) -> _Plan:
-        datasets, unused_shards = await self._datasets()
+        datasets, unused_shards = await stored_datasets(self.effects)
         pieces = await self._old_encoder_pieces()
+        unread = await self._unread_sessions()
         await self.sessions.all_fresh()
         # Only the orchestrator that creates a release knows that its weights are about to be used.
         orphans = set() if self.leases.others() else await self.deletion.orphans()
         await self.releases.fresh()
         unneeded = Unneeded(
             sessions=self.sessions,
+            unread=unread,
             releases=self.releases,
             votes=await self.votes.fresh(),
             datasets=datasets,
@@ -96,27 +99,21 @@ class Cleanup:
         )
         objects = await self._objects(unneeded)
         waiting = orphans if self.deletion.is_waiting else set()
-        for kind, keys in ((UPLOADS, (orphans - waiting) | unused_shards), (ENCODER, pieces)):
+        uploads = (orphans - waiting) | (set() if unneeded.is_freezing else unused_shards)
+        for kind, keys in ((UPLOADS, uploads), (ENCODER, pieces)):
             item = Item(kind=kind, subject=sha256_of(json_bytes(sorted(keys))))
             if keys and is_chosen(item):
                 objects[item] = keys
         return _Plan(unneeded=unneeded, objects=objects, waiting=waiting)
 
-    async def _datasets(self) -> tuple[dict[str, Manifest], set[str]]:
-        """Returns the readable datasets, and the keys of the shards that no dataset has."""
-        keys = await self.effects.listed("datasets/")
-        ids = [key.split("/")[1] for key in keys if key.endswith("/manifest.json")]
-
-        async def read(id: str) -> Manifest | None:
-            with suppress(InvalidData):
-                return await self.effects.dataset(id)
-            return None
-
-        manifests = zip(ids, await concurrently(self.effects, read, ids), strict=True)
-        datasets = {id: manifest for id, manifest in manifests if manifest is not None}
-        if len(datasets) < len(ids):  # An unreadable one may need any shard.
-            return datasets, set()
-        return datasets, {key for key in keys if key.endswith(".bin")} - _shard_keys(datasets.values())
+    async def _unread_sessions(self) -> list[Record]:
+        records = []
+        for key in await self.effects.listed("sessions/"):
+            id = SessionId(key.split("/")[1])
+            if key == record_key(id) and id not in self.sessions.owners and id not in self.sessions.deleted:
+                with suppress(ProtocolError):
+                    records.append(Record.from_bytes(await self.effects.read(key) or b""))
+        return records
 
     async def _old_encoder_pieces(self) -> set[str]:
         stored = set(await self.effects.listed(ENCODERS))
@@ -130,13 +127,13 @@ class Cleanup:
         items, readable = unneeded.items(), self.releases.readable
         going = {item.subject for item in items}
         taken = weight_keys(release for id, release in readable.items() if id not in going)
-        taken |= _shard_keys(manifest for id, manifest in unneeded.datasets.items() if id not in going)
+        taken |= shard_keys(manifest for id, manifest in unneeded.datasets.items() if id not in going)
         objects = {}
         for item in items:
             if item.kind == SESSION:
                 keys = set(await self.effects.listed(objects_prefix(SessionId(item.subject))))
             elif item.kind == DATASET:
-                keys = _shard_keys([unneeded.datasets[item.subject]])
+                keys = shard_keys([unneeded.datasets[item.subject]])
             else:
                 keys = weight_keys([readable[item.subject]])
             objects[item] = keys - taken
@@ -220,7 +217,3 @@ class Cleanup:
             if effects.awake > until:
                 raise StoreUnavailable("the store has yet to delete some objects: repeat this")
             await effects.pause(effects.limits.store_retry_s)
-
-
-def _shard_keys(manifests: Iterable[Manifest]) -> set[str]:
-    return {shard_key(sha256) for manifest in manifests for sha256 in manifest.shard_sizes()}
