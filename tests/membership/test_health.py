@@ -125,7 +125,8 @@ def test_status_and_nodes_show_disks_and_versions(monkeypatch):
         "dcnr people organizer NAME",
     ):
         assert advice in shown.stderr
-    assert f"version {VERSION}. Its disk: 9.0 GiB of 20.0 GiB free, and its home takes 4.0 GiB of" in listed.stdout
+    assert f" {VERSION} 9.0 GiB of 20.0 GiB free 4.0 GiB of" in " ".join(listed.stdout.split())
+    assert max(map(len, listed.stdout.splitlines())) <= 80
     assert "unknown for attic" in listed.stderr
     assert "\x1b" not in listed.stdout
     attic = json.loads(dcnr("nodes", "--json").stdout.splitlines()[1])

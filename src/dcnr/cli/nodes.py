@@ -16,7 +16,7 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.invite_copy import warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.health import described_disk
+from dcnr.cli.show.health import print_disks
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, moment, print_json, print_table, printable, say, size, warn
 from dcnr.cli.trust import is_operator
@@ -60,7 +60,7 @@ def nodes(
         return
     if export is not None and not credit:
         raise UsageError("--export writes the credit of the PNodes: add --credit")
-    from dcnr.membership.names import Names, name_of, readable
+    from dcnr.membership.names import Names, name_of
     from dcnr.membership.reachability import in_words
     from dcnr.pnode.activity import describe_replica
 
@@ -147,6 +147,7 @@ def nodes(
         ),
         brief=5 if community else 4,
     )
+    print_disks(present, names)
     if none_trusted:
         advice = (
             "Certify a PNode of your own:  dcnr trust issue PNODE"
@@ -158,11 +159,6 @@ def nodes(
     def remark(text: str) -> None:
         say(printable(names.in_text(text)))
 
-    for info in present:
-        if version := readable(info.capabilities.version):
-            remark(f"PNode {info.descriptor.peer} has version {version}. Its disk: {described_disk(info.disk)}")
-    if silent := [names.of(info.descriptor.peer) for info in present if not info.capabilities.version]:
-        warn(printable(f"Version and disk are unknown for {', '.join(silent)}: they or the orchestrator are older"))
     computing = Counter(part.session for info in infos for part in info.contributions if part.computes)
     for session, count in computing.items():
         say(f"{count} PNode{'s compute' if count > 1 else ' computes'} microbatches of session {session[:8]}")

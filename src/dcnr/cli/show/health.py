@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from dcnr.cli.show import standbys
-from dcnr.cli.show.output import duration, printable, size
+from dcnr.cli.show.output import duration, print_table, printable, say, size, warn
 from dcnr.platform.shell import quote
 
 if TYPE_CHECKING:
     from dcnr.membership.health import Finding
+    from dcnr.membership.names import Names
     from dcnr.protocol.messages import DiskSpace, NodeInfo, Status
 
 UNKNOWN = "unknown"
@@ -19,10 +20,28 @@ _NAMES_MOST = 5
 
 
 def described_disk(disk: DiskSpace | None) -> str:
-    if disk is None:
-        return UNKNOWN
-    home = f", and its home takes {size(disk.used_bytes)} of the allowed {size(disk.limit_bytes)}"
-    return f"{size(disk.free_bytes)} of {size(disk.size_bytes)} free{home if disk.limit_bytes else ''}"
+    return UNKNOWN if disk is None else f"{size(disk.free_bytes)} of {size(disk.size_bytes)} free"
+
+
+def print_disks(nodes: Sequence[NodeInfo], names: Names) -> None:
+    """Prints the versions and disks of PNodes as a second table, because the one with their ids fills a terminal's width."""
+    from dcnr.membership.names import readable
+
+    rows = [
+        (
+            names.of(info.descriptor.peer),
+            readable(info.capabilities.version),
+            described_disk(info.disk),
+            f"{size(info.disk.used_bytes)} of {size(info.disk.limit_bytes)}" if info.disk else UNKNOWN,
+        )
+        for info in nodes
+        if info.capabilities.version
+    ]
+    if rows:
+        say("")
+        print_table(("name", "version", "disk", "home"), rows)
+    if silent := [names.of(info.descriptor.peer) for info in nodes if not info.capabilities.version]:
+        warn(printable(f"Version and disk are unknown for {', '.join(silent)}: they or the orchestrator are older"))
 
 
 def warnings(status: Status, nodes: Sequence[NodeInfo] = (), servers: int = 1) -> list[str]:
