@@ -103,6 +103,21 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
             assert (await page.context.cookies(), await page.evaluate("localStorage['dcnr-key']")) == ([], None)
 
 
+async def test_another_key_deletes_the_cookie_and_a_proxy_that_refuses_it_keeps_nobody_signed_in():
+    async with phone(Model(), Club()) as (url, page):
+        page.on("dialog", lambda dialog: dialog.accept())
+        await page.evaluate("localStorage['dcnr-key'] = 'operator'")
+        async with page.expect_response(lambda response: response.request.method == "DELETE"):
+            await visit(page, f"{url}/#/chat")
+        assert await page.context.cookies() == []
+
+        await page.route("**/cookie/key", lambda route: route.fulfill(status=405))
+        await visit(page, f"{url}/#key={ANA}")
+        await page.goto(f"{url}/#/devices")
+        await page.get_by_role("button", name="Sign out").click()
+        await shows(page, "ask an organizer for a new one")
+
+
 async def test_an_answer_that_the_locked_screen_has_ended_is_asked_again():
     model = Model(context=4096)
 
@@ -136,6 +151,21 @@ async def test_an_answer_that_the_locked_screen_has_ended_is_asked_again():
         await page.clock.install()
         await page.goto(home)
         await is_answered_after_one_more_request()
+
+        await begin("When another tab goes on?")
+        await page.evaluate(HIDE, True)
+        model.go_on = None
+        async with page.context.expect_page() as opened:
+            await page.evaluate("open(location.href, '', 'noopener')")
+        other = await opened.value
+        await other.locator(".message:last-child .actions").wait_for()
+        await ask(other, "And then?")
+        await other.locator(".user:has-text('And then?') + .message .actions").wait_for()
+        await other.close()
+        await page.evaluate(HIDE, False)
+        await page.clock.run_for(13_000)
+        await page.get_by_role("button", name="Send").wait_for()
+        assert (len(model.asked), "And then?" in await page.inner_text("[role=log]")) == (2, True)
 
         await begin("While it is watched?")
         await page.evaluate("breakStream()")

@@ -91,6 +91,13 @@ async function complete(chat, messages, fields, signal, show) {
   }
 }
 
+// While an answer is written, its conversation has a placeholder with the same `asking`. Another tab may replace that.
+const awaits = (chat, asking) => chat.messages.some((message) => message.asking === asking);
+const withAnswer = (chat, asking, answer) => ({
+  ...chat,
+  messages: chat.messages.map((message) => (message.asking === asking ? answer : message)),
+});
+
 // Returns `answer`, which replaces the messages of the open `chat` and has the model answer them; `stop`, which ends
 // that; and `writing`, the answer that is arriving, with the id of its conversation.
 export function useAnswering({ chat, chats, save }, isOnline) {
@@ -101,6 +108,8 @@ export function useAnswering({ chat, chats, save }, isOnline) {
   newest.current = chats;
   const stop = () => request.current?.abort();
   useEffect(() => stop, []);
+  const isUnwanted = writing && !chats.some((stored) => awaits(stored, writing.asking));
+  useEffect(() => void (isUnwanted && stop()), [isUnwanted]);
   function stopIfWrong(updated) {
     const check = writing && updated(writing).check;
     if (check?.result === "wrong") request.current.abort({ check });
@@ -109,11 +118,12 @@ export function useAnswering({ chat, chats, save }, isOnline) {
   useChecks(writing ? [writing] : [], stopIfWrong, writing);
   // A phone may discard a hidden page without a further event. The stored answer then has the fields to `resume` with.
   useLayoutEffect(() => {
-    if (writing?.id !== chat.id) return;
+    const awaiting = writing && chats.find((stored) => awaits(stored, writing.asking));
+    if (!awaiting) return;
     const listening = new AbortController();
     function keep() {
       const interrupted = { ...writing, note: INTERRUPTED, resume: { ...askedFields.current } };
-      save({ ...chat, messages: [...chat.messages.slice(0, -1), interrupted] });
+      save(withAnswer(awaiting, writing.asking, interrupted));
     }
     document.addEventListener("visibilitychange", () => document.hidden && keep(), { signal: listening.signal });
     addEventListener("pagehide", keep, { signal: listening.signal });
@@ -125,16 +135,17 @@ export function useAnswering({ chat, chats, save }, isOnline) {
   }, [chat.id, isOnline]);
 
   async function answer(messages, fields) {
-    save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED }] });
+    const asking = Math.random();
+    save({ ...chat, messages: [...messages, { ...EMPTY, note: INTERRUPTED, asking }] });
     const controller = new AbortController();
     request.current = controller;
     askedFields.current = fields;
-    const show = (partial) => setWriting({ ...partial, id: chat.id });
+    const show = (partial) => setWriting({ ...partial, id: chat.id, asking });
     show(EMPTY);
     const whole = await complete(chat, messages, fields, controller.signal, show);
     controller.abort(); // A wrong answer may still be streaming.
-    const kept = newest.current.find((one) => one.id === chat.id); // It may have been deleted or changed meanwhile.
-    if (kept) save({ ...kept, messages: [...messages, whole] });
+    const kept = newest.current.find((stored) => awaits(stored, asking));
+    if (kept) save(withAnswer(kept, asking, whole));
     setWriting(null);
   }
   return { answer, stop, writing };

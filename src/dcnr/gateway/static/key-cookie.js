@@ -8,6 +8,7 @@ import { abortAfter } from "./signals.js";
 
 const PATIENCE_MS = 5000;
 const RETRY_MS = 60000; // A failure makes the page fetch the profile, which must not start the next attempt.
+const NO_COOKIES = [403, 405]; // The route is refused at this address, as by a proxy, so it has set no cookie either.
 let keptKey = "";
 let keeping;
 
@@ -23,18 +24,21 @@ export async function restoreKey() {
   if (reply.key && !key.get()) key.set(reply.key);
 }
 
-// Sets or renews the cookie, once for each visit and key. After a failure, a later call tries again.
+// Sets or renews the cookie, once for each visit and key. A key of the gateway deletes it, or it could later sign in
+// the person whose key was replaced. After a failure, a later call tries again.
 export function keepKey() {
-  if (keptKey === key.get() || !key.isPersonal()) return;
+  if (keptKey === key.get() || !key.get()) return;
   keptKey = key.get();
-  keeping = askCookie("PUT").catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
+  const request = key.isPersonal() ? askCookie("PUT") : askCookie("DELETE", true);
+  keeping = request.catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
 }
 
 // Only the gateway can delete the cookie. Without it nothing changes, or the cookie would sign the person in again.
 export async function signOut() {
   await keeping;
   keptKey = key.get(); // No poll of the profile may set the cookie again meanwhile.
-  await askCookie("DELETE", true).catch(({ message }) => {
+  await askCookie("DELETE", true).catch(({ status, message }) => {
+    if (NO_COOKIES.includes(status)) return;
     keptKey = "";
     throw failure("not_signed_out", message);
   });
