@@ -1,6 +1,7 @@
 """The organizers' section for people on a phone, in a real browser in front of an orchestrator's state machine."""
 
 import os
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
@@ -41,11 +42,14 @@ async def test_an_organizer_confirms_renews_removes_and_handles_join_links(langu
         assert (await overflowing_fonts(page), await violations(page)) == ([], [])
 
     async with served(Model(), KEYED, Watched(), calls) as url, browser(viewport=PHONE, locale=language) as page:
-        dialog = page.get_by_role("dialog")
+        dialog, events = page.get_by_role("dialog"), []
         await page.goto(f"{url}/#key={EVE}")
+        page.on("request", lambda request: "/organize/" in request.url and events.append(1))
+        page.on("response", lambda response: "/organize/" in response.url and events.append(-1))
         await page.goto(f"{url}/#/organize")
         waiting = page.get_by_role("link", name=text("people.waiting")["other"].format(count=2))
         await waiting.wait_for()
+        assert max(accumulate(events)) == 1, "the sections use up a person's open requests"
         await pictured("start")
         await waiting.click()
         await shows(page, text("people.newcomers"))

@@ -16,15 +16,19 @@ import people from "./people.js";
 // Its `attention()` resolves to what an organizer should look at, each a `text`, and `urgent` if members suffer.
 const SECTIONS = [people, documents, model, health, erasure];
 
-// One section that fails does not hide what the others report.
+// The sections ask in turn, because a person may only have a few open requests. One that fails hides no other.
 async function loadAttention() {
-  const outcomes = await Promise.allSettled(SECTIONS.map((section) => section.attention()));
   const items = [];
-  for (const [at, { value = [] }] of outcomes.entries()) {
-    items.push(...value.map((item) => ({ ...item, route: SECTIONS[at].route })));
+  let failed;
+  for (const { route, attention } of SECTIONS) {
+    try {
+      items.push(...(await attention()).map((item) => ({ ...item, route })));
+    } catch (error) {
+      failed ??= error;
+    }
   }
   items.sort((first, second) => Boolean(second.urgent) - Boolean(first.urgent));
-  return { items, failed: outcomes.find(({ reason }) => reason)?.reason };
+  return { items, failed };
 }
 
 const Attention = ({ items, failed }) => html`
