@@ -75,9 +75,12 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
         assert await page.evaluate("copied") == "Hello, world!"
 
         await page.route("**/api/**", lambda route: route.abort())
-        await page.reload()
+        await page.route("**/serving?*", lambda route: route.fulfill(status=503), times=1)
+        async with page.expect_response("**/serving?*"):
+            await page.reload()
         await shows(page, "This address does not answer.")
         await shows(page.get_by_role("log"), "When do we row?", "Hello, world!")
+        assert await page.locator(".thread > [role=status] .failure").count() == 0  # One banner is enough.
         await page.goto(f"{url}/#/help")
         await shows(page, "ask Eve or Max for a new one")
         await page.goto(f"{url}/#/devices")

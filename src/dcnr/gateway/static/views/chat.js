@@ -99,7 +99,7 @@ function Thread({ me, conversations, answering, serving, library, following, onR
       <//>
       <div role="status">
         <${Unaudited} reason=${serving.unaudited} />
-        <${Serving} serving=${serving} waiting=${writing && !writing.content} />
+        ${!me.remembered && html`<${Serving} serving=${serving} waiting=${writing && !writing.content} />`}
         <${Failure} error=${storage.error()} />
       </div>
       <${Switches} chat=${chat} change=${change} documents=${hasDocuments} thinking=${serving.thinking_switch}>
