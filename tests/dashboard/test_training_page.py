@@ -100,3 +100,4 @@ async def test_an_organizer_trains_cancels_closes_promotes_and_rolls_back(langua
         assert server.overview["current"]["name"] == "v1"
         await decide("training.roll_back")
         assert server.overview["current"]["name"] == "base"
+        await shows(page, text("training.rolled_back", name="v1"))

@@ -129,8 +129,9 @@ def test_the_same_examples_are_not_trained_twice_on_the_same_model():
     server.ask(promote("v2"))
     assert (server.obstacle, server.overview["examples"]["new"]) == (None, 2)
     server.ask(promote("base"))
+    assert not server.overview["retracted"]
     server.ask(m.WithdrawExamples(key="Ana", submissions=(page.examples[0].submission,)))
-    assert server.obstacle is None
+    assert (server.obstacle, server.overview["retracted"]) == (None, True)
     assert server.organize(m.GetTraining(measure=True))["mean_characters"] == len("Where?answer")
 
 

@@ -40,6 +40,13 @@ def unvoted(submissions: Submissions, votes: Votes, releases: StoredReleases) ->
     return ExampleCounts(approved=len(approved), new=len(approved), changed=bool(approved))
 
 
+def has_retracted(submissions: Submissions, dataset: str) -> bool:
+    """Whether a frozen dataset has an example that has lost its approval since."""
+    if (version := submissions.datasets.get(dataset)) is None:
+        return False
+    return sum(example.trains for example in submissions.approved(version.position)) < sum(version.authors.values())
+
+
 async def mean_characters(effects: Effects, submissions: StoredSubmissions) -> float:
     """Estimates the mean length of the approved examples with their passages from an even sample; 0 = there are none."""
     state = await submissions.fresh()

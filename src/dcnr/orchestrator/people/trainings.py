@@ -12,7 +12,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import Promoter
-from dcnr.orchestrator.people.training_examples import mean_characters, unvoted
+from dcnr.orchestrator.people.training_examples import has_retracted, mean_characters, unvoted
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.people import trainings
@@ -194,7 +194,8 @@ class Trainings:
 
     async def _overview(self, votes: Votes) -> dict[str, Any]:
         obstacle, releases = await self._obstacle(), self._releases
-        examples = unvoted(await self._voting.submissions.fresh(), votes, releases)
+        submissions = await self._voting.submissions.fresh()
+        examples = unvoted(submissions, votes, releases)
         current, previous = releases.named(CURRENT), self._promotion.previous(votes)
         wins = [vote for vote in votes.all if vote.outcome == WON and vote.current == releases.state.current]
         winner = releases.named(wins[-1].candidate) if wins else None
@@ -202,6 +203,7 @@ class Trainings:
         return {name: release and {"id": release.id, "name": release.name} for name, release in shown.items()} | {
             "winner_is_new": winner is not None and not releases.was_current(winner.id),
             "examples": asdict(examples),
+            "retracted": bool(votes.all) and has_retracted(submissions, votes.all[-1].dataset),
             "machines": sum(node.usable and not node.leaving for node in self._effects.nodes.values()),
             "obstacle": obstacle and {"reason": obstacle.reason_code, "message": str(obstacle)},
             "vote": await self._voting.tally(0, "", ballots=False) if votes.all else None,

@@ -306,8 +306,8 @@ export default {
     de: "Über diese Frage hast du schon abgestimmt. Stell eine andere.",
   },
   "failure.no_test_question": {
-    en: "There is no test question left for you: ask one of your own.",
-    de: "Es gibt keine Testfrage mehr für dich. Stell eine eigene.",
+    en: "There is no test question for you: ask one of your own.",
+    de: "Es gibt keine Testfrage für dich. Stell eine eigene.",
   },
   "failure.pair_forgotten": {
     en: "These two answers have expired, so your pick was not counted. Ask again.",

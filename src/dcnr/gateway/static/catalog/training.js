@@ -23,8 +23,8 @@ export default {
     de: "{time}; auf ausgelasteten Rechnern doppelt so lange oder länger",
   },
   "training.few": {
-    en: "With fewer than {least} examples, the model learns little, and the vote has no test questions.",
-    de: "Mit weniger als {least} Beispielen lernt das Modell wenig, und die Abstimmung hat keine Testfragen.",
+    en: "With fewer than {least} examples, the model may get worse, and the vote may have no test questions.",
+    de: "Mit weniger als {least} Beispielen kann das Modell schlechter werden, und Testfragen können fehlen.",
   },
   "training.promote_first": {
     en: "Switch to {name} first, so that the new version builds on it.",
@@ -103,6 +103,14 @@ export default {
   "training.winner": {
     en: "{name} has won its vote, and can become the current model.",
     de: "{name} hat die Abstimmung gewonnen und kann das aktuelle Modell werden.",
+  },
+  "training.rolled_back": {
+    en: "{name} was the current model, and was taken back. You can switch to it again.",
+    de: "{name} war das aktuelle Modell und wurde zurückgenommen. Du kannst wieder dorthin wechseln.",
+  },
+  "training.retracted": {
+    en: "This version was trained on examples that have since been withdrawn or sent back to review.",
+    de: "Diese Version hat aus Beispielen gelernt, die seither zurückgezogen wurden oder neu geprüft werden.",
   },
   "training.promote": { en: "Switch to the winner", de: "Zum Sieger wechseln" },
   "training.promote_title": { en: "Switch to {name}?", de: "Zu {name} wechseln?" },

@@ -105,7 +105,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
       <${Facts} rows=${[
         [t("training.examples"), t("training.approved_count", { count: examples.approved })],
         [t("training.new"), examples.new !== examples.approved && t("training.new_count", { count: examples.new })],
-        [t("training.expected"), examples.changed && (expected ?? t("common.loading"))],
+        [t("training.expected"), examples.approved && examples.changed && (expected ?? t("common.loading"))],
       ]} />
       <${Failure} tone="warning" error=${blocked} />
       ${!blocked && winner_is_new && html`<p>${t("training.promote_first", winner)}</p>`}
@@ -144,12 +144,13 @@ function Progress({ model, forecast, reload }) {
     <//>`;
 }
 
-function NewestVote({ vote, reload }) {
+function NewestVote({ model: { vote, retracted }, reload }) {
   const [tone, outcome] = OUTCOMES[vote.outcome];
   return html`
     <${Card} title=${t("training.vote", vote)}>
       <p><span class="state ${tone}">${outcome}</span></p>
       <p>${t("tally.counts", { ...vote, count: vote.for_candidate })} <a href="#/vote">${t("training.to_vote")}</a></p>
+      ${retracted && html`<p>${t("training.retracted")}</p>`}
       ${vote.outdated && !vote.promoted && html`<p>${t("tally.outdated", vote)} ${t("tally.outdated_effect")}</p>`}
       ${
         vote.outcome === "open" &&
@@ -173,7 +174,7 @@ const Current = ({ model: { current, previous, winner, winner_is_new }, reload }
     ${
       winner &&
       html`
-        <p>${t("training.winner", winner)}</p>
+        <p>${winner_is_new ? t("training.winner", winner) : t("training.rolled_back", winner)}</p>
         <${Decision}
           quiet=${!winner_is_new}
           label=${t("training.promote")}
@@ -204,7 +205,7 @@ function Model({ model, reload }) {
   const Training = model.training?.phase ? Progress : Start;
   return html`
     ${model.current && html`<${Current} model=${model} reload=${reload} />`}
-    ${model.vote && html`<${NewestVote} vote=${model.vote} reload=${reload} />`}
+    ${model.vote && html`<${NewestVote} model=${model} reload=${reload} />`}
     <${Training} model=${model} forecast=${forecast} reload=${reload} />`;
 }
 
