@@ -114,12 +114,13 @@ async def test_every_failure_is_explained_and_its_message_is_one_tap_away(langua
         refusal = {"error": {"message": TECHNICAL}}
         await page.route(re.compile(r"/api/v1/(?!me$)"), lambda route: route.fulfill(status=500, json=refusal))
         views = await page.locator("nav a").evaluate_all("links => links.map((link) => link.hash)")
-        views = [
-            view for view in views if view not in ("#/devices", "#/help")
-        ]  # They send no request when they are opened.
+        # These send no request when they are opened.
+        views = [view for view in views if view not in ("#/devices", "#/help")]
         for view in reversed(views):
             await page.goto(f"{url}/{view}")
             await page.locator(f'[aria-current][href="{view}"]').wait_for(state="attached")
+            if view == "#/data":
+                await page.get_by_role("button", name=CATALOG["own_data.download"][language]).click()
             await page.locator(".failure:not(.assistant *)").first.wait_for()
             visible = await page.inner_text("body")
             assert not JARGON.search(visible), visible
