@@ -103,7 +103,7 @@ def test_an_erasure_deletes_name_and_texts_and_rewrites_no_log():
     assert deleted - layout.withdrawn_texts(objects) == set(map(manifest_key, plan["datasets"]))
     for each in (other, Orchestrator(objects)):
         assert (stages(each), own(each, "Ana")) == ({"Ana": ""}, [("rejected",)])
-        assert changes(each, "Ana")[-2:] == [("Ana", "erase", ""), ("Ana", "remove", "")]
+        assert changes(each, "Ana")[-2:] == [(None, "confirm", ""), ("Ana", "erase", "")]
         assert "cemil" not in json.dumps(each.ask(m.SearchSubmissions(status="withdrawn", documents=True)))
         assert each.ask(m.GetProfile(key=CEM)).kind == "NotAdmitted"
     assert orchestrator.ask(join("Cemil"))["name"] == "Cemil"

@@ -377,6 +377,8 @@ def test_the_erasure_of_its_author_brings_the_previous_version_back_and_names_th
     club.correct(passages=[passage_id(LATER)])
     plan = club.ask(m.GetErasurePlan(name="Ben"))
     reply = club.organize(m.ErasePerson(person=plan["person"], confirmed=tuple(plan["documents"])))
+    assert plan["returning"] == reply["returning"] == ["club/rules.md"]
+    assert club.ask(m.GetErasurePlan(name="Ana"))["returning"] == []
     assert (reply["corrections_total"], club.fees(), has(club.objects, "February")) == (1, [FEES], False)
 
 

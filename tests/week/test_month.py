@@ -229,9 +229,9 @@ class Month:
         await open_view(cemil, "data")
         async with cemil.expect_download() as download:
             await press(cemil, "Download my data")
-        own = json.dumps(json.loads(Path(await (await download.value).path()).read_text()))
-        assert ERASED in own
-        assert NUMBER in own
+        saved = await (await download.value).path()
+        own = json.loads(await asyncio.to_thread(saved.read_text))
+        assert (own["profile"]["name"], own["submissions"][0]["content"]["chosen"]) == (ERASED, BETTER)
         await press(cemil, "Ask for erasure")
         await organize(ana, f"{ERASED} asks for erasure")
         await press(entry(ana, ERASED), "Erase…")

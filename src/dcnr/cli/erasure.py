@@ -85,6 +85,7 @@ def _show(plan: Plan) -> None:
     deleted += [f"the approved document {name}" for name in plan.documents.values()]
     deleted += [f"the dataset {name} ({id[:12]})" for id, name in plan.datasets.items()]
     _show_list(f"Erasing {plan.name} deletes:", deleted)
+    _show_list("Answers then use these earlier versions again, unless you replace them first:", plan.returning)
     _show_list("These remain:", [*_described(plan.remains), *_ALWAYS_REMAINING])
 
 

@@ -18,9 +18,9 @@ from dcnr.cli.show.output import moment, number, print_fields, print_json, print
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
 from dcnr.errors import NotInThisVersion
+from dcnr.gateway.links import JOIN, join_links, personal_links
 from dcnr.people.directory import PEOPLE_MOST, key_sha256
 from dcnr.people.joining import DAYS, DAYS_MOST, USES, link_id
-from dcnr.people.links import JOIN, join_links, personal_links
 
 _BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcnr people block NAME"
 

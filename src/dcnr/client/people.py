@@ -13,8 +13,7 @@ from dcnr.client.ports import Progress
 from dcnr.errors import NoCapacity, NotInThisVersion, UnknownName, UsageError
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.erasure import Plan
-from dcnr.people.joining import DAY_S, DAYS, USES
-from dcnr.people.links import SECRET_BYTES
+from dcnr.people.joining import DAY_S, DAYS, SECRET_BYTES, USES
 from dcnr.people.votes import QUOTA
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named

@@ -9,10 +9,10 @@ from starlette.requests import Request
 from dcnr.completions.fields import Fields
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.joining import address_in, derived_secret, qr_code
+from dcnr.gateway.links import join_links, personal_links
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256
-from dcnr.people.joining import DAY_S, DAYS, DAYS_MOST, USES
-from dcnr.people.links import SECRET_BYTES, join_links, personal_links
+from dcnr.people.joining import DAY_S, DAYS, DAYS_MOST, SECRET_BYTES, USES
 from dcnr.protocol import messages as m
 
 _SHOWN = "person", "name", "added_unix_s", "link", "unconfirmed", "organizer"

@@ -14,11 +14,11 @@ from starlette.routing import Route
 from dcnr.completions.fields import Fields
 from dcnr.errors import NoCapacity, Refused, Unavailable
 from dcnr.gateway.contributions import JSON, key_of, people_of, route
+from dcnr.gateway.links import personal_links
 from dcnr.gateway.static_files import PUBLIC
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.joining import link_id, unknown_link
-from dcnr.people.links import personal_links
 from dcnr.protocol import messages as m
 
 _REQUESTS_PER_S, _REQUESTS_AT_ONCE = 2.0, 300

@@ -311,7 +311,8 @@ class Directory(LogState):
 
     def _remove(self, id: str, entry: Entry) -> None:
         self.removed[id] = self.people.pop(id)
-        self._record("remove", id, entry)
+        if self.removed[id].erasure != BEGUN:  # The erasure is recorded already.
+            self._record("remove", id, entry)
 
     def _advance_erasure(self, person: Person, entry: Entry) -> None:
         person.erasure = str(entry["stage"])

@@ -47,6 +47,8 @@ class Plan:
     """Number of the person's submissions that are not withdrawn yet, with the documents."""
     documents: dict[str, str]
     """The names of the person's approved documents, by id."""
+    returning: list[str]
+    """The names of the earlier versions that answers use again in place of these documents."""
     datasets: dict[str, str]
     """The names of the stored datasets that have the person's texts, by id."""
     obstacles: dict[str, list[str]]
@@ -82,7 +84,8 @@ def find(directory: Directory, id: str, name: str) -> Person:
         raise UsageError(f"several people have had the name {name!r}, so give the id of one: {ids}")
     if not named:
         raise UnknownName(
-            f"there is no person {name or id!r}: `dcnr people erase` lists unfinished erasures", reason_code="removed"
+            f"there is no person {name or id!r}: `dcnr people list` shows all, and `dcnr people erase` unfinished erasures",
+            reason_code="removed",
         )
     return named[0]
 

@@ -19,6 +19,8 @@ USES, DAYS = 50, 7.0
 """Default number of people who can join by a link, and of days for which it is valid."""
 DAYS_MOST = 36500.0
 DAY_S = 86400.0
+SECRET_BYTES = 16
+"""Length of a join link's secret. It is written in hex, because messengers take `_` and `-` for markup or punctuation."""
 
 _ID_DIGITS = 12
 _BLANKS = (0x20, 0x34F, 0x115F, 0x1160, 0x17B4, 0x17B5, 0x2800, 0xFFFC)

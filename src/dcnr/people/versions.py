@@ -24,6 +24,16 @@ def kept(state: Submissions, version: Submission | None) -> list[str]:
     return [other.id for other in lineage if other.status == REPLACED]
 
 
+def returning(state: Submissions, person: str) -> list[Submission]:
+    """Returns the replaced versions that come back when all of a person's uploads are withdrawn."""
+    found = []
+    for lineage, current in state.documents.items():
+        others = [other for other in state.lineages[lineage] if other.status == REPLACED and other.author != person]
+        if current.author == person and others:
+            found.append(max(others, key=lambda version: (version.approved_at, version.number)))
+    return found
+
+
 def is_last_left(state: Submissions, version: Submission) -> bool:
     """Whether a version is in use, and all that it has replaced are withdrawn."""
     return version.status == APPROVED and version.lineage not in ("", version.id) and not kept(state, version)

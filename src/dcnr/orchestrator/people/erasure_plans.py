@@ -16,7 +16,7 @@ from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.releases import StoredReleases
-from dcnr.people import moderation
+from dcnr.people import moderation, versions
 from dcnr.people.directory import Directory, Person
 from dcnr.people.erasure import Plan, is_name_of
 from dcnr.people.set_aside import SetAside
@@ -53,6 +53,8 @@ class ErasurePlans:
         sessions, releases = self._trained_on({*holding, *datasets})
         votes = await self.votes.fresh()
         reading = (owner for owner in sessions if owner.record.dataset in datasets and owner.status not in ENDED)
+        if votes.training and was_approved:  # It is named in place of its session.
+            reading = (owner for owner in reading if not owner.record.nonce.startswith(votes.training.nonce))
         obstacles = {
             "training": [votes.training.name] if votes.training and was_approved else [],
             "sessions": list(map(_session_name, reading)),
@@ -83,6 +85,9 @@ class ErasurePlans:
                 for submission in own
                 if submission.document and submission.status in (APPROVED, REPLACED)
             },
+            returning=[
+                version.document["name"] for version in versions.returning(state, person.id) if version.document
+            ],
             datasets=datasets,
             obstacles={kind: names for kind, names in obstacles.items() if names},
             remains={kind: names for kind, names in remains.items() if names},

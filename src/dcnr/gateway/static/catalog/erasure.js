@@ -92,6 +92,14 @@ export default {
     en: "The training data {names}. The examples of others stay for the next training.",
     de: "Die Trainingsdaten {names}. Die Beispiele der anderen bleiben für das nächste Training.",
   },
+  "erasure.returning": {
+    en:
+      "Without the person's upload, answers use an older version again: {names}. If that is outdated, replace it " +
+      "under Documents.",
+    de:
+      "Ohne die Datei dieser Person nutzen Antworten wieder eine ältere Fassung: {names}. Falls sie veraltet ist, " +
+      "ersetze sie unter Dokumente.",
+  },
   "erasure.remains": { en: "This remains", de: "Das bleibt" },
   "erasure.remains_releases": {
     en: "Models that have learned from the texts: {names}.",

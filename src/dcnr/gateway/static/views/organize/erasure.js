@@ -40,6 +40,10 @@ const described = (texts, kinds) =>
     return Object.hasOwn(texts, kind) ? t(texts[kind], values) : `${kind}: ${values.names}`;
   });
 
+const Returning = ({ plan }) =>
+  plan.returning.length > 0 &&
+  html`<p class="audience">${t("erasure.returning", { names: plan.returning.join(", ") })}</p>`;
+
 function Remains({ plan }) {
   const always = [t("erasure.remains_backups"), t("erasure.remains_others"), t("erasure.remains_anonymous")];
   return html`<${Lines} title=${t("erasure.remains")} lines=${[...described(REMAINS, plan.remains), ...always]} />`;
@@ -74,7 +78,7 @@ function Plan({ plan, onErased, onChanged, onClose }) {
       ${error && html`<div ref=${bringIntoView}><${Failure} error=${error} /></div>`}
       <${Lines} title=${t("erasure.waits")} lines=${obstacles} />
       <${Lines} title=${t("erasure.deletes")} lines=${deleted} />
-      <${Remains} plan=${plan} />
+      <${Returning} plan=${plan} /><${Remains} plan=${plan} />
     <//>`;
 }
 
@@ -84,7 +88,7 @@ const Erased = ({ plan, onClose }) => html`
     buttons=${html`<button onClick=${onClose}>${t("common.close")}</button>`}
     onClose=${onClose}
   >
-    <${Corrections} reply=${plan} /><${Remains} plan=${plan} />
+    <${Corrections} reply=${plan} /><${Returning} plan=${plan} /><${Remains} plan=${plan} />
   <//>`;
 
 function note({ stage, removed, organizer, added_unix_s }) {

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from urllib.parse import urlencode
 
 JOIN = "#join="
-SECRET_BYTES = 16
-"""Length of a join link's secret. It is written in hex, because messengers take `_` and `-` for markup or punctuation."""
 
 
 def personal_links(key: str, base: str, gateways: Sequence[str]) -> list[str]:
