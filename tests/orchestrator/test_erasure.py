@@ -3,6 +3,7 @@
 import itertools
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -375,3 +376,17 @@ def test_snapshots_have_no_label_and_lose_a_name_of_an_older_entry(monkeypatch):
     assert restarted.ask(erase(plan))["remains"] == {"entries": [Directory.key(1)]}
     restarted.run_for(0.1)
     assert [key for key, data in objects.items() if b"Olga" in data] == [Directory.key(1)]
+
+
+def test_a_training_request_is_named_in_place_of_its_session():
+    _, server = training_club("When?")
+    frozen = freezing(server)
+    for request in (frozen, m.RequestTraining(id="first")):
+        server.ask(request)
+    plans = server._machine._clients.people.erasure.plans
+    sessions = [
+        SimpleNamespace(status="running", record=SimpleNamespace(dataset=frozen.dataset, nonce=nonce, name=name))
+        for name, nonce in (("requested", plans.votes.state.training.nonce), ("typed", "other"))
+    ]
+    plans._trained_on = lambda datasets: (sessions, {})
+    assert plan_of(server, "Ana")["obstacles"] == {"training": ["training-1"], "sessions": ["typed"]}
