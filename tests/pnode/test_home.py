@@ -222,7 +222,7 @@ def test_the_next_start_deletes_what_a_killed_process_was_writing(tmp_path: Path
 
 
 def test_a_scan_says_when_the_disk_is_full(home: HomeFolder, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=4096))
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=4096, total=1 << 30))
     lab = Lab().link()
     scan(lab, home.scan())
     assert lab.heartbeat().home_problem == lab.machine.activity().home_problem == "the disk of its home folder is full"
