@@ -94,10 +94,9 @@ class Unneeded:
             released.add((session, release.origin.get("step")))
             if self.votes.running is not None and self.votes.running.candidate == id:
                 needed.add(session)
+            # A release names only its last dataset, and an erasure has to find the earlier ones.
             if session and self._parent(self.sessions.find(session).record):
-                needed.add(
-                    session
-                )  # A release names only its last dataset, and an erasure has to find the earlier ones.
+                needed.add(session)
             if not self._outcome(id):  # Only ``dcnr session verify`` can clear these steps.
                 needed.update(self._session(steps.session) for steps in self.releases.unchecked.of_release(id))
         for owner in self.sessions.oldest_first():
