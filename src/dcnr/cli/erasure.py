@@ -15,10 +15,10 @@ from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, printable, say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.people.directory import BEGUN
-from dcnr.people.erasure import PARTS, REMAINS, Plan, lagging_copies
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
+    from dcnr.people.erasure import Plan
 
 _ALWAYS_REMAINING = (
     "earlier backups, exported models and downloads, and what was left over from a takeover",
@@ -43,6 +43,8 @@ def erase(
     It first shows which datasets and approved documents go with them, what must end first, and what remains. With --json and without --yes, it
     only prints that plan. Repeat an interrupted erasure.
     """
+    from dcnr.people.erasure import PARTS, lagging_copies
+
     with open_client(network) as net:
         if not name:
             _list_waiting(net, json)
@@ -90,6 +92,8 @@ def _show(plan: Plan) -> None:
 
 
 def _described(remains: dict[str, list[str]]) -> list[str]:
+    from dcnr.people.erasure import REMAINS
+
     return [f"{REMAINS.get(kind, kind)}: {', '.join(names)}" for kind, names in remains.items()]
 
 

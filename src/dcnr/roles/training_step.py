@@ -26,13 +26,15 @@ async def _advance(address: str) -> None:
 
 
 def failure_of(error: DCNRError) -> dict[str, str]:
-    reason_code, reason = "training_failed", str(error)
+    reason_code = "training_failed"
+    reason = str(error)
     if isinstance(error, StoreUnavailable):
         reason_code = STORE_AWAY
     elif isinstance(error, NoCapacity):
         reason_code = "no_training_memory"
     elif isinstance(error, InvalidData):  # Its text may quote an example, which nobody could erase from the log.
-        reason_code, reason = "unusable_examples", "`dcnr train current --data community --lora` says why"
+        reason_code = "unusable_examples"
+        reason = "`dcnr train current --data community --lora` says why"
     return {"reason_code": reason_code, "reason": reason[:_REASON_CHARACTERS]}
 
 
