@@ -8,9 +8,8 @@ from typing import Annotated, Any
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.founding.questions import parse_yes, prompt
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import print_json, print_table, say, size, warn
+from dcnr.cli.show.output import agrees, print_json, print_table, say, size, warn
 from dcnr.errors import Refused
 
 _REASONS = {
@@ -82,5 +81,5 @@ def _show(plan: dict[str, Any], *, unreleased: bool) -> None:
 def _confirm(items: list[dict[str, Any]]) -> None:
     if not sys.stdin.isatty():
         raise Refused("nothing was deleted: add --yes to delete these")
-    if not prompt(f"Delete these {_total(items)}?", parse_yes, "no")[1]:
+    if not agrees(f"Delete these {_total(items)}?"):
         raise Refused("nothing was deleted")

@@ -20,7 +20,7 @@ from dcnr.cli.documents_encoder import encoder, offer_encoder
 from dcnr.cli.examples import corrections_note
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import moment, print_json, print_result, print_table, size, warn
+from dcnr.cli.show.output import agrees, moment, print_json, print_result, print_table, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import InvalidData, UnknownName, UsageError
 from dcnr.roles.state import state_folder
@@ -75,7 +75,7 @@ def add(
         if name not in stored or not stored[name].uploaded or overwrite:
             return True
         newer = f"a newer version was uploaded as {stored[name].name} ({moment(stored[name].unix_s)})"
-        if sys.stdin.isatty() and _agrees(f"{name}: {newer}. {action}?"):
+        if sys.stdin.isatty() and agrees(f"{name}: {newer}. {action}?"):
             return True
         report(name, "kept", newer, "--overwrite discards it")
         return False
@@ -133,11 +133,6 @@ def add(
             offer_encoder(net, may_ask=not stored and sys.stdin.isatty(), yes=yes)
     if counts["failed"] or not (readable or counts["removed"]):
         raise typer.Exit(1)
-
-
-def _agrees(question: str) -> bool:
-    warn(f"{question} [y/N]")
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def _name_outdated(documents: Iterable[DocumentInfo]) -> None:

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from dcnr.cli.show.output import printable, warn
+from dcnr.cli.show.output import agrees, printable, warn
 from dcnr.errors import Refused, Unavailable, UsageError
 from dcnr.platform import files, processes
 from dcnr.roles.https.domain import HTTP_PORT, LETS_ENCRYPT, Domain, parse_directory
@@ -47,9 +47,7 @@ def agree_to_terms(directory: str, accepted: bool) -> None:
     if not (terms := terms_url(directory)):
         return
     warn(f"The certificate authority's terms of service:  {printable(terms)}")
-    sys.stderr.write("Do you accept them? [y/N] ")
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not agrees("Do you accept them?"):
         raise Refused("the terms were not accepted, so no certificate was requested")
 
 

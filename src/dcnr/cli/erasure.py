@@ -12,7 +12,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.examples import tell_corrections
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.output import EXIT_FAILURE, print_json, print_table, printable, say, warn
+from dcnr.cli.show.output import EXIT_FAILURE, agrees, print_json, print_table, say, warn
 from dcnr.errors import Unavailable, UsageError
 from dcnr.people.directory import BEGUN
 
@@ -106,8 +106,6 @@ def _show_list(title: str, lines: list[str]) -> None:
 def _ask(plan: Plan) -> None:
     if not sys.stdin.isatty():
         raise UsageError("an erasure needs --yes where nobody can be asked")
-    sys.stderr.write(printable(f"Erase {plan.name}? This cannot be undone. [y/N] "))
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not agrees(f"Erase {plan.name}? This cannot be undone."):
         warn("nothing was erased")
         raise typer.Exit(EXIT_FAILURE)

@@ -13,7 +13,7 @@ import typer
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption, YesOption
 from dcnr.cli.release import release_facts, warn_of_old_import
-from dcnr.cli.show.output import EXIT_FAILURE, number, print_result, print_understood, size, warn
+from dcnr.cli.show.output import EXIT_FAILURE, agrees, number, print_result, print_understood, size, warn
 from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.model.graph import Definition
@@ -377,9 +377,7 @@ def ask(question: str, yes: bool) -> None:
         return
     if not sys.stdin.isatty():
         raise UsageError("a download needs --yes where nobody can be asked")
-    sys.stderr.write(f"{question} [y/N] ")  # Standard output is for the result.
-    sys.stderr.flush()
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not agrees(question):
         warn("nothing was downloaded")
         raise typer.Exit(EXIT_FAILURE)
 

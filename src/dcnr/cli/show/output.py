@@ -65,6 +65,13 @@ def warn(line: str) -> None:
     sys.stderr.flush()
 
 
+def agrees(question: str) -> bool:
+    """Asks a yes-or-no question on standard error, because standard output is for the result. Only ``y`` and ``yes`` agree."""
+    sys.stderr.write(f"{printable(question)} [y/N] ")
+    sys.stderr.flush()
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
 def say_generated(text: str) -> None:
     """Prints generated text on standard output without control characters. A file or pipe also gets CR and form feeds."""
     sys.stdout.write(strip_controls(text, keep="" if sys.stdout.isatty() else "\r\f"))
