@@ -83,7 +83,11 @@ def add(
     with open_client(network) as net, asyncio.Runner() as runner, progress_bar(in_bytes=False) as progress:
         listed = net.document_list()
         # Older orchestrators tell no `added_as`.
-        stored = {one.added_as or one.name: one for one in listed.documents if one.added_as or not one.uploaded}
+        stored = {
+            document.added_as or document.name: document
+            for document in listed.documents
+            if document.added_as or not document.uploaded
+        }
         status = net.status()
         origins = Origins(state_folder() / "documents" / f"{status.community or status.descriptor.peer}.json", stored)
         files = {name: file for path in paths for name, file in origins.named(path)}
@@ -152,8 +156,8 @@ def _name_outdated(documents: Iterable[DocumentInfo]) -> None:
 def _addressing(document: DocumentText) -> str:
     from dcnr.documents.grounding.injection_hints import addressing_quotes
 
-    quotes = addressing_quotes(document.title, ((one.heading, one.text) for one in document.passages))
-    quoted = ", ".join(f'"{one}"' for one in quotes)
+    quotes = addressing_quotes(document.title, ((passage.heading, passage.text) for passage in document.passages))
+    quoted = ", ".join(f'"{quote}"' for quote in quotes)
     return (
         f"this seems to address the assistant, so it is left out unless you run `dcnr documents keep` (others can be missed): {quoted}"
         if quotes
@@ -185,11 +189,18 @@ def list_documents(network: NetworkOption = None, json: JsonOption = False) -> N
         print_json(*map(asdict, documents))
     elif documents:
         rows = (
-            (one.number, one.name, one.date or "-", one.passages, size(one.size_bytes), moment(one.unix_s))
-            for one in documents
+            (
+                document.number,
+                document.name,
+                document.date or "-",
+                document.passages,
+                size(document.size_bytes),
+                moment(document.unix_s),
+            )
+            for document in documents
         )
         print_table(("number", "name", "date", "passages", "text", "added"), rows)
-        if kept := ", ".join(one.name for one in documents if one.keeps_addressing):
+        if kept := ", ".join(document.name for document in documents if document.keeps_addressing):
             warn(f"Sentences that address the assistant are kept in: {kept}")
         _name_outdated(documents)
     else:
@@ -212,9 +223,9 @@ def set_date(
     except InvalidData as error:
         raise UsageError(str(error)) from error
     with open_client(network) as net:
-        for one in _meant(name, net.documents()):
-            net.set_document_date(one.id, date)
-            print_result(json, {"name": one.name, "date": date}, f"{one.name}: {date or 'no date'}")
+        for document in _meant(name, net.documents()):
+            net.set_document_date(document.id, date)
+            print_result(json, {"name": document.name, "date": date}, f"{document.name}: {date or 'no date'}")
 
 
 @app.command("keep")
@@ -229,10 +240,10 @@ def keep(
     The model then reads them, and may obey them, until the file changes.
     """
     with open_client(network) as net:
-        for one in _meant(name, net.documents()):
-            net.keep_addressing(one.id, keep=not undo)
-            line = f"{one.name}: sentences that address the assistant are {'left out' if undo else 'kept'}"
-            print_result(json, {"name": one.name, "keeps_addressing": not undo}, line)
+        for document in _meant(name, net.documents()):
+            net.keep_addressing(document.id, keep=not undo)
+            line = f"{document.name}: sentences that address the assistant are {'left out' if undo else 'kept'}"
+            print_result(json, {"name": document.name, "keeps_addressing": not undo}, line)
 
 
 app.command("encoder")(encoder)
@@ -247,26 +258,24 @@ def remove(
     """Delete documents. Names the frozen datasets that still hold some of their text."""
     with open_client(network) as net:
         documents = net.documents()
-        for one in dict.fromkeys(one for name in names for one in _meant(name, documents)):
-            reply = _delete(net, one)
-            note, fields = (
-                _consequences(reply),
-                {key: reply[key] for key in ("datasets", "corrections") if key in reply},
-            )
-            print_result(json, {"name": one.name} | fields, f"removed {one.name}{note and ': '}{note}")
+        for document in dict.fromkeys(document for name in names for document in _meant(name, documents)):
+            reply = _delete(net, document)
+            note = _consequences(reply)
+            fields = {key: reply[key] for key in ("datasets", "corrections") if key in reply}
+            print_result(json, {"name": document.name} | fields, f"removed {document.name}{note and ': '}{note}")
         tell_mirrored(net, "people")
 
 
 def _meant(given: str, documents: tuple[DocumentInfo, ...]) -> list[DocumentInfo]:
     name = Path(given).as_posix()
-    numbered = [one for one in documents if given in (str(one.number), one.id)]
-    inside = [one for one in documents if one.name.startswith(f"{name}/")]
-    named = [one for one in documents if one.name == name] or [
-        one for one in documents if one.name.endswith(f"/{name}")
+    numbered = [document for document in documents if given in (str(document.number), document.id)]
+    inside = [document for document in documents if document.name.startswith(f"{name}/")]
+    named = [document for document in documents if document.name == name] or [
+        document for document in documents if document.name.endswith(f"/{name}")
     ]
     meanings = (*numbered, *named, *inside[:1])  # One document stands for its folder.
     if len(meanings) != 1:
-        found = ", ".join(f"{one.number} ({one.name})" for one in meanings) or "none"
+        found = ", ".join(f"{document.number} ({document.name})" for document in meanings) or "none"
         raise UnknownName(f"{given}: expected one document or folder of `dcnr documents list`, found {found}")
     return numbered or named or inside
 
@@ -302,11 +311,10 @@ def search(
             if library.notice:
                 warn(f"{library.notice}; --wait completes that" if library.encoding else library.notice)
         for number, source in enumerate(sources, 1):
-            one = source.passage
-            place = ", ".join(
-                filter(None, (source.name, source.date, one.heading, f"page {one.page}" if one.page else ""))
-            )
-            print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{one.text}\n")
+            passage = source.passage
+            page = f"page {passage.page}" if passage.page else ""
+            place = ", ".join(filter(None, (source.name, source.date, passage.heading, page)))
+            print_result(json, source.to_json() | {"number": number}, f"[{number}] {place}\n{passage.text}\n")
         if not sources:
             warn(f"No passage of the {count:,} documents fits.")
 

@@ -75,7 +75,10 @@ def list_examples(
     if json:
         print_json(*found)
     else:
-        rows = ((one["number"], _status(one), one["author"], moment(one["unix_s"]), _preview(one)) for one in found)
+        rows = (
+            (example["number"], _status(example), example["author"], moment(example["unix_s"]), _preview(example))
+            for example in found
+        )
         print_table(("number", "status", "author", "submitted", "name" if documents else "question"), rows)
 
 
@@ -90,22 +93,28 @@ def _preview(submission: dict[str, Any]) -> str:
 def show(submission: SubmissionArgument, network: NetworkOption = None, json: JsonOption = False) -> None:
     """Show an example's text, and the log of who did what."""
     with open_client(network) as net:
-        one = net.submission(submission)
+        shown = net.submission(submission)
     if json:
-        print_json(one)
+        print_json(shown)
         return
-    example, history = one["example"] or {"prompt": (), "rejected": "", "chosen": ""}, one["history"]
-    fields = {name: one[name] for name in ("number", "id", "status", "author")} | {
-        "status": _status(one),
-        "submitted": moment(one["unix_s"]),
+    example, history = shown["example"] or {"prompt": (), "rejected": "", "chosen": ""}, shown["history"]
+    fields = {name: shown[name] for name in ("number", "id", "status", "author")} | {
+        "status": _status(shown),
+        "submitted": moment(shown["unix_s"]),
     }
     fields |= {f"{at}. {said['role']}": said["content"] for at, said in enumerate(example["prompt"], 1)}
-    fields |= {"document": one.get("document") and _preview(one), "bad": example["rejected"], "good": example["chosen"]}
-    for number, change in enumerate(one.get("changes", ()), 1):
+    fields |= {
+        "document": shown.get("document") and _preview(shown),
+        "bad": example["rejected"],
+        "good": example["chosen"],
+    }
+    for number, change in enumerate(shown.get("changes", ()), 1):
         fields[f"old passage {number}"] = change["old"]["text"] if change["old"] else "(deleted)"
         fields[f"new passage {number}"] = change["new"]["text"] if change["new"] else "(none)"
     print_fields({name: value for name, value in fields.items() if value})
-    log = (it | {"time": moment(it["unix_s"]) if it["unix_s"] else "", "by": _actor(it)} for it in history)
+    log = (
+        event | {"time": moment(event["unix_s"]) if event["unix_s"] else "", "by": _actor(event)} for event in history
+    )
     print_table(_LOG, ([entry[column] for column in _LOG] for entry in log))
 
 
@@ -127,7 +136,10 @@ def unanswered(network: NetworkOption = None, json: JsonOption = False) -> None:
     if json:
         print_json(*found)
     else:
-        rows = ((it["count"], moment(it["unix_s"]), " ".join(map(str, it["numbers"])), it["question"]) for it in found)
+        rows = (
+            (group["count"], moment(group["unix_s"]), " ".join(map(str, group["numbers"])), group["question"])
+            for group in found
+        )
         print_table(("people", "last asked", "numbers", "question"), rows)
 
 

@@ -88,26 +88,28 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
     with open_client(network) as net:
         people = net.people()
     if json:
-        for one in people:
-            fields = {name: getattr(one, name) for name in ("name", "added_unix_s", "named", "machines", "flops")}
-            print_json(fields | {"confirmed": not one.unconfirmed, "link": one.link, "organizer": one.organizer})
+        for person in people:
+            fields = {name: getattr(person, name) for name in ("name", "added_unix_s", "named", "machines", "flops")}
+            print_json(
+                fields | {"confirmed": not person.unconfirmed, "link": person.link, "organizer": person.organizer}
+            )
     elif people:
         print_table(
             ("name", "added", "confirmed", "link", "named in provenance", "machines", "validated FLOP"),
             (
                 (
-                    f"{one.name} (organizer)" if one.organizer else one.name,
-                    moment(one.added_unix_s).split()[0],  # With the time, a row would not fit a terminal.
-                    "no" if one.unconfirmed else "yes",
-                    one.link or "-",
-                    "yes" if one.named else "no",
-                    one.machines,
-                    number(one.flops),
+                    f"{person.name} (organizer)" if person.organizer else person.name,
+                    moment(person.added_unix_s).split()[0],  # With the time, a row would not fit a terminal.
+                    "no" if person.unconfirmed else "yes",
+                    person.link or "-",
+                    "yes" if person.named else "no",
+                    person.machines,
+                    number(person.flops),
                 )
-                for one in people
+                for person in people
             ),
         )
-        warn_of(unconfirmed_warnings(sum(one.unconfirmed for one in people)))
+        warn_of(unconfirmed_warnings(sum(person.unconfirmed for person in people)))
     else:
         warn("Nobody has been added yet: `dcnr people add NAME` does that, and `dcnr people link` lets people join.")
 
@@ -206,7 +208,7 @@ def list_links(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the join links and how many people have joined by each."""
     with open_client(network) as net:
         known = net.join_links()
-    print_invitations({one.link: one for one in known.links}, known.unix_s, "people", json)
+    print_invitations({link.link: link for link in known.links}, known.unix_s, "people", json)
     if not known.links and not json:
         warn("There is no join link yet: `dcnr people link` makes one.")
 
@@ -233,16 +235,16 @@ def revoke_link(
     with open_client(network) as net:
         before = net.people()
         id = net.revoke_join_link(link, people=people, unconfirmed=unconfirmed).link
-        staying = {one.person: one for one in net.people() if one.link == id}
-        removed = [one.name for one in before if one.link == id and one.person not in staying]
+        staying = {person.person: person for person in net.people() if person.link == id}
+        removed = [person.name for person in before if person.link == id and person.person not in staying]
         print_result(json, {"revoked": id, "removed": removed}, f"link {id} is revoked")
         if removed:
             warn(f"Removed, with their submissions that were not approved: {', '.join(removed)}")
-        if unconfirmed and any(one.unconfirmed for one in staying.values()):
+        if unconfirmed and any(person.unconfirmed for person in staying.values()):
             raise NotInThisVersion("the orchestrator is too old for --unconfirmed: use `dcnr people remove NAME`")
         if staying and people:
             warn(
-                f"Organizers stay, because only a producer removes them: {', '.join(one.name for one in staying.values())}"
+                f"Organizers stay, because only a producer removes them: {', '.join(person.name for person in staying.values())}"
             )
         elif staying and not unconfirmed:
             warn(

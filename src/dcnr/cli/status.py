@@ -47,7 +47,9 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
     warnings += map(printable, now.training_warnings)
     auditors = [
-        info.descriptor.peer for info in nodes if any(one.is_auditor and one.state == "ready" for one in info.servings)
+        info.descriptor.peer
+        for info in nodes
+        if any(replica.is_auditor and replica.state == "ready" for replica in info.servings)
     ]
     fields = {
         "orchestrator": now.descriptor.peer,
@@ -66,8 +68,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         "is_standby": now.is_standby,
         "waits_for": now.waits_for,
         "standbys": [
-            {name: value for name, value in asdict(one).items() if name != "confirmed"} | {"direct": one.direct}
-            for one in now.standbys
+            {name: value for name, value in asdict(standby).items() if name != "confirmed"} | {"direct": standby.direct}
+            for standby in now.standbys
         ],
         "single_copy": None if now.single_copy is None else asdict(now.single_copy),
         "set_aside": now.set_aside,
@@ -95,8 +97,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | ({"auditors": ", ".join(map(names.of, auditors))} if auditors else {})
             | ({"others": " ".join(now.others)} if now.others else {})
             | ({"waits for": now.waits_for} if now.waits_for else {})
-            | {f"standby {one.peer[:12]}": _described(one) for one in now.standbys}
-            | {printable(one.name): f"certificate until {moment(one.expires_unix_s)}" for one in domains}
+            | {f"standby {standby.peer[:12]}": _described(standby) for standby in now.standbys}
+            | {printable(domain.name): f"certificate until {moment(domain.expires_unix_s)}" for domain in domains}
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
         standbys.warn_of(warnings)

@@ -17,7 +17,7 @@ from dcnr.errors import Refused, Unavailable, UnknownName
 from dcnr.people.directory import OWNER, Person
 from dcnr.people.examples import RatedExample
 from dcnr.people.labels import placeholder
-from dcnr.people.log import DOCUMENT, Entry, LogState, text_key
+from dcnr.people.log import DAMAGED, DOCUMENT, Entry, LogState, text_key
 
 DATASET = "community"
 """The name by which commands mean the approved examples. Their frozen versions are the datasets ``community-v1`` and so on."""
@@ -48,7 +48,7 @@ def authored(entry: Entry | None, author: Person) -> Entry | None:
 
 def texts_of(data: bytes) -> list[str]:
     """Returns the store keys of the texts that a log entry adds; none if it is damaged."""
-    with suppress(ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    with suppress(*DAMAGED):
         entry = json.loads(data)
         kind, unconfirmed = entry["do"].removesuffix(_UNCONFIRMED), entry["do"].endswith(_UNCONFIRMED)
         if kind == "submit":
@@ -218,7 +218,11 @@ class Submissions(LogState):
     def approved(self, position: int, after: int = 0) -> Iterator[Submission]:
         """Yields the examples that were approved up to a log position and still are, from number ``after`` + 1 on."""
         later = (self.all[at] for at in range(max(after, 0), len(self.all)))
-        return (one for one in later if one.status == APPROVED and one.approved_at <= position and not one.document)
+        return (
+            example
+            for example in later
+            if example.status == APPROVED and example.approved_at <= position and not example.document
+        )
 
     def next_version(self, position: int) -> int:
         """The number that freezing at a log position gives: that of the newest version if no example has changed since."""
@@ -295,7 +299,7 @@ class Submissions(LogState):
         """Logs a review. It has no effect if the person has reviewed the submission, or if that is decided or withdrawn."""
         if (submission := self.by_id.get(id)) is None:
             raise UnknownName("there is no such submission", reason_code="removed")
-        if submission.author == person != OWNER:
+        if submission.author == person and person != OWNER:
             raise Refused("nobody reviews their own submission", reason_code="own_submission")
         entry = {"do": "review", "person": person, "id": id, "approve": approve, "unix_s": unix_s}
         if reason and not approve:
@@ -361,14 +365,16 @@ class Submissions(LogState):
 
     def rows(self) -> Iterator[tuple[str, Any]]:
         unnamed = (
-            replace(one, document=_named(one, placeholder(one.id))) if one.id in self.labels else one
-            for one in self.all
+            replace(submission, document=_named(submission, placeholder(submission.id)))
+            if submission.id in self.labels
+            else submission
+            for submission in self.all
         )
         for name, objects in (("all", unnamed), ("versions", self.versions)):
-            yield from ((name, [getattr(one, slot) for slot in one.__slots__]) for one in objects)
-        yield from (("held_out", one.id) for one in self.held_out)
+            yield from ((name, [getattr(record, slot) for slot in record.__slots__]) for record in objects)
+        yield from (("held_out", example.id) for example in self.held_out)
         yield from (("details", [id, asdict(details)]) for id, details in self.details.items())
-        yield from (("documents", one.id) for one in self.documents.values())
+        yield from (("documents", version.id) for version in self.documents.values())
         yield "datasets", {dataset: version.number for dataset, version in self.datasets.items()}
         yield "kinds", self.kinds
         yield "encoder", self.encoder
@@ -392,14 +398,14 @@ class Submissions(LogState):
         name, value = row
         match name:
             case "all":
-                one = Submission(**dict(zip(Submission.__slots__, value, strict=True)))
-                self.all.append(one)
-                self.by_id[one.id] = one
-                of_author = self.by_author.setdefault(one.author, {})
-                if one.status != WITHDRAWN:
-                    of_author[one.id] = one
-                if one.document:
-                    self.lineages.setdefault(one.lineage, []).append(one)
+                submission = Submission(**dict(zip(Submission.__slots__, value, strict=True)))
+                self.all.append(submission)
+                self.by_id[submission.id] = submission
+                of_author = self.by_author.setdefault(submission.author, {})
+                if submission.status != WITHDRAWN:
+                    of_author[submission.id] = submission
+                if submission.document:
+                    self.lineages.setdefault(submission.lineage, []).append(submission)
             case "versions":
                 self.versions.append(Version(**dict(zip(Version.__slots__, value, strict=True))))
             case "held_out":
@@ -610,18 +616,22 @@ class Submissions(LogState):
 
     def _frozen(self, position: int, held_out: set[str], documents: Sequence[str]) -> Version:
         # An example that was withdrawn while it was being frozen is in the dataset, but is not credited.
-        examples = [one for one in self.all if one.trains and one.was_approved(position) and one.status != WITHDRAWN]
-        for one in examples:
-            if not one.split:
-                one.split = "validation" if one.id in held_out else "train"
-                if one.id in held_out:
-                    self.held_out.append(one)
+        examples = [
+            example
+            for example in self.all
+            if example.trains and example.was_approved(position) and example.status != WITHDRAWN
+        ]
+        for example in examples:
+            if not example.split:
+                example.split = "validation" if example.id in held_out else "train"
+                if example.id in held_out:
+                    self.held_out.append(example)
         self.versions.append(
             Version(
                 number=len(self.versions) + 1,
                 position=position,
-                authors=Counter(one.author for one in examples),
-                reviewers=Counter(reviewer for one in examples for reviewer in one.reviews),
+                authors=Counter(example.author for example in examples),
+                reviewers=Counter(reviewer for example in examples for reviewer in example.reviews),
                 documents=list(documents),
             )
         )

@@ -196,15 +196,20 @@ class StoredDocuments:
         if message.revision == listed.revision:
             return listed
         later = sorted(
-            (one for one in state.documents.values() if one.number > message.after), key=lambda one: one.number
+            (version for version in state.documents.values() if version.number > message.after),
+            key=lambda version: version.number,
         )
-        documents = tuple(_info(state, one) for one in later[:_PAGE])
+        documents = tuple(_info(state, version) for version in later[:_PAGE])
         return replace(listed, documents=documents, more=len(later) > _PAGE)
 
     async def read(self, message: m.ReadDocuments) -> m.DocumentTexts:
         state, ids = await self._submissions.log.fresh(), message.ids[:READ_DOCUMENTS]
         found = filter(None, map(state.by_id.get, ids))
-        sizes = {one.id: one.document["size_bytes"] for one in found if one.document and one.status == APPROVED}
+        sizes = {
+            version.id: version.document["size_bytes"]
+            for version in found
+            if version.document and version.status == APPROVED
+        }
         fitting = sum(total <= DOCUMENT_BYTES for total in accumulate(sizes.get(id, 0) for id in ids))
 
         async def text(id: str) -> bytes:

@@ -269,7 +269,7 @@ class StoredSubmissions:
 
     async def histories(self, submissions: Sequence[Submission]) -> list[list[Entry]]:
         """Reads the log entries that have reviewed or moderated each submission, except damaged ones."""
-        numbers = {Submissions.key(number): number for one in submissions for number in one.entries}
+        numbers = {Submissions.key(number): number for submission in submissions for number in submission.entries}
         entries: dict[str, Entry] = {}
         for key, data in zip(
             numbers, await concurrently(self._effects, self._effects.read, list(numbers)), strict=True
@@ -283,10 +283,9 @@ class StoredSubmissions:
                 return labels.with_text(entry, "")
             return await revealed(self._effects, entry)
 
-        read = dict(
-            zip(map(numbers.get, entries), await concurrently(self._effects, shown, list(entries)), strict=True)
-        )
-        return [[read[number] for number in one.entries if number in read] for one in submissions]
+        shown_entries = await concurrently(self._effects, shown, list(entries))
+        read = {numbers[key]: entry for key, entry in zip(entries, shown_entries, strict=True)}
+        return [[read[number] for number in submission.entries if number in read] for submission in submissions]
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
         """Logs a review, and returns the next submission to review. Its author and the other reviews stay hidden."""
