@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import Refused, UnknownName, UsageError
-from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining, organizers
@@ -31,7 +31,7 @@ class PeopleChanges:
     directory: StoredLog[Directory]
     submissions: StoredSubmissions
     votes: StoredLog[Votes]
-    older: Callable[[], Flow[list[str]]]
+    older: FindOlder
     """Returns the addresses of the store's orchestrators that know no organizers."""
 
     async def commit(self, actor: Actor, decide: Callable[[Directory], Entry | None]) -> Directory:
@@ -72,7 +72,7 @@ class PeopleChanges:
         running = (await self.votes.fresh()).running if actor.organizer else None
         if running is None:
             return 0
-        await self.refuse_beside_older("an organizer cannot renew a key during a vote")
+        await refuse_beside_older(self.older, "an organizer cannot renew a key during a vote")
         return running.number
 
     async def _remove(self, message: m.ChangePerson, actor: Actor) -> Person:
@@ -90,17 +90,11 @@ class PeopleChanges:
 
     async def set_organizer(self, message: m.SetOrganizer, actor: Actor) -> Person:
         if message.organizer:
-            await self.refuse_beside_older("nobody can become an organizer")
+            await refuse_beside_older(self.older, "nobody can become an organizer")
         directory = await self.commit(
             actor, lambda directory: organizers.appoint(directory, message.name, organizer=message.organizer)
         )
         return directory.find(message.name)
-
-    async def refuse_beside_older(self, what: str) -> None:
-        if older := await self.older():
-            raise Refused(
-                f"{what} while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
-            )
 
     async def history(self, before: int) -> dict[str, Any]:
         """Returns a page of the changes, the newest first. ``by`` is ``None`` for a producer or governor."""

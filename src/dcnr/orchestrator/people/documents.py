@@ -12,9 +12,8 @@ from dcnr.documents.calls import READ_DOCUMENTS
 from dcnr.documents.content.editions import FIRST_READER, Succession
 from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, Passage, check_date, check_size
 from dcnr.errors import Refused, Unavailable
-from dcnr.flow import Flow
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.people.moderation import Moderation
+from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S, Rebinding
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -35,20 +34,21 @@ _CHANGED_PASSAGES = 100
 
 
 class StoredDocuments:
-    """The handlers of requests about documents. ``without_versions`` finds the living orchestrators that would keep a replaced one."""
+    """The handlers of requests about documents. ``without_documents`` finds the living orchestrators that would skip a new one, and
+    ``without_versions`` those that would keep a replaced one."""
 
     def __init__(
         self,
         effects: Effects,
         submissions: StoredSubmissions,
-        moderating: Moderation,
         rebinding: Rebinding,
-        without_versions: Callable[[], Flow[list[str]]],
+        without_documents: FindOlder,
+        without_versions: FindOlder,
     ) -> None:
         self._effects = effects
         self._submissions = submissions
-        self._moderation = moderating
         self._rebinding = rebinding
+        self._without_documents = without_documents
         self._without_versions = without_versions
 
     async def add(
@@ -65,9 +65,9 @@ class StoredDocuments:
         # What a sender claims to inherit is dropped, because no reviewer would see it.
         sent = replace(DocumentText.from_bytes(message.text), former=(), inherited=(), changed=())
         effects, submissions, reader = self._effects, self._submissions, max(message.reader, FIRST_READER)
-        await self._moderation.refuse_beside_older("documents cannot be added")
+        await refuse_beside_older(self._without_documents, "documents cannot be added")
         if author.id and message.replaces:
-            await self._moderation.refuse_beside_older("an upload cannot replace a document", self._without_versions)
+            await refuse_beside_older(self._without_versions, "an upload cannot replace a document")
 
         def replaced(state: Submissions) -> Submission | None:
             if author.id:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from dcnr.errors import Refused, UsageError
-from dcnr.flow import Flow
+from dcnr.errors import UsageError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.changes import PeopleChanges
 from dcnr.orchestrator.people.gateways import link_url
+from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining
@@ -29,14 +29,11 @@ class JoinLinks:
     directory: StoredLog[Directory]
     submissions: StoredSubmissions
     changes: PeopleChanges
-    older: Callable[[], Flow[list[str]]]
+    older: FindOlder
     """Returns the addresses of the store's orchestrators that know no join links."""
 
     async def create(self, message: m.CreateJoinLink, actor: Actor) -> m.JoinLinkList:
-        if older := await self.older():
-            raise Refused(
-                f"no link can be made while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
-            )
+        await refuse_beside_older(self.older, "no link can be made")
         digest, unix_s = message.secret_sha256, self.effects.unix_s()
         directory = await self.changes.commit(
             actor, lambda directory: joining.create(directory, digest, message.uses, message.valid_s, unix_s)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from itertools import islice
 from typing import Any
 
 from dcnr.documents.content.passages import DocumentText
-from dcnr.errors import Refused, UsageError
-from dcnr.flow import Flow
+from dcnr.errors import UsageError
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.rebinding import Rebinding
 from dcnr.orchestrator.people.stored_log import StoredLog, concurrently
 from dcnr.orchestrator.people.submissions import PAGE, StoredSubmissions
@@ -39,19 +38,13 @@ class Moderation:
         submissions: StoredSubmissions,
         directory: StoredLog[Directory],
         rebinding: Rebinding,
-        older: Callable[[], Flow[list[str]]],
+        older: FindOlder,
     ) -> None:
         self._effects = effects
         self._submissions = submissions
         self._directory = directory
         self._rebinding = rebinding
         self._older = older
-
-    async def refuse_beside_older(self, what: str, find: Callable[[], Flow[list[str]]] | None = None) -> None:
-        if older := await (find or self._older)():
-            raise Refused(
-                f"{what} while the older orchestrator at {older[0]} shares the store: upgrade or stop it first"
-            )
 
     async def review(self, person: str, message: m.ReviewSubmission) -> dict[str, Any]:
         """Logs a review, and returns the next submission. One that has changed since the reviewer saw it is returned again, as ``stale``."""
@@ -64,7 +57,7 @@ class Moderation:
         return await self._with_changes(reply)
 
     async def undo(self, person: str, id: str) -> dict[str, Any]:
-        await self.refuse_beside_older("a review cannot be undone")
+        await refuse_beside_older(self._older, "a review cannot be undone")
         submissions = self._submissions
 
         async def undo() -> dict[str, Any]:
@@ -98,7 +91,7 @@ class Moderation:
             "via": message.via[:_VIA_CHARACTERS],
             "reason": moderation.checked_reason(message.reason),
         }
-        await self.refuse_beside_older("submissions cannot be removed or reopened")
+        await refuse_beside_older(self._older, "submissions cannot be removed or reopened")
         submissions = self._submissions
         submission = moderation.find(await submissions.fresh(), message.submission)
         if message.action in ("remove", "delete"):

@@ -72,7 +72,7 @@ class People:
         self._rebinding = Rebinding(effects, submissions)
         self._moderation = Moderation(effects, submissions, self.directory, self._rebinding, leases.without_moderation)
         self._documents = StoredDocuments(
-            effects, submissions, self._moderation, self._rebinding, leases.without_organizers
+            effects, submissions, self._rebinding, leases.without_moderation, leases.without_organizers
         )
         self._encoder = StoredEncoder(effects, self.submissions)
         self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
