@@ -15,7 +15,8 @@ from dcnr.model.graph import json_bytes
 from dcnr.people import erasure, joining, labels, moderation, organizers, trainings
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
-from dcnr.people.submissions import Submission, Submissions, Version, authored
+from dcnr.people.submission import Submission
+from dcnr.people.submissions import Submissions, Version, authored
 from dcnr.people.trainings import Training
 from dcnr.people.votes import Ballot, Vote, Votes
 from tests.people.test_votes import release

@@ -12,7 +12,7 @@ from dcnr.completions.fields import Fields
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.organizers import as_organizer, organizer_route, require_organizer
-from dcnr.people.submissions import UNANSWERED
+from dcnr.people.submission import UNANSWERED
 from dcnr.protocol import messages as m
 
 

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from dcnr.errors import InvalidData
 from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
-from dcnr.people.submissions import APPROVED, OUTDATED, PENDING, UNANSWERED, Submission, Submissions
+from dcnr.people.submission import APPROVED, OUTDATED, PENDING, UNANSWERED, Submission
+from dcnr.people.submissions import Submissions
 
 QUESTION_CHARACTERS = 500
 """Length limit of an unanswered question, and of the question of a correction that is served."""

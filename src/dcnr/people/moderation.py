@@ -9,7 +9,7 @@ from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.people import versions
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
-from dcnr.people.submissions import (
+from dcnr.people.submission import (
     APPROVED,
     OUTDATED,
     PENDING,
@@ -19,8 +19,8 @@ from dcnr.people.submissions import (
     UNANSWERED,
     WITHDRAWN,
     Submission,
-    Submissions,
 )
+from dcnr.people.submissions import Submissions
 
 REASON_CHARACTERS = 500
 """Length limit of the reason for a rejection or removal."""

@@ -17,7 +17,8 @@ from dcnr.people import joining, moderation, versions
 from dcnr.people.directory import NAME_CHARACTERS, Directory, Person
 from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.organizers import Actor
-from dcnr.people.submissions import Submission, Submissions
+from dcnr.people.submission import Submission
+from dcnr.people.submissions import Submissions
 
 _ID_DIGITS = 24
 _SHA256_DIGITS = 64

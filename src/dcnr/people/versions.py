@@ -9,7 +9,8 @@ from __future__ import annotations
 from dcnr.documents.content.passages import DocumentText
 from dcnr.errors import InvalidData, UnknownName
 from dcnr.people.log import Entry
-from dcnr.people.submissions import APPROVED, REPLACED, WITHDRAWN, Submission, Submissions
+from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
+from dcnr.people.submissions import Submissions
 
 
 def official(state: Submissions, version: Submission | None) -> list[Submission]:

@@ -11,7 +11,7 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people.corrections import in_force
 from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
-from dcnr.people.submissions import Submission
+from dcnr.people.submission import Submission
 from dcnr.protocol import messages as m
 
 _SERVED_MOST = 1000

@@ -22,7 +22,8 @@ from dcnr.people.directory import Person
 from dcnr.people.examples import EXAMPLE_BYTES
 from dcnr.people.log import Entry, checked_id
 from dcnr.people.organizers import Actor
-from dcnr.people.submissions import APPROVED, Submission, Submissions, authored
+from dcnr.people.submission import APPROVED, Submission
+from dcnr.people.submissions import Submissions, authored
 from dcnr.protocol import messages as m
 
 PRODUCER = Person(id="", name="")

@@ -20,7 +20,8 @@ from dcnr.people import moderation, versions
 from dcnr.people.directory import Directory, Person
 from dcnr.people.erasure import Plan, is_name_of
 from dcnr.people.set_aside import SetAside
-from dcnr.people.submissions import APPROVED, DATASET, REPLACED, WITHDRAWN, Submission
+from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
+from dcnr.people.submissions import DATASET
 from dcnr.people.votes import Votes
 from dcnr.trust.evidence import PREFIX as EVIDENCE
 

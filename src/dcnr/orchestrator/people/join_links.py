@@ -17,7 +17,7 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import joining
 from dcnr.people.directory import KEY_PREFIX, Directory, JoinLink
 from dcnr.people.organizers import Actor, may_change
-from dcnr.people.submissions import APPROVED
+from dcnr.people.submission import APPROVED
 from dcnr.protocol import messages as m
 
 

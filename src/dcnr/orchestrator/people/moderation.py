@@ -18,7 +18,7 @@ from dcnr.people.directory import Directory
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
-from dcnr.people.submissions import PENDING, UNANSWERED, WITHDRAWN, Submission
+from dcnr.people.submission import PENDING, UNANSWERED, WITHDRAWN, Submission
 from dcnr.protocol import messages as m
 
 _SCANNED_EXAMPLES, _SCANNED_DOCUMENTS = 500, 10

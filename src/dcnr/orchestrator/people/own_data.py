@@ -9,7 +9,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people.directory import Person
-from dcnr.people.submissions import Submission
+from dcnr.people.submission import Submission
 from dcnr.people.votes import Votes
 
 _PAGE = 100

@@ -15,7 +15,8 @@ from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample, check_batch
-from dcnr.people.submissions import Submission, Submissions, approvals_needed
+from dcnr.people.submission import Submission, approvals_needed
+from dcnr.people.submissions import Submissions
 from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
 
 WAITING = "waiting"

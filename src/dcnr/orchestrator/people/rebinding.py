@@ -23,7 +23,8 @@ from dcnr.people import corrections
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import Entry
 from dcnr.people.rebinding import Change, rebinding, rests_on
-from dcnr.people.submissions import APPROVED, OUTDATED, PENDING, WITHDRAWN, Submission, Submissions
+from dcnr.people.submission import APPROVED, OUTDATED, PENDING, WITHDRAWN, Submission
+from dcnr.people.submissions import Submissions
 
 BATCH_PASSAGES = 25
 """Passages that are compared with others without a pause: some 50 ms in the longest document."""

@@ -41,7 +41,7 @@ from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.log import checked_id, checked_time
 from dcnr.people.organizers import Actor, check_organizer
-from dcnr.people.submissions import approvals_needed
+from dcnr.people.submission import approvals_needed
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
 from dcnr.session.standby import RETRACT, SUBMIT

@@ -36,16 +36,8 @@ from dcnr.people.log import (
     text_keys,
     tombstone_key,
 )
-from dcnr.people.submissions import (
-    DATASET,
-    PENDING,
-    REJECTED,
-    REMOVED,
-    Submission,
-    Submissions,
-    approvals_needed,
-    authored,
-)
+from dcnr.people.submission import PENDING, REJECTED, REMOVED, Submission, approvals_needed
+from dcnr.people.submissions import DATASET, Submissions, authored
 from dcnr.protocol import messages as m
 from dcnr.training.dataset import manifest_key
 

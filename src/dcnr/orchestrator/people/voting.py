@@ -13,7 +13,7 @@ from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.directory import OWNER, Directory
 from dcnr.people.examples import RatedExample
-from dcnr.people.submissions import APPROVED
+from dcnr.people.submission import APPROVED
 from dcnr.people.votes import Ballot, Vote, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
