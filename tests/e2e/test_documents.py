@@ -45,8 +45,8 @@ def local(tmp_path_factory):
 def run(local, tmp_path, monkeypatch):
     monkeypatch.setattr("dcnr.cli.documents.state_folder", lambda: tmp_path / "state")
 
-    def invoke(*words, code=0):
-        done = CliRunner().invoke(app, list(map(str, words)), env={"DCNR_NETWORK": local.address})
+    def invoke(*words, code=0, typed=None):
+        done = CliRunner().invoke(app, list(map(str, words)), input=typed, env={"DCNR_NETWORK": local.address})
         assert done.exit_code == code, (done.output, done.exception)
         return list(map(json.loads, done.stdout.splitlines())) if "--json" in words else done.output
 
@@ -63,8 +63,8 @@ def write(folder, files):
     return folder
 
 
-def added(run, *words, code=0):
-    return {one["name"]: one["result"] for one in run("documents", "add", *words, "--json", code=code)}
+def added(run, *words, **options):
+    return {one["name"]: one["result"] for one in run("documents", "add", *words, "--json", **options)}
 
 
 def test_a_folder_is_added_searched_updated_and_pruned(run, local, tmp_path, monkeypatch):
@@ -307,9 +307,8 @@ def test_a_folder_names_the_corrections_that_it_ends_and_asks_before_it_overwrit
     upload(RULES.replace("60", "90"))
     (club / "rules.md").unlink()
     assert added(run, club, "--prune") == {"club/rules.md": "kept"}
-    for answer, result in (("", "kept"), ("y", "removed")):
-        terminal = SimpleNamespace(isatty=lambda: True, readline=lambda answer=answer: f"{answer}\n")
-        monkeypatch.setattr("dcnr.cli.documents.sys", SimpleNamespace(stdin=terminal))
-        assert added(run, club, "--prune") == {"club/rules.md": result}
+    monkeypatch.setattr("dcnr.cli.documents.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    for typed, result in (("\n", "kept"), ("y\n", "removed")):
+        assert added(run, club, "--prune", typed=typed) == {"club/rules.md": result}
     assert "outdated (passage gone)" in run("examples", "show", id)
     run("examples", "remove", id, "--delete")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -53,8 +52,8 @@ def local(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
 
 @pytest.fixture(scope="module")
 def invoke(local: LocalNetwork) -> Invoke:
-    def run(*arguments: str) -> Result:
-        return CliRunner().invoke(app, list(arguments), env={"DCNR_NETWORK": local.address})
+    def run(*arguments: str, typed: str | None = None) -> Result:
+        return CliRunner().invoke(app, list(arguments), input=typed, env={"DCNR_NETWORK": local.address})
 
     return run
 
@@ -153,13 +152,11 @@ def test_an_unknown_model_is_downloaded_after_a_question(
     nobody = invoke(*command)
     assert nobody.exit_code == 2
     assert "--yes" in nobody.stderr
-    typed = iter(["n\n", "y\n"])
-    person = SimpleNamespace(isatty=lambda: True, readline=lambda: next(typed))
-    monkeypatch.setattr("dcnr.cli.hub.sys", SimpleNamespace(stdin=person, stderr=sys.stderr))
-    no = invoke(*command)
+    monkeypatch.setattr("dcnr.cli.hub.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    no = invoke(*command, typed="n\n")
     assert no.exit_code == 1
     assert "nothing was downloaded" in no.stderr
-    yes = invoke(*command)
+    yes = invoke(*command, typed="y\n")
     assert yes.exit_code == 0, yes.output
     assert yes.stdout.startswith("green")
     cached = invoke("model", "import-hf", "somebody/other", "--name", "again")
