@@ -13,6 +13,7 @@ POSITIONS = 512
 MERGES = [("e", "s"), ("y", "es"), ("n", "o"), ("o", "k"), ("h", "e"), ("t", "he"), ("e", "n")]
 TEMPLATE = (
     "{% for m in messages %}{{ raise_exception('no system prompts') if m.role == 'system' }}"
+    "{{ raise_exception('no riddles') if 'riddles' in m.content }}"
     "{{ '<|turn|>' + m.role + ':' + m.content + '<|endoftext|>' }}{% endfor %}"
     "{{ '<|turn|>assistant:' if add_generation_prompt }}"
 )

@@ -14,6 +14,7 @@ from tests.client.fake import FakeNetwork
 from tests.client.test_connect import ask
 
 POOL, FEE, GONE = (Passage(title="Rules", text=text) for text in ("It opens at 7.", "It costs 4.", "It is closed."))
+SETTING = {"community": "Pool club", "today": "2025-03-01", "instructions": "Be brief."}
 
 
 def example(answer, *passages, earlier=()):
@@ -44,9 +45,9 @@ def network(examples, split=""):
     )
 
 
-def frozen(fake):
+def frozen(fake, setting=None):
     told = []
-    return ask(fake, lambda net: community_data.snapshot(net, told.append, None)), told
+    return ask(fake, lambda net: community_data.snapshot(net, told.append, None, setting)), told
 
 
 @pytest.mark.parametrize(
@@ -104,3 +105,25 @@ def test_an_evaluation_only_has_examples_that_a_frozen_dataset_holds_out(split):
     else:
         (messages,) = ask(fake, community_data.held_out_examples).train.values()
         assert (messages[0]["content"], messages[0]["has_passages"]) == (with_passages("Is it a?", {1: POOL}), True)
+
+
+def test_a_chat_keeps_its_own_setting_and_an_example_with_whole_passages_gets_none():
+    chat = replace(example("a"), setting=SETTING | {"today": "2020-01-01", "instructions": ""})
+    examples = [chat, example("b", POOL)]
+    assert frozen(network(examples), SETTING)[0].splits == frozen(network(examples))[0].splits
+
+
+@pytest.mark.parametrize("own", [(), ({"role": "system", "content": "Rhyme."},)], ids=["plain", "system prompt"])
+def test_an_example_has_the_setting_once_also_if_it_was_exported_with_it(own):
+    (messages,) = frozen(network([example("a", earlier=own)]), SETTING)[0].splits.train.values()
+    assert messages[0]["content"].endswith("1 March 2025.\n\nBe brief." + "\n\nRhyme." * len(own))
+    uploaded = RatedExample.from_json({"prompt": list(messages[:-1]), "chosen": "a"})
+    (again,) = frozen(network([uploaded]), SETTING)[0].splits.train.values()
+    assert [turn["content"] for turn in again] == [turn["content"] for turn in messages]
+
+
+def test_an_evaluation_gives_a_written_example_the_setting_of_training():
+    fake = network([example("a")], "validation")
+    (evaluated,) = ask(fake, lambda net: community_data.held_out_examples(net, SETTING)).train.values()
+    (trained,) = frozen(fake, SETTING)[0].splits.validation.values()
+    assert evaluated[0]["content"] == trained[0]["content"] != "Is it a?"

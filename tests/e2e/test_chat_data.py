@@ -72,7 +72,7 @@ def test_every_form_gives_the_same_dataset(net, run, files):
 
 def test_the_owner_alone_freezes_versions_whose_held_out_examples_stay(net, run, local, tmp_path):
     """The release's template refuses one of the examples, which must not stop the others."""
-    template = "{% if 'refuse' in messages[0].content %}{{ raise_exception('no') }}{% endif %}" + small_qwen3.TEMPLATE
+    template = "{% if 'refuse' in messages[-1].content %}{{ raise_exception('no') }}{% endif %}" + small_qwen3.TEMPLATE
     net.add_release(read_pretrained(small_qwen3.write(tmp_path / "picky", template)), name="picky")
     held = []
     for version, questions in enumerate((["refuse me", *range(20)], range(20, 100)), 1):

@@ -89,6 +89,12 @@ def club(tmp_path, monkeypatch):
         yield club
 
 
+async def training_rows(club, name):
+    async with connect_async(club.local.address) as client:
+        manifest = Manifest.from_bytes((await client.dataset(name))[1])
+        return [one async for one in examples_in(client, manifest, "train")], manifest
+
+
 def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     run, net = club.run, club.net
     assert "no release is promoted" in run("train", "new", *TRAIN, "--vote", code=2)
@@ -96,8 +102,8 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     assert "nobody could vote" in run("train", "new", *TRAIN, "--vote", code=1)
     club.add_ana()
     club.call("api/v1/me/consent", named=True)
-    # The new base refuses system prompts.
-    system = [{"role": "system", "content": "Be brief."}]
+    # The new base gets the setting before the question, because it refuses system prompts. It refuses this text anywhere.
+    system = [{"role": "system", "content": "No riddles."}]
     examples = [example(f"Is {n} there?", "yes", *(system, talk(f"Hi {n}", "Hello"), [])[n % 3]) for n in range(120)]
     club.call("api/v1/submissions", examples=examples)
     assert not net.sessions()
@@ -110,7 +116,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     assert "would repeat 'week-v1'" in run("train", "current", *TRAIN, "--steps", 2, "--vote", code=1)
     net.session(net.sessions()[-1].session).delete()
     held = [one for page in net.approved_examples() for one in page.examples if one.split == "validation"]
-    common = sum(b"Be brief" not in one.text for one in held)
+    common = sum(b"riddles" not in one.text for one in held)
     assert 3 <= common < len(held) == 6
 
     before = club.chat()
@@ -193,11 +199,6 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     def add(name, passage):
         return net.add_document(DocumentText(name=name, title="Rules", source_sha256="", passages=(passage,)))["id"]
 
-    async def rows(name):
-        async with connect_async(club.local.address) as client:
-            manifest = Manifest.from_bytes((await client.dataset(name))[1])
-            return [one async for one in examples_in(client, manifest, "train")], manifest
-
     documents = {one.id: add(one.heading, one) for one in (pool, fee)}
     net.keep_addressing(documents[pool.id])  # It has a chat template's marker.
     unused = add("other", Passage(title="Rules", text="Nobody asks about this."))
@@ -216,7 +217,7 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     club.call("api/v1/submissions", examples=[cites_pool, without_excerpts, example("Hm?")])
 
     shown = club.run("train", "old", *TRAIN[:3], "--steps", 1)
-    (first, *others), manifest = asyncio.run(rows("community-v1"))
+    (first, *others), manifest = asyncio.run(training_rows(club, "community-v1"))
     ((asked, _),) = first.answers()
     assert (len(others), asked) == (2, served["usage"]["prompt_tokens"])
     # The gateway does not show its tokens, but others would have other probabilities.
@@ -233,9 +234,31 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     assert f"community-v1 ({manifest.id[:12]})" in net.moderate(documents[pool.id], "delete")["datasets"]
     shown = club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
     assert "passages were removed or changed: 1\nfreezing dataset community-v2: 2 approved" in shown
-    (first, _), _ = asyncio.run(rows("community-v2"))
+    (first, _), _ = asyncio.run(training_rows(club, "community-v2"))
     assert with_passages("Fee?", {2: fee}) in tokenizer.decode(first.tokens)
     assert "removed or changed: 1" in club.run("data", "export", "community", tmp_path / "export")
     exported = (tmp_path / "export" / "messages" / "train.jsonl").read_text().splitlines()
     assert [json.loads(line)["messages"][0]["content"] for line in exported] == [with_passages("Fee?", {2: fee}), "Hm?"]
     assert [json.loads(line)["messages"][0]["has_passages"] for line in exported] == [True, False]
+
+
+@pytest.mark.parametrize("instructions", ["Be brief.", "x" * 900], ids=["short", "longer than half the context"])
+def test_a_written_example_is_trained_with_the_prompt_of_its_chat(club, instructions):
+    club.run("charter", "propose", "--instructions", instructions)
+    club.run("model", "promote", "old")
+    club.add_ana()
+    written = example("When does the pool open?", "At 7.")
+    greedy = {"model": "current", "max_tokens": 4, "temperature": 0}
+    served = club.call(
+        "v1/chat/completions", **greedy, messages=written["prompt"], community_prompt=True, logprobs=True
+    )
+    assert ("setting" in served) == (instructions == "Be brief.")
+    club.call("api/v1/submissions", examples=[written])
+    club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
+
+    (trained,) = asyncio.run(training_rows(club, "community-v1"))[0]
+    ((asked, _),) = trained.answers()
+    assert asked == served["usage"]["prompt_tokens"]
+    (again,) = club.call("v1/completions", **greedy, prompt=trained.tokens[:asked], logprobs=0)["choices"]
+    logprobs = [one["logprob"] for one in served["choices"][0]["logprobs"]["content"]]
+    assert again["logprobs"]["token_logprobs"] == pytest.approx(logprobs, abs=1e-6)

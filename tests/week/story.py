@@ -251,8 +251,7 @@ class Story:
         screen = train.finish().screen
         self._journal.say(screen)
         count = int(re.search(rf"community-v{week}: (\d+) approved examples", screen)[1])
-        corrections = sum(len(texts.CORRECTIONS[earlier]) for earlier in range(1, week + 1))
-        assert re.search(rf"passages: they add \S+ tokens to {corrections} examples", screen)
+        assert re.search(rf"passages and setting: they add \S+ tokens to {count} examples", screen)
         splits = f"{count - held_out} for training, {held_out} for validation"
         assert f"{splits}; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
         assert self._size.trains_until_audited or not events("turn_over")

@@ -4,8 +4,11 @@ from itertools import cycle, islice
 
 from tokenizers import Tokenizer
 
+from dcnr.answers.prompts import current_date
+from dcnr.documents.grounding.prompt import Setting, with_setting
 from dcnr.llm.chat_data import read_chat_data
 from dcnr.training.chat import HELD_OUT_FROM
+from tests.chats import talk
 
 DOCUMENTS = {
     "rules.md": """# Club rules
@@ -55,7 +58,7 @@ def first_sentences(document):
 
 
 def long_example(model, tokens):
-    """Returns a question with a pasted report, and its answer, which have exactly so many tokens in a dataset for this model.
+    """Returns a question with a pasted report, and its answer, which have exactly so many tokens in the club's dataset for this model.
 
     The answer is short, because a long one would outweigh the corrections, and teach the model not to stop.
     """
@@ -66,7 +69,8 @@ def long_example(model, tokens):
     kept = tokens // 2
     for _ in range(_ATTEMPTS):
         question = f"Who won the first round? {report[: offsets[kept][0]]}!"
-        data = read_chat_data([{"question": question, "answer": answer}], model, {}, 2 * tokens, 0, lambda *_: None)
+        messages = with_setting(talk(question, answer), Setting("Chess club", current_date()))
+        data = read_chat_data([{"messages": messages}], model, {}, 2 * tokens, 0, lambda *_: None)
         if data.manifest.chat_length == tokens:
             return question, answer
         kept += tokens - data.manifest.chat_length

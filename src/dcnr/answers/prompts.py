@@ -15,7 +15,7 @@ from dcnr.answers.search.index import Source
 from dcnr.answers.truncation import prompt_room, truncated
 from dcnr.completions.messages import ChatInput
 from dcnr.completions.ports import Prompt
-from dcnr.documents.grounding.prompt import Setting, with_excerpts, with_setting
+from dcnr.documents.grounding.prompt import Setting, leaves_room, with_excerpts, with_setting
 
 _RESERVED_TOKENS = 1200
 """Tokens that a truncated conversation leaves free for excerpts: enough for those of a summary."""
@@ -110,7 +110,7 @@ async def with_community_setting(conversations: Sequence[Conversation], library:
     introduced = []
     for conversation in conversations:
         tokens = await conversation.model.tokenizer.tokenize(system_message["content"], begins=False)
-        if len(tokens) > conversation.model.context // 2:
+        if not leaves_room(len(tokens), conversation.model.context):
             return conversations
         chat = replace(conversation.chat, messages=with_setting(conversation.chat.messages, setting))
         introduced.append(replace(conversation, chat=chat, setting=setting))

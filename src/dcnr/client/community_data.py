@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import datetime
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from itertools import compress
 from typing import Any
 
@@ -51,13 +52,11 @@ class Snapshot:
         self, client: PeopleRequests, toolkit: Toolkit, model: Learned, tell: Callable[[str], None]
     ) -> int:
         """Returns the default limit of an example's tokens: the model's own plus room for the passages, as far as it has positions."""
-        # Not the client's cached one, which would still take its memory while the examples are tokenized with another.
-        tokenizer = toolkit.load_tokenizer(await client.data.get_dataset_object(tokenizer_key(model.tokenizer)))
         declared = declared_length(model.definition)
-        tokens = [len(await tokenizer.tokenize(text, begins=False)) for text in self.added]
+        tokens = await _token_counts(client, toolkit, model, self.added)
         context = min(declared + max(tokens), max_context(analyse(model.definition)))
         tell(
-            f"passages: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
+            f"passages and setting: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
             f"(without them {declared:,}). Time and memory grow with the length: --context N leaves out longer examples"
         )
         return context
@@ -92,13 +91,39 @@ async def means_community(client: PeopleRequests, data: str) -> bool:
     return False
 
 
-async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progress: Progress | None) -> Snapshot:
-    """Downloads the approved examples that have a good answer. Raises :class:`InvalidData` if there is none."""
+async def served_setting(client: PeopleRequests, toolkit: Toolkit, model: Learned | None) -> Mapping[str, str] | None:
+    """Returns the setting that a gateway puts before a chat today; ``None`` = it leaves it out, because ``model`` has too little context."""
+    from dcnr.documents.grounding.prompt import Setting, leaves_room, with_setting  # Its word lists load slowly.
+
+    listed = await client.document_list()
+    setting = Setting(listed.community, datetime.date.today().isoformat(), listed.instructions)
+    if model is not None and model.tokenizer:
+        [message] = with_setting([], setting)
+        [tokens] = await _token_counts(client, toolkit, model, [message["content"]])
+        if not leaves_room(tokens, max_context(analyse(model.definition))):
+            return None
+    return asdict(setting)
+
+
+async def _token_counts(client: PeopleRequests, toolkit: Toolkit, model: Learned, texts: Sequence[str]) -> list[int]:
+    # Not the client's cached tokenizer, which would still take its memory while the examples are tokenized with another.
+    tokenizer = toolkit.load_tokenizer(await client.data.get_dataset_object(tokenizer_key(model.tokenizer)))
+    return [len(await tokenizer.tokenize(text, begins=False)) for text in texts]
+
+
+async def snapshot(
+    client: PeopleRequests,
+    tell: Callable[[str], None],
+    on_progress: Progress | None,
+    setting: Mapping[str, str] | None = None,
+) -> Snapshot:
+    """Downloads the approved examples that have a good answer. Written and uploaded ones get ``setting``, see :func:`served_setting`.
+    Raises :class:`InvalidData` if there is none."""
     found: list[tuple[m.ApprovedExample, RatedExample]] = []
     first, done = None, 0
     async for page in client.approved_examples():
         first = first or page
-        parsed = ((one, RatedExample.from_bytes(one.text)) for one in page.examples)
+        parsed = ((one, RatedExample.from_bytes(one.text).in_setting(setting)) for one in page.examples)
         found += (pair for pair in parsed if pair[1].chosen)
         done += sum(len(one.text) for one in page.examples)
         if on_progress is not None:
@@ -135,11 +160,11 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
     )
 
 
-async def held_out_examples(client: PeopleRequests) -> ChatSplits:
+async def held_out_examples(client: PeopleRequests, setting: Mapping[str, str] | None = None) -> ChatSplits:
     """Downloads the approved examples that a frozen dataset holds out, for an evaluation. Only the last answer of each counts, because
     chat templates differ in how many examples they make of several. Raises :class:`InvalidData` if there is none."""
     held = [one async for page in client.approved_examples() for one in page.examples if one.split == "validation"]
-    completed, _ = await client.add_passages([RatedExample.from_bytes(one.text) for one in held])
+    completed, _ = await client.add_passages([RatedExample.from_bytes(one.text).in_setting(setting) for one in held])
     examples = {f"example {n}": _last_answer_only(one) for n, one in enumerate(completed, 1) if one and one.chosen}
     if not examples:
         raise InvalidData(f"no example is held out yet: `dcnr train --data {DATASET}` holds some out, from about 10 on")

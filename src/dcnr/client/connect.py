@@ -257,7 +257,8 @@ class AsyncClient(PeopleRequests):
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
         if isinstance(data, str) and await community_data.means_community(self, data):
-            approved = await community_data.snapshot(self, notify, options.on_progress)
+            setting = await community_data.served_setting(self, self._toolkit, learned)
+            approved = await community_data.snapshot(self, notify, options.on_progress, setting)
             if approved.added and not options.context and learned and learned.tokenizer:
                 context = await approved.context(self, self._toolkit, learned, notify)
                 fitter = replace(fitter, options=replace(options, context=context))
@@ -360,7 +361,8 @@ class AsyncClient(PeopleRequests):
         from dcnr.client.evaluation.evaluate import evaluate
 
         if isinstance(options.data, str) and await community_data.means_community(self, options.data):
-            options = replace(options, data=await community_data.held_out_examples(self))
+            setting = await community_data.served_setting(self, self._toolkit, None)
+            options = replace(options, data=await community_data.held_out_examples(self, setting))
         return await evaluate(self, self._toolkit, options)
 
     # --- forward --------------------------------------------------------------------------------------------

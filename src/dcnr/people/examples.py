@@ -15,6 +15,7 @@ from dcnr.documents.content.quotation import Quotation, read_quotation, read_spa
 from dcnr.documents.language.folding import fold_case
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
+from dcnr.training.chat import SETTING_OPENING
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -111,6 +112,13 @@ class RatedExample:
             prompt.append({**turn, "content": without_quotation(turn["content"])} if is_answer else turn)
         chosen, rejected = without_quotation(self.chosen), without_quotation(self.rejected)
         return RatedExample.from_json(self.to_json() | {"prompt": prompt, "chosen": chosen, "rejected": rejected})
+
+    def in_setting(self, setting: Mapping[str, str] | None) -> RatedExample:
+        """Gives a written or uploaded example the setting that serving would add. One from a chat keeps the prompt that the model got, and
+        so does an exported one, whose messages have the setting already."""
+        if self.setting or self.passages or SETTING_OPENING.match(self.prompt[0]["content"]):
+            return self
+        return replace(self, setting=setting)
 
     def with_passages(self, known: Mapping[str, Passage]) -> RatedExample | None:
         """Returns the example with its setting and its passages in the prompt, as in serving. Passages that are not ``known`` are left

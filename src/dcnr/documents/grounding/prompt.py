@@ -68,6 +68,11 @@ def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str
     return [own | {"content": "\n\n".join(filter(None, (introduction, setting.instructions, own["content"])))}, *turns]
 
 
+def leaves_room(setting_tokens: int, context: int) -> bool:
+    """Whether a setting is short enough for a model's context length. Otherwise prompts go without it."""
+    return setting_tokens <= context // 2
+
+
 def with_excerpts(
     messages: Sequence[Message], excerpts: Sequence[Excerpt], today: str, ending: str | None = None
 ) -> list[dict[str, Any]]:

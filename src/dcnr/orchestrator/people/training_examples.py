@@ -59,5 +59,5 @@ async def mean_characters(effects: Effects, submissions: StoredSubmissions) -> f
 def _characters(example: RatedExample) -> int:
     passages = sum(end - start for excerpt in example.excerpts for start, end in excerpt.spans)
     passages = passages or _PASSAGE_CHARACTERS * len(example.passages)
-    setting = _SETTING_CHARACTERS if example.setting else 0
+    setting = _SETTING_CHARACTERS if example.setting or not example.passages else 0
     return setting + passages + sum(len(message["content"]) for message in example.messages)
