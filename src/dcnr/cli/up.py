@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import threading
 import time
@@ -165,12 +166,15 @@ def up(
 ) -> None:
     """Run an orchestrator and PNodes on this machine until Ctrl-C. Processes that die are restarted; unfinished sessions continue."""
     from dcnr.membership.names import check_machine_name
+    from dcnr.roles.child import end_with_parent
     from dcnr.roles.gpu import check_serving_device
     from dcnr.runtime.restarting import Restarter
     from dcnr.runtime.supervisor import LOOPBACK, LocalNetwork
 
     # The children must not outlive this process when it gets SIGTERM either.
     processes.on_stop(_end, interrupt=False)
+    if os.environ.get("DCNR_LIFELINE") == "1":  # A benchmark has started this network.
+        end_with_parent()
     folder = home or state_folder() / "up"
     if running := next((note for note in every_network() if note.home == folder.resolve()), None):
         place = f"with its network at {running.address}" if running.address else "and is starting its network"

@@ -78,12 +78,16 @@ class Questioner:
         """Returns the sources whose excerpts a model would get for a conversation."""
         return list(next(self._call("/api/v1/search", {"messages": messages, "excerpts": True}))["sources"])
 
+    def chunks(self, question: str, **fields: Any) -> Iterator[dict[str, Any]]:
+        """Yields the chunks of an answer's stream. ``fields`` replace those of the request."""
+        body = {"model": self.model, "messages": [{"role": "user", "content": question}]}
+        return self._call("/v1/chat/completions", body | _AS_THE_PAGE | _REPEATABLE | fields)
+
     def ask(self, question: str, **fields: Any) -> GatewayAnswer:
         """``fields`` replace those of the request."""
-        body = {"model": self.model, "messages": [{"role": "user", "content": question}]}
         text, started, first_token_s = "", time.monotonic(), 0.0
         members: dict[str, Any] = {}
-        for chunk in self._call("/v1/chat/completions", body | _AS_THE_PAGE | _REPEATABLE | fields):
+        for chunk in self.chunks(question, **fields):
             if not text:
                 first_token_s = time.monotonic() - started
             text += "".join(choice["delta"].get("content") or "" for choice in chunk["choices"])

@@ -42,6 +42,7 @@ BENCHMARKS = {
     "encoder": ("dcnr.devtools.bench.encoder", "speed and memory of the text encoder, against transformers"),
     "people": ("dcnr.devtools.bench.people", "time of review and freezing with 100,000 submissions"),
     "documents": ("dcnr.devtools.bench.documents", "quality of search and answers; speed of the index"),
+    "learning": ("dcnr.devtools.bench.learning", "answers after a week's training, against the base model"),
 }
 """Each benchmark's module, which has a function ``measure``, and its description for the help text."""
 WITH_LORA = {
@@ -59,7 +60,8 @@ def bench(
     folder: Annotated[
         Path | None,
         typer.Argument(
-            help="For documents and serve --only gpu-question: question sets, such as examples/clubs, or XQuAD."
+            help="For documents and serve --only gpu-question: question sets, such as examples/clubs, or XQuAD. "
+            "For learning: a week, such as examples/week."
         ),
     ] = None,
     rounds: Annotated[int, typer.Option(min=1, help="Number of repetitions of each measurement.")] = 3,
@@ -73,7 +75,8 @@ def bench(
         ),
     ] = None,
     steps: Annotated[
-        int | None, typer.Option(min=2, help="For gradients and finetune --lora: number of steps of each training.")
+        int | None,
+        typer.Option(min=2, help="For gradients, learning and finetune --lora: number of steps of each training."),
     ] = None,
     rate: Annotated[
         str | None,
@@ -101,7 +104,8 @@ def bench(
     model: Annotated[
         str | None,
         typer.Option(
-            metavar="OWNER/NAME|DIR", help="A chat model, for documents and finetune --lora (SmolLM2-135M-Instruct)."
+            metavar="OWNER/NAME|DIR",
+            help="A chat model, for documents, learning and finetune --lora (SmolLM2-135M-Instruct).",
         ),
     ] = None,
     gguf: Annotated[
@@ -125,7 +129,14 @@ def bench(
         ),
     ] = None,
     split: Annotated[
-        str | None, typer.Option(metavar="NAME", help="For documents: only the questions of this split, such as test.")
+        str | None,
+        typer.Option(
+            metavar="NAME", help="For documents and learning: only the questions of this split, such as test."
+        ),
+    ] = None,
+    home: Annotated[
+        Path | None,
+        typer.Option(metavar="DIR", help="For learning: keep the community here, and continue an interrupted run."),
     ] = None,
     seed: Annotated[int | None, typer.Option(min=0, help="For finetune --lora: the seed of the first round.")] = None,
     pnodes: Annotated[
@@ -144,15 +155,16 @@ def bench(
     options = {
         "full": (["recovery"], full or None),
         "store": (["recovery"], store),
-        "steps": (["gradients", "finetune --lora"], steps),
+        "steps": (["gradients", "finetune --lora", "learning"], steps),
         "rate": (["link"], rate),
         "requests": (["serve"], requests),
         "only": (["serve", "finetune --lora", "documents"], only),
         "gguf": (["serve", "finetune --lora"], gguf),
         "llama_bench": (["serve --gguf"], llama_bench),
         "baseline": (["serve", "documents"], baseline),
-        "split": (["documents"], split),
-        "model": (["finetune --lora", "documents"], model),
+        "split": (["documents", "learning"], split),
+        "home": (["learning"], home),
+        "model": (["finetune --lora", "documents", "learning"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),
     }
@@ -168,8 +180,8 @@ def bench(
             raise UsageError(
                 f"--{option.replace('_', '-')} applies to the benchmark {' or '.join(takers)}, not to {name}"
             )
-    if folder and name != "documents" and (name, only, gguf) != ("serve", "gpu-question", None):
-        raise UsageError(f"a folder applies to the benchmark documents, not to {name}")
+    if folder and name not in ("documents", "learning") and (name, only, gguf) != ("serve", "gpu-question", None):
+        raise UsageError(f"a folder applies to the benchmarks documents and learning, not to {name}")
     chosen |= {"folder": folder} if folder else {}
     if gguf and (requests or baseline):
         raise UsageError(f"give --gguf or --{'requests' if requests else 'baseline'}, not both")

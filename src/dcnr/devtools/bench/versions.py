@@ -32,16 +32,32 @@ class RunningVersion:
         subprocess.run(command, env=self.environment, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=False)
 
 
+def output_of(home: Path, *arguments: object) -> str:
+    """Runs a command of this version with the identity of :func:`running_up` in ``home``, and returns its output. Raises
+    :class:`Unavailable` if it fails."""
+    command = children.command(_MAIN, *arguments)
+    done = subprocess.run(
+        command, env=_environment(home), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False
+    )
+    if done.returncode:
+        raise Unavailable(f"`dcnr {arguments[0]} {arguments[1]}` has failed; its error is above")
+    return done.stdout.decode().strip()
+
+
+def _environment(home: Path) -> dict[str, str]:
+    return os.environ | {"XDG_STATE_HOME": str(home), "PYTHONUNBUFFERED": "1"}
+
+
 @contextmanager
 def running_up(home: Path, sources: Path | None, *options: object) -> Iterator[RunningVersion]:
     """Runs ``dcnr up`` with a gateway. ``sources``: the folder ``src`` of another version; ``None`` = this version."""
-    environment = os.environ | {"XDG_STATE_HOME": str(home), "PYTHONUNBUFFERED": "1"}
+    environment = _environment(home)
     if sources is not None:
         if not (sources / "dcnr" / "cli").is_dir():
             raise UsageError(f"expected the folder src of another version, found {sources}")
         environment["PYTHONPATH"] = str(sources.resolve())
     arguments = "up", "--home", home, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", *options
-    process = children.start(_MAIN, arguments, environment)
+    process = children.start(_MAIN, arguments, environment | {"DCNR_LIFELINE": "1"})
     try:
         printed = b""
         for line in process.stdout:
