@@ -5,13 +5,15 @@ from __future__ import annotations
 import datetime
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from itertools import compress
 from typing import Any
 
+from dcnr.client.documents import referenced_passages
 from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import ChatSplits, Progress, Toolkit
+from dcnr.client.train_options import TrainOptions
 from dcnr.errors import DCNRError, InvalidData, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
@@ -22,6 +24,10 @@ from dcnr.protocol import messages as m
 from dcnr.session.numbering import Learned
 from dcnr.training.chat import default_held_out
 from dcnr.training.dataset import tokenizer_key
+from dcnr.training.recipe import Recipe
+
+_LEARNING_RATE_MOST = 5e-4
+"""With higher ones, an adapter more often repeats a trained answer for another question about the same passage."""
 
 
 class _ApprovedExamples(str):
@@ -105,6 +111,15 @@ async def served_setting(client: PeopleRequests, toolkit: Toolkit, model: Learne
     return asdict(setting)
 
 
+def with_learning_rate(options: TrainOptions, recipe: Recipe) -> TrainOptions:
+    """Returns the options with a lower learning rate than LoRA's default in ``recipe``, unless the user has chosen one."""
+    is_default = recipe.lora is not None and (options.optimizer is None or "lr" in options.unchosen)
+    if not is_default:
+        return options
+    optimizer = replace(recipe.optimizer, lr=min(recipe.optimizer.lr, _LEARNING_RATE_MOST))
+    return replace(options, optimizer=optimizer, unchosen=[name for name in options.unchosen if name != "lr"])
+
+
 async def _token_counts(client: PeopleRequests, toolkit: Toolkit, model: Learned, texts: Sequence[str]) -> list[int]:
     # Not the client's cached tokenizer, which would still take its memory while the examples are tokenized with another.
     tokenizer = toolkit.load_tokenizer(await client.data.get_dataset_object(tokenizer_key(model.tokenizer)))
@@ -119,6 +134,8 @@ async def snapshot(
 ) -> Snapshot:
     """Downloads the approved examples that have a good answer. Written and uploaded ones get ``setting``, see :func:`served_setting`.
     Raises :class:`InvalidData` if there is none."""
+    from dcnr.client.gate_examples import gate_examples  # Its word lists would slow down every command.
+
     found: list[tuple[m.ApprovedExample, RatedExample]] = []
     first, done = None, 0
     async for page in client.approved_examples():
@@ -137,20 +154,29 @@ async def snapshot(
     turns, splits = [example.turns for _, example in found], [one.split for one, _ in found]
     held, new_questions = held_out(turns, splits, first.held_out_questions, default_held_out(len(found)))
     # Examples whose passages are gone get a split too, because the passages may be added again.
-    completed, documents = await client.add_passages([example for _, example in found], tell)
+    examples = [example for _, example in found]
+    passages = await referenced_passages(client, examples)
+    completed, documents = passages.added_to(examples, tell)
+    trained: dict[str, RatedExample] = {}
     train, validation, added = dict[str, Any](), dict[str, Any](), []
     for (one, plain), example, is_held in zip(found, completed, held, strict=True):
         if example is not None:
             # Earlier answers were written with passages that the prompt does not have.
             messages = _last_answer_only(example) if example.passages else example.messages
             (validation if is_held else train)[f"submission {one.number}"] = messages
+            if not is_held:
+                trained[f"submission {one.number}"] = plain
             if example.passages or plain.setting:
                 added.append(_added_text(plain, example))
     name = f"{DATASET}-v{first.version}"
     count = len(train) + len(validation)
     tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
+    if rehearsed := gate_examples(trained, passages.by_id):
+        tell(
+            f"the gate: {len(rehearsed):,} more examples, derived from those with excerpts, teach the model when to decline"
+        )
     return Snapshot(
-        splits=ChatSplits(name=name, train=train, validation=validation),
+        splits=ChatSplits(name=name, train=train | rehearsed, validation=validation),
         version=first.version,
         position=first.position,
         newly_held_out=tuple(one.submission for one, _ in compress(found, held) if not one.split),

@@ -256,7 +256,8 @@ class AsyncClient(PeopleRequests):
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
-        if isinstance(data, str) and await community_data.means_community(self, data):
+        is_community = isinstance(data, str) and await community_data.means_community(self, data)
+        if is_community:
             setting = await community_data.served_setting(self, self._toolkit, learned)
             approved = await community_data.snapshot(self, notify, options.on_progress, setting)
             if approved.added and not options.context and learned and learned.tokenizer:
@@ -270,6 +271,8 @@ class AsyncClient(PeopleRequests):
             dataset, choice = await fitter.stored(data)
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
         recipe = fitter.recipe(choice, manifest)
+        if is_community:
+            options = community_data.with_learning_rate(options, recipe)
         if options.steps is None:
             rows = fitter.size(manifest).train
             epochs = options.epochs or recipe.steps * recipe.batch_size // max(rows, 1)

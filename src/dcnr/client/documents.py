@@ -4,18 +4,53 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from dcnr.client.ports import Progress
 from dcnr.client.releases import ReleaseRequests
 from dcnr.documents import calls as document_calls
-from dcnr.documents.content.passages import DocumentText, check_size
+from dcnr.documents.content.passages import DocumentText, Passage, check_size
 from dcnr.documents.encoder_pieces import manifest_of, pieces_of
 from dcnr.ids import sha256_of
 from dcnr.people.examples import RatedExample
 from dcnr.protocol import messages as m
+
+
+@dataclass(frozen=True, slots=True)
+class ReferencedPassages:
+    """The passages that examples refer to, as far as they still exist."""
+
+    by_id: Mapping[str, Passage]
+    holders: Mapping[str, Sequence[str]]
+    """The ids of the documents that have each passage."""
+
+    def added_to(
+        self, examples: Sequence[RatedExample], tell: Callable[[str], None]
+    ) -> tuple[list[RatedExample | None], tuple[str, ...]]:
+        """Returns the result of :meth:`DocumentRequests.add_passages`."""
+        completed = [one.with_passages(self.by_id) for one in examples]
+        if gone := completed.count(None):
+            tell(f"examples that are left out because their passages were removed or changed: {gone:,}")
+        used = {id for one in completed if one for id in one.passages}
+        return completed, tuple(sorted({document for id in used for document in self.holders[id]}))
+
+
+async def referenced_passages(client: DocumentRequests, examples: Sequence[RatedExample]) -> ReferencedPassages:
+    wanted = {id for one in examples for id in one.passages}
+    passages = {}
+    holders: dict[str, list[str]] = defaultdict(list)
+    ids = [one.id for one in await client.documents()] if wanted else []
+    async for document, text in document_calls.document_texts(client, ids):
+        if not text:  # The document has been removed or lost.
+            continue
+        for passage in DocumentText.from_bytes(text).citable:
+            if (id := passage.id) in wanted:
+                passages[id] = passage
+                holders[id].append(document)
+    return ReferencedPassages(passages, holders)
 
 
 class DocumentRequests(ReleaseRequests):
@@ -79,22 +114,7 @@ class DocumentRequests(ReleaseRequests):
     ) -> tuple[list[RatedExample | None], tuple[str, ...]]:
         """Put the passages that examples refer to into their last questions: see :meth:`RatedExample.with_passages`. Also returns the
         ids of all documents that have one of them. Documents are downloaded a few at a time."""
-        wanted = {id for one in examples for id in one.passages}
-        passages = {}
-        holders: dict[str, list[str]] = defaultdict(list)
-        ids = [one.id for one in await self.documents()] if wanted else []
-        async for document, text in document_calls.document_texts(self, ids):
-            if not text:  # The document has been removed or lost.
-                continue
-            for passage in DocumentText.from_bytes(text).citable:
-                if (id := passage.id) in wanted:
-                    passages[id] = passage
-                    holders[id].append(document)
-        completed = [one.with_passages(passages) for one in examples]
-        if gone := completed.count(None):
-            tell(f"examples that are left out because their passages were removed or changed: {gone:,}")
-        used = {id for one in completed if one for id in one.passages}
-        return completed, tuple(sorted({document for id in used for document in holders[id]}))
+        return (await referenced_passages(self, examples)).added_to(examples, tell)
 
     async def moderate(self, submission: str | int, action: str, *, reason: str = "") -> dict[str, Any]:
         """``remove``, ``reopen`` or ``delete`` an example or document, given by its id or number. Returns the ``submission``, and the
