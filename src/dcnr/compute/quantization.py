@@ -88,7 +88,7 @@ class Quantizer:
         change -= old
         squares = self._arithmetic.row_squares(change) / change.shape[1]
         finite, kept = np.isfinite(squares).all(), np.zeros(change.shape if keep else (0, 0), np.int32)
-        scale = _choose_scales(squares, self._recipe.gradient_bits) if finite else None
+        scale = _choose_scales(squares, self._recipe.update_bits) if finite else None
         if scale is not None:
             draw = philox.rounding(self._recipe.seed, self._vnode, name, step)
             for rows, numbers in _quantize(change, scale, draw):

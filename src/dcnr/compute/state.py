@@ -27,6 +27,8 @@ from dcnr.training.recipe import Recipe
 
 EARLIER = "earlier."
 """Key prefix of the weights and quantization scales from before the newest update, which a state also holds with a delay."""
+_LAST_CHANGE = "optim.{}.last_change"
+"""Key of the optimizer's newest change of a parameter, by which the weights run ahead with weight prediction."""
 
 
 def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
@@ -40,6 +42,8 @@ def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
                 tensors[f"optim.{spec.name}.{slot}"] = kind
             if recipe.gradient_bits:
                 tensors[f"optim.{spec.name}.width"] = ("float32", (row_count(spec.shape),))
+            if recipe.weight_prediction:
+                tensors[_LAST_CHANGE.format(spec.name)] = (spec.wide_dtype, spec.shape)
             if recipe.delay:
                 tensors |= {EARLIER + key: tensors[key] for key in (f"param.{spec.name}", f"optim.{spec.name}.width")}
     return dict(sorted(tensors.items()))
@@ -245,10 +249,13 @@ class VNodeState:
         updated = {name: self._wide(name, self.parameters[name]) for name in gradients}
         if self._optimizer is not None:
             self._optimizer(updated, gradients, learning_rate)
+        last_changes = self._named(_LAST_CHANGE)
         for name in gradients:
             wide = updated.pop(name)
             if self._quantizer is not None:
                 old = self._wide(name, before[name])
+                if name in last_changes:
+                    _predict(np.asarray(old), np.asarray(wide), np.asarray(last_changes[name]))
                 change = self._quantizer.publish(step, name, old, wide, keep=changes is not None)
                 if changes is not None and change is not None:
                     changes[name] = change
@@ -288,6 +295,14 @@ class VNodeState:
         for _, tensor in ordered:
             digest.update(view(tensor))
         return Sha256(digest.hexdigest())
+
+
+def _predict(before: Array, after: Array, last_change: Array) -> None:
+    """Weight prediction, in place. The weights ``before`` the optimizer step ran ahead by its ``last_change``; those ``after`` it then run
+    ahead by the new change. So a delayed step computes its gradients about where the weights are when they are applied."""
+    change = after - before
+    after += change - last_change
+    last_change[...] = change
 
 
 def _copy(tensor: Tensor, arithmetic: Arithmetic) -> Tensor:

@@ -60,6 +60,7 @@ def memory(
     window: int,
     training: bool,
     delay: int = 0,
+    weight_prediction: bool = False,
     optimizer: str = "adamw",
     momentum: float = 0.0,
     weight_gradients: str = "microbatch",
@@ -86,7 +87,7 @@ def memory(
                 kept += info.activation_bytes_per_row
             kept += _factor_bytes(network, info) if weight_gradients == "step" else 0
             gradients += _gradient_bytes(network, info, delay)
-            state += _optimizer_bytes(info, optimizer, momentum) + delay * info.parameter_bytes if info.trainable else 0
+            state += _update_state_bytes(info, optimizer, momentum, delay, weight_prediction)
             compared = gradient_bits > 0 or any(
                 metric.type == "update_ratio" for metric in network.metrics.get(info.node.id, ())
             )
@@ -168,14 +169,20 @@ def _int8_contributor_bytes(
     return own + need.weights + need.gradients + need.activations + need.transient
 
 
-def state_bytes(network: Network, vnodes: Iterable[VNodeId], *, optimizer: str, momentum: float, delay: int = 0) -> int:
+def state_bytes(
+    network: Network,
+    vnodes: Iterable[VNodeId],
+    *,
+    optimizer: str,
+    momentum: float,
+    delay: int = 0,
+    weight_prediction: bool = False,
+) -> int:
     """Returns the bytes of weights and optimizer state of ``vnodes`` in training, which is about the size of their stored states."""
     infos = [network.vnodes[vnode] for vnode in vnodes if vnode not in network.frozen]
     total = 0
     for info in infos:
-        total += info.parameter_bytes
-        if info.trainable:
-            total += delay * info.parameter_bytes + _optimizer_bytes(info, optimizer, momentum)
+        total += info.parameter_bytes + _update_state_bytes(info, optimizer, momentum, delay, weight_prediction)
     return total
 
 
@@ -242,6 +249,14 @@ def _gradient_at_once(network: Network, info: VNodeInfo) -> int:
         shared = CATALOGUE[info.node.type].tensor
         made += [p.wide_bytes for p in CATALOGUE[info.node.type].parameters(info.settings) if p.name == shared]
     return max(made, default=0)
+
+
+def _update_state_bytes(info: VNodeInfo, optimizer: str, momentum: float, delay: int, weight_prediction: bool) -> int:
+    """Returns the bytes of a VNode's training state beside its newest weights."""
+    if not info.trainable:
+        return 0
+    last_change = sum(parameter.wide_bytes for parameter in info.parameters) if weight_prediction else 0
+    return _optimizer_bytes(info, optimizer, momentum) + delay * info.parameter_bytes + last_change
 
 
 def _optimizer_bytes(info: VNodeInfo, session: str, session_momentum: float) -> int:

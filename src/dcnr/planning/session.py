@@ -7,11 +7,11 @@ from typing import Any
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId
-from dcnr.model.memory import state_bytes
 from dcnr.orchestrator.placement.data_parallel import StepEstimator, costs_of, forward_gflop
 from dcnr.orchestrator.placement.occupancy import idle_cores
 from dcnr.orchestrator.placement.problem import bytes_needed
 from dcnr.planning.training import Plan
+from dcnr.session.memory import stored_state_bytes
 from dcnr.session.shards import trained_values
 
 SNAPSHOTS_IN_HOME = 4
@@ -43,8 +43,7 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
     evaluation_s = evaluations * evaluated * forward_gflop(problem) / recipe.rows / sum(one.gflops for one in pnodes)
     # Each PNode passes about one copy on. The stages of a pipeline get one copy together.
     base_s = model.weights_bytes / fmean(one.link_bytes_per_s for one in pnodes)
-    optimizer = recipe.optimizer
-    state = state_bytes(network, network.vnodes, optimizer=optimizer.kind, momentum=optimizer.momentum)
+    state = stored_state_bytes(network, recipe, network.vnodes)
     # The other checkpoints are stored while the steps go on.
     last_checkpoint_s = state / sum(here[peer].link_bytes_per_s for peer in placement.stages)
     costs, manifest = costs_of(problem), data.manifest

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 
 from dcnr.ids import VNodeId
 from dcnr.model.int8_memory import SECOND_WORKER_BYTES, packed_bytes
-from dcnr.model.memory import memory
+from dcnr.model.memory import memory, state_bytes
 from dcnr.model.network import Network
 from dcnr.training.recipe import Recipe
 
@@ -26,12 +26,25 @@ def hosted_bytes(
         window=window,
         training=training,
         delay=recipe.delay,
+        weight_prediction=recipe.weight_prediction,
         optimizer=recipe.optimizer.kind,
         momentum=recipe.optimizer.momentum,
         weight_gradients=recipe.weight_gradients,
         gradient_bits=recipe.gradient_bits,
         data_parallel=data_parallel,
     ).total
+
+
+def stored_state_bytes(network: Network, recipe: Recipe, vnodes: Iterable[VNodeId]) -> int:
+    """Estimates the size of the state objects of ``vnodes``."""
+    return state_bytes(
+        network,
+        vnodes,
+        optimizer=recipe.optimizer.kind,
+        momentum=recipe.optimizer.momentum,
+        delay=recipe.delay,
+        weight_prediction=recipe.weight_prediction,
+    )
 
 
 def evaluation_bytes(network: Network, recipe: Recipe, vnodes: Collection[VNodeId]) -> int:

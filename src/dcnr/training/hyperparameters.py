@@ -16,6 +16,20 @@ _INHERITED = options_of(RecipeOptions)
 DATA_PARALLEL, PIPELINE = "data", "pipeline"
 """The values of the option ``parallel``."""
 _DATA_PARALLEL_GRADIENT_BITS = 8
+FAST, HOME = "fast", "home"
+"""The values of the option ``links``."""
+_HOME_GRADIENT_BITS, _HOME_DELTA_BITS = 6, 4
+
+
+def for_home_links(recipe: Recipe) -> Recipe:
+    """Returns a data-parallel recipe as ``links="home"`` changes it: the exchange of a step has half the bytes, and overlaps the next step."""
+    return replace(
+        recipe,
+        gradient_bits=recipe.gradient_bits if recipe.mixed else _HOME_GRADIENT_BITS,
+        delta_bits=_HOME_DELTA_BITS,
+        delay=1,
+        weight_prediction=True,
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +44,14 @@ class Hyperparameters(RecipeOptions):
         "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, --exact mixed or --gradient-bits.",
         metavar="data|pipeline",
         autocompletion=lambda: [DATA_PARALLEL, PIPELINE],
+    )
+    links: str = option(
+        FAST,
+        PARALLELISM,
+        "home: data-parallel training for slow uplinks, which sends fewer bits while the next step is computed. It learns a little less "
+        "per step; `dcnr plan` says when it pays.",
+        metavar="fast|home",
+        autocompletion=lambda: [FAST, HOME],
     )
     batch_size: int | None = derived(_INHERITED["batch_size"], "8; with LoRA up to 64")  # type: ignore[assignment]
     microbatches: int | None = derived(_INHERITED["microbatches"], "by the batch size")  # type: ignore[assignment]
@@ -53,6 +75,7 @@ class Hyperparameters(RecipeOptions):
         int8_base = self.lora is not None and self.lora.base_precision == INT8
         batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora, int8_base=int8_base)
         chosen.update(batch_size=batch, microbatches=microbatches)
+        self._check_links()
         self._check_parallel()
         chosen.setdefault("gradient_bits", self._default_gradient_bits())
         recipe = Recipe(
@@ -62,6 +85,8 @@ class Hyperparameters(RecipeOptions):
             lora=self.lora,
             **chosen,
         )
+        if self.links == HOME:
+            recipe = for_home_links(recipe)
         if data is None:
             return recipe
         if steps is None:
@@ -72,6 +97,24 @@ class Hyperparameters(RecipeOptions):
                     f"warmup {warmup} is longer than the {recipe.steps} steps of epochs {epochs}", argument="warmup"
                 )
         return self._for_lora(recipe, data) if lora else recipe
+
+    def _check_links(self) -> None:
+        """Raises :class:`UsageError` if ``links`` is unknown, or if another option contradicts it."""
+        if self.links not in (FAST, HOME):
+            raise UsageError(f"links must be fast or home, found {self.links!r}", argument="links")
+        conflicts = {
+            "parallel": self.parallel == PIPELINE,
+            "gradient_bits": self.gradient_bits is not None,
+            "weight_gradients": self.weight_gradients == "microbatch",
+            "redundancy": self.redundancy == 2,
+        }
+        for name, conflicting in conflicts.items():
+            if conflicting and self.links == HOME:
+                raise UsageError(
+                    f"{name} {getattr(self, name)} contradicts links home, which is data-parallel and chooses the bits: "
+                    "leave out one of them",
+                    argument=name,
+                )
 
     def _check_parallel(self) -> None:
         """Raises :class:`UsageError` if ``parallel`` is unknown, or if another option needs the other strategy."""
@@ -106,7 +149,9 @@ class Hyperparameters(RecipeOptions):
             return 0
         if self.exact == MIXED:
             return MIXED_GRADIENT_BITS
-        if self.parallel == DATA_PARALLEL or (self.lora is not None and self.weight_gradients == "step"):
+        if self.parallel == DATA_PARALLEL or self.links == HOME:
+            return _DATA_PARALLEL_GRADIENT_BITS
+        if self.lora is not None and self.weight_gradients == "step":
             return _DATA_PARALLEL_GRADIENT_BITS
         return 0
 

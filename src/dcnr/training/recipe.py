@@ -18,7 +18,8 @@ IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
 CLIP_SCOPES = ("network", "vnode")
 MUON_DTYPES = ("float32", "bfloat16")
 WEIGHT_GRADIENTS = ("step", "microbatch")
-GRADIENT_BITS = (0, 8, 16)
+GRADIENT_BITS = (0, 6, 8, 16)
+DELTA_BITS = (0, 4)
 QUANTIZED_MICROBATCHES_MOST = 1 << 16
 """Maximum microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
 COUNT_MOST = 2**53
@@ -53,8 +54,11 @@ LORA_INT8 = "lora-int8"
 """Name of the PNode feature of training LoRA adapters on int8 weights, in the numeric class :data:`dcnr.model.int8_base.INT8_CLASS`."""
 UNMERGED_ADAPTERS = "unmerged-adapters"
 """The PNode feature of serving and auditing a LoRA adapter beside any base, and not only beside GGUF weights."""
+HOME_LINKS = "home-links"
+"""The PNode feature of the recipes that ``--links home`` makes: weight prediction, fewer than 8 bits, and shards with packed integers."""
 RELEASES = "releases"
 """Name of the PNode feature of starting from a release's weights, whose dtype may differ. A session's record needs it, not its recipe."""
+_BYTE_BITS = 8
 _COSINE_DEGREE = 24
 """Degree of the Taylor polynomial of the cosine schedule. It affects bits."""
 
@@ -215,7 +219,7 @@ class RecipeOptions:
         metavar="K",
     )
     """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
-    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.", before=0)
+    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 6, 8 or 16; 0 for a pipeline.", before=0)
     """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
     = no quantization. Sums of integers do not depend on their order."""
     delay: int = option(
@@ -259,14 +263,19 @@ class Recipe(RecipeOptions):
     """The adapters that are trained while all other weights stay frozen; ``None`` = all weights are trained."""
     trim_padding: bool = added(False, before=False)
     """Whether a microbatch ends with its longest example, as with chat data. It changes bits, because sums get other lengths."""
+    delta_bits: int = added(0, before=0)
+    """Bits per usual value of each quantized weight update; 0 = as many as ``gradient_bits``."""
+    weight_prediction: bool = added(False, before=False)
+    """Whether the weights run one predicted step ahead of the optimizer's, which makes up for most of a ``delay``."""
 
     def __post_init__(self) -> None:
         _expect_made("optimizer", self.optimizer, Optimizer, tuple(OPTIMIZERS.values()))
         _expect_made("schedule", self.schedule, Schedule, (Cosine, Linear, WSD, Constant))
         if self.lora is not None:
             _expect_made("lora", self.lora, LoRA, (LoRA,))
-        if type(self.trim_padding) is not bool:
-            raise _wrong("trim_padding", f"must be true or false, found {_shown(self.trim_padding)}")
+        for name, switch in (("trim_padding", self.trim_padding), ("weight_prediction", self.weight_prediction)):
+            if type(switch) is not bool:
+                raise _wrong(name, f"must be true or false, found {_shown(switch)}")
         counts = {
             "seed": (self.seed, None),
             "steps": (self.steps, 1),
@@ -312,7 +321,13 @@ class Recipe(RecipeOptions):
         if self.redundancy not in (1, 2) or type(self.redundancy) is not int:
             raise _wrong("redundancy", f"must be 1 or 2, found {_shown(self.redundancy)}")
         if self.gradient_bits not in GRADIENT_BITS or type(self.gradient_bits) is not int:
-            raise _wrong("gradient_bits", f"must be 0, 8 or 16, found {_shown(self.gradient_bits)}")
+            raise _wrong("gradient_bits", f"must be 0, 6, 8 or 16, found {_shown(self.gradient_bits)}")
+        if self.delta_bits not in DELTA_BITS or type(self.delta_bits) is not int:
+            raise _wrong("delta_bits", f"must be 0 or 4, found {_shown(self.delta_bits)}")
+        if self.delta_bits and not self.gradient_bits:
+            raise _wrong("delta_bits", f"{self.delta_bits} needs gradient_bits 6, 8 or 16")
+        if self.weight_prediction and not self.delay:
+            raise _wrong("weight_prediction", "needs delay 1, which it makes up for")
         if self.gradient_bits and self.weight_gradients != "step":
             raise _wrong("weight_gradients", f"must be step with gradient_bits {self.gradient_bits}, found microbatch")
         if self.int8_base and self.exact in (PORTABLE, MIXED):
@@ -324,6 +339,8 @@ class Recipe(RecipeOptions):
             raise _wrong("redundancy", "2 compares bits, which differ between the machines of a mixed session")
         if self.mixed and not self.gradient_bits:
             raise _wrong("exact", "mixed needs gradient_bits 8 or 16, because only quantized gradients add up anywhere")
+        if self.mixed and self.gradient_bits < MIXED_GRADIENT_BITS:
+            raise _wrong("exact", "mixed needs gradient_bits 8 or 16, for which the tolerance of its audits is set")
         if self.gradient_bits and self.microbatches > QUANTIZED_MICROBATCHES_MOST:
             raise _wrong(
                 "microbatches",
@@ -370,6 +387,16 @@ class Recipe(RecipeOptions):
     def mixed(self) -> bool:
         """Whether contributors of every numeric class, and GPUs, compute microbatches."""
         return self.exact == MIXED
+
+    @property
+    def update_bits(self) -> int:
+        """Bits per usual value of a quantized weight update; 0 = updates are not quantized."""
+        return self.delta_bits or self.gradient_bits
+
+    @property
+    def for_home_links(self) -> bool:
+        """Whether the recipe has any setting that PNodes need the feature :data:`HOME_LINKS` for."""
+        return self.weight_prediction or 0 < min(self.gradient_bits, self.update_bits) < _BYTE_BITS
 
     @property
     def int8_base(self) -> bool:
@@ -440,9 +467,7 @@ class Recipe(RecipeOptions):
         if self.delay > 1:
             raise _wrong("delay", f"must be 0 or 1, found {self.delay}")
         if self.delay and not self.gradient_bits:
-            raise _wrong(
-                "delay", "1 needs gradient_bits 8 or 16, as with parallel data, because only contributors gain by it"
-            )
+            raise _wrong("delay", "1 needs gradient_bits, as with parallel data, because only contributors gain by it")
 
     def needs(self, chosen: Collection[str] = ()) -> tuple[str, ...]:
         """Returns the :data:`FEATURES` that a PNode needs for this recipe. ``chosen``: the optimizers that single nodes choose."""
@@ -507,6 +532,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "extensions": lambda recipe, _: recipe.extensions != (),
     "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
     "delay": lambda recipe, _: recipe.delay != 0,
+    HOME_LINKS: lambda recipe, _: recipe.for_home_links,
     LORA: lambda recipe, _: recipe.lora is not None,
     LORA_INT8: lambda recipe, _: recipe.int8_base,
     "context": lambda recipe, _: recipe.context != 0,

@@ -14,12 +14,12 @@ from typing import Any
 from dcnr.devtools.sim.compute import columns_read
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.worker import KernelError
-from dcnr.ids import SessionId, Sha256, VNodeId
-from dcnr.model.memory import memory
+from dcnr.ids import SessionId, Sha256
 from dcnr.model.network import Network
 from dcnr.orchestrator.placement.data_parallel import ModelCosts
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.pnode.data_parallel import tasks as t
+from dcnr.session.memory import stored_state_bytes
 from dcnr.training.recipe import Recipe
 from dcnr.training.rows import microbatch_rows
 
@@ -49,11 +49,7 @@ class CostModel:
         self.weights_bytes = (1 + recipe.delay) * sum(
             info.parameter_bytes for vnode, info in network.vnodes.items() if vnode not in network.frozen
         )
-        self.state_bytes: dict[VNodeId, int] = {}
-        """Size of each VNode's state: weights, optimizer state, and with a delay the weights before the newest update."""
-        for vnode, info in network.vnodes.items():
-            need = memory(network, [vnode], rows=recipe.rows, window=1, training=True, optimizer=recipe.optimizer.kind)
-            self.state_bytes[vnode] = need.snapshot + recipe.delay * info.parameter_bytes
+        self.state_bytes = {vnode: stored_state_bytes(network, recipe, [vnode]) for vnode in network.vnodes}
 
     def size(self, step: int, microbatch: int) -> float:
         """Returns the tokens of a microbatch as a multiple of the mean."""

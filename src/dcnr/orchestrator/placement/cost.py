@@ -35,6 +35,7 @@ def memory_of(problem: Problem, vnodes: Sequence[VNodeId], window: int, *, data_
         window=window,
         training=problem.training,
         delay=problem.delay,
+        weight_prediction=problem.weight_prediction,
         optimizer=problem.optimizer,
         momentum=problem.momentum,
         weight_gradients=problem.weight_gradients,

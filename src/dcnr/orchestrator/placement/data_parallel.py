@@ -46,6 +46,8 @@ class ModelCosts:
     values: int
     """Number of values in a gradient."""
     bits: int
+    delta_bits: int = 0
+    """Bits of the weight delta; 0 = ``bits``, those of the gradients."""
     microbatch_gflop: float
     """Work per microbatch: forward, backward, and quantizing and adding the gradient."""
     batched: bool = False
@@ -89,7 +91,7 @@ class ModelCosts:
 
     @property
     def update_bytes(self) -> int:
-        return shards.update_bytes(self.values, self.bits)
+        return shards.update_bytes(self.values, self.delta_bits or self.bits)
 
     def sum_bytes(self, microbatches: int) -> int:
         return shards.sum_bytes(self.values, self.bits, microbatches) if microbatches else 0
@@ -99,7 +101,11 @@ def costs_of(problem: Problem) -> ModelCosts:
     values = shards.trained_values(problem.network)
     gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
     costs = ModelCosts(
-        values=values, bits=problem.gradient_bits, microbatch_gflop=gflop, batched=bool(problem.network.frozen)
+        values=values,
+        bits=problem.gradient_bits,
+        delta_bits=problem.delta_bits,
+        microbatch_gflop=gflop,
+        batched=bool(problem.network.frozen),
     )
     if not problem.network.int8_base:
         return costs

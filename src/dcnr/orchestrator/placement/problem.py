@@ -160,6 +160,8 @@ class Problem:
     """Entries of ``dcnr.training.recipe.FEATURES`` that a PNode must support."""
     weight_gradients: str = "microbatch"
     gradient_bits: int = 0
+    delta_bits: int = 0
+    weight_prediction: bool = False
     twins: Mapping[PeerId, PeerId] = field(default_factory=dict)
     """The redundant twin of each candidate; empty = no redundancy."""
     unpaired: int = 0
@@ -211,6 +213,8 @@ def training_problem(
         momentum=recipe.optimizer.momentum,
         weight_gradients=recipe.weight_gradients,
         gradient_bits=recipe.gradient_bits,
+        delta_bits=recipe.delta_bits,
+        weight_prediction=recipe.weight_prediction,
         delay=recipe.delay,
         prefer_class="",
         window_extra=window_extra,

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 
 from dcnr.ids import PeerId, Sha256, VNodeId
 from dcnr.machine import Instant
-from dcnr.model.memory import state_bytes
 from dcnr.model.network import Network
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
@@ -24,6 +23,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import StoredState
 from dcnr.session.grants import READ_ONLY, Grant, sender_name
 from dcnr.session.log import PLACING, Base
+from dcnr.session.memory import stored_state_bytes
 
 _STATE_SLACK_BYTES = 1 << 20
 """What the grant for a state allows beyond twice its estimated size: the header of its object, and buffers."""
@@ -50,11 +50,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
         self.newest: RestorePoint | None = None
         self._checkpoints = checkpoints
         checkpoints.on_commit = self._overtaken
-        optimizer, delay = owner.recipe.optimizer, owner.recipe.delay
-        self._bytes = {
-            v: state_bytes(network, [v], optimizer=optimizer.kind, momentum=optimizer.momentum, delay=delay)
-            for v in updating
-        }
+        self._bytes = {vnode: stored_state_bytes(network, owner.recipe, [vnode]) for vnode in updating}
         """Size of each trained VNode's state."""
         self.size_bytes = sum(self._bytes.values())
         self.heir: PeerId | None = None

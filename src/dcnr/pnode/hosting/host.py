@@ -9,7 +9,6 @@ from typing import Any
 
 from dcnr.ids import PeerId
 from dcnr.machine import Downloaded, Handle, Kept, Release, Send, TransferEvent, TransferFailed, Uploaded
-from dcnr.model.memory import state_bytes
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Assignment
 from dcnr.pnode.hosting.loading import StateLoader
@@ -18,7 +17,7 @@ from dcnr.pnode.packed_files import packed_base
 from dcnr.pnode.pipeline.inputs import InputFetcher
 from dcnr.pnode.pipeline.outbox import Outbox
 from dcnr.protocol import messages as m
-from dcnr.session.memory import evaluation_bytes, hosted_bytes
+from dcnr.session.memory import evaluation_bytes, hosted_bytes, stored_state_bytes
 from dcnr.session.shards import exchanged_bytes, trained_values
 
 _STATE_COPIES = 4
@@ -72,11 +71,9 @@ class Host(Assignment):
         in a community the tensors that it retains for audits."""
         if self.temporary:
             return 0
-        tickets, optimizer = self.tickets, self.recipe.optimizer
+        tickets = self.tickets
         vnodes = [place.vnode for place in tickets.placement if place.peer == self.me]
-        states = state_bytes(
-            self.network, vnodes, optimizer=optimizer.kind, momentum=optimizer.momentum, delay=self.recipe.delay
-        )
+        states = stored_state_bytes(self.network, self.recipe, vnodes)
         if tickets.contributed:
             return _STATE_COPIES * states + exchanged_bytes(trained_values(self.network))
         retained = self.limits.retained_bytes if self.receipts.wanted else 0

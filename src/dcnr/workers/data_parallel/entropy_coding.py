@@ -3,6 +3,9 @@
 Integers are coded in blocks, so that the code adapts to their size. Signed ones are zigzag-encoded (0, -1, 1, -2, ...), which makes the
 high bytes of small values zero. A block begins with one byte, the number of bytes of its largest value. Then come the lowest bytes of all
 its values, the second bytes, and so on: each such plane as its length in four bytes and a Zstandard frame.
+
+A Huffman code needs a bit per symbol, which is too much for values that are mostly zero. So a *packed* block begins with the byte 255 and
+one plane that has four values in each byte. Those above 2 are escapes there, and follow as a block of their own.
 """
 
 from __future__ import annotations
@@ -19,29 +22,60 @@ _BLOCK: Final = 1 << 17
 """Number of integers that are coded together. A byte plane is then one Zstandard block, with one Huffman code."""
 _LEVEL: Final = 1
 """Zstandard level: the fastest with Huffman codes. It also finds rows of zeros, and gradients have few other repetitions."""
+_PACKED: Final = 255
+_PACKED_BELOW: Final = 0.75
+"""Share of non-zero values below which a block is packed. Above it, that saves less than 3 %."""
+_ESCAPE: Final = 3
+_SHIFTS: Final = 0, 2, 4, 6
+_SYMBOLS: Final = ((np.arange(256)[:, None] >> _SHIFTS) & _ESCAPE).astype(np.uint8).view(np.uint32).ravel()
+"""For each byte of a packed plane, its four symbols as the bytes of one integer."""
 
 
-def encode(numbers: Array) -> Iterator[bytes]:
-    """Yields the compressed bytes of a one-dimensional integer array. They record neither its length nor its signedness."""
+def encode(numbers: Array, *, pack: bool = False) -> Iterator[bytes]:
+    """Yields the compressed bytes of a one-dimensional integer array. They record neither its length nor its signedness. ``pack``: allow
+    packed blocks, which only PNodes with the feature ``home-links`` can read."""
     compressor = zstandard.ZstdCompressor(level=_LEVEL)
     for first in range(0, len(numbers), _BLOCK):
-        block = numbers[first : first + _BLOCK]
-        signed = block.dtype.kind == "i"
-        largest = max(2 * int(block.max()), -2 * int(block.min()) - 1) if signed else int(block.max())
-        planes = (largest.bit_length() + 7) // 8
-        size = _item_bytes(planes)
-        rest = block.astype(f"u{size}")
-        if signed:
-            signs = rest.view(f"i{size}") >> (8 * size - 1)
-            rest += rest
-            rest ^= signs.view(rest.dtype)
+        values = _zigzag(numbers[first : first + _BLOCK])
+        if pack and 0 < np.count_nonzero(values) < _PACKED_BELOW * len(values):
+            yield bytes([_PACKED])
+            yield from _frame(compressor, _pack(values))
+            values = values[values >= _ESCAPE]
+        planes = (int(values.max(initial=0)).bit_length() + 7) // 8
         yield bytes([planes])
         for plane in range(planes):
             if plane:
-                rest >>= 8
-            frame = compressor.compress(rest.astype(np.uint8, copy=False).data)
-            yield len(frame).to_bytes(4, "little")
-            yield frame
+                values >>= 8
+            yield from _frame(compressor, values.astype(np.uint8, copy=False))
+
+
+def _zigzag(block: Array) -> Array:
+    """Returns a copy of a block as unsigned integers, in the smallest dtype that holds them."""
+    signed = block.dtype.kind == "i"
+    largest = max(2 * int(block.max()), -2 * int(block.min()) - 1) if signed else int(block.max())
+    size = _item_bytes((largest.bit_length() + 7) // 8)
+    values = block.astype(f"u{size}")
+    if signed:
+        signs = values.view(f"i{size}") >> (8 * size - 1)
+        values += values
+        values ^= signs.view(values.dtype)
+    return values
+
+
+def _pack(values: Array) -> Array:
+    """Returns a byte for each four values, with two bits of each: the value, or the escape."""
+    symbols = np.zeros((-(-len(values) // len(_SHIFTS)), len(_SHIFTS)), np.uint8)
+    symbols.ravel()[: len(values)] = np.minimum(values, _ESCAPE)
+    packed = np.zeros(len(symbols), np.uint8)
+    for column, shift in enumerate(_SHIFTS):
+        packed |= symbols[:, column] << shift
+    return packed
+
+
+def _frame(compressor: zstandard.ZstdCompressor, plane: Array) -> Iterator[bytes]:
+    frame = compressor.compress(plane.data)
+    yield len(frame).to_bytes(4, "little")
+    yield frame
 
 
 class EntropyDecoder:
@@ -64,21 +98,34 @@ class EntropyDecoder:
             raise ValueError(f"found {len(self._rest)} bytes after its end")
 
     def _fill(self, block: Array) -> None:
-        planes = self._take(1)[0]
-        if planes > block.itemsize:
-            raise ValueError(f"found numbers of {planes} bytes, expected {block.itemsize} at most")
-        size = _item_bytes(planes)
-        parts = [self._plane(len(block)) for _ in range(planes)]
-        values = parts.pop().astype(f"u{size}") if parts else np.zeros(len(block), np.uint8)
-        while parts:
-            values <<= 8
-            values |= parts.pop()
+        if (first := self._take(1)[0]) == _PACKED:
+            values = self._unpacked(len(block), block.itemsize)
+        else:
+            values = self._planes(first, len(block), block.itemsize)
         if block.dtype.kind == "i":
             signs = values & 1
             values >>= 1
             values ^= np.negative(signs, out=signs)
-            values = values.view(f"i{size}")
+            values = values.view(f"i{values.itemsize}")
         block[:] = values
+
+    def _unpacked(self, count: int, most_bytes: int) -> Array:
+        symbols = _SYMBOLS[self._plane(-(-count // len(_SHIFTS)))].view(np.uint8)[:count]
+        escaped = np.flatnonzero(symbols == _ESCAPE)
+        large = self._planes(self._take(1)[0], len(escaped), most_bytes)
+        values = symbols.astype(large.dtype, copy=False)
+        values[escaped] = large
+        return values
+
+    def _planes(self, planes: int, count: int, most_bytes: int) -> Array:
+        if planes > most_bytes:
+            raise ValueError(f"found numbers of {planes} bytes, expected {most_bytes} at most")
+        parts = [self._plane(count) for _ in range(planes)]
+        values = parts.pop().astype(f"u{_item_bytes(planes)}") if parts else np.zeros(count, np.uint8)
+        while parts:
+            values <<= 8
+            values |= parts.pop()
+        return values
 
     def _plane(self, count: int) -> Array:
         frame = self._take(int.from_bytes(self._take(4), "little"))

@@ -39,6 +39,7 @@ class ShardIO:
     ) -> None:
         """``parts`` are the model's partitions, keyed by the hosts of ``whole``."""
         self._session, self._objects = t.shared(session), objects
+        self._pack = whole.recipe.for_home_links
         network = whole.network
         specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in network.vnodes[v].parameters]
         values = PartitionedBuffer((part, spec.elements) for part, spec in specs)
@@ -157,7 +158,7 @@ class ShardIO:
     # --- objects -----------------------------------------------------------------------------------------------
 
     def _write(self, label: ShardLabel, buffers: Sequence[Array]) -> t.Written:
-        data = shards.to_bytes(label, buffers)
+        data = shards.to_bytes(label, buffers, pack=self._pack)
         return t.Written(sha256=put(self._objects, self._session, data), size_bytes=len(data))
 
     def _read(self, label: ShardLabel, sha256: Sha256, forms: Sequence[BufferSpec]) -> list[Array]:

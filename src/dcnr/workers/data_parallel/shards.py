@@ -143,9 +143,9 @@ def joined(arrays: Sequence[Array]) -> Array:
     return arrays[0] if len(arrays) == 1 else np.concatenate(arrays or [np.empty(0, np.uint8)])
 
 
-def to_bytes(label: ShardLabel, parts: Sequence[Array]) -> bytes:
-    """Serializes a shard: its label, then its entropy-coded part of each flat buffer."""
-    return b"".join((label.line(), *(piece for part in parts for piece in entropy_coding.encode(part))))
+def to_bytes(label: ShardLabel, parts: Sequence[Array], *, pack: bool = False) -> bytes:
+    """Serializes a shard: its label, then its entropy-coded part of each flat buffer. ``pack``: as in :func:`entropy_coding.encode`."""
+    return b"".join((label.line(), *(piece for part in parts for piece in entropy_coding.encode(part, pack=pack))))
 
 
 def digest(label: ShardLabel, parts: Sequence[Array]) -> Sha256:
