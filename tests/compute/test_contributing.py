@@ -22,6 +22,7 @@ from dcnr.model.rewrite import TRAINING
 from dcnr.oracle import Trainer
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.tensors import CountedTable
+from dcnr.training.hyperparameters import for_home_links
 from dcnr.training.recipe import SGD, Constant, Muon, Recipe
 from dcnr.training.rows import microbatch_rows
 from dcnr.workers.data_parallel.executor import ModelExecutor
@@ -174,8 +175,9 @@ class Process:
         ),
         (mlp(), mlp_rows(), replace(RECIPE, optimizer=SGD(lr=0.1), clip_scope="vnode")),
         (gpt(layers=1, precision="bf16", param_precision="bf16"), token_rows(), replace(RECIPE, delay=1)),
+        (gpt(layers=1, precision="bf16", param_precision="bf16"), token_rows(), for_home_links(RECIPE)),
     ],
-    ids=["gpt", "bfloat16", "mlp", "delay"],
+    ids=["gpt", "bfloat16", "mlp", "delay", "home links"],
 )
 def test_every_grouping_gives_the_bits_of_one_process(definition, rows, recipe):
     chance = random.Random(7)
@@ -225,19 +227,24 @@ def session():
     return Session(mlp(), RECIPE, mlp_rows())
 
 
-def test_with_a_delay_a_step_has_the_gradient_of_the_weights_from_before_the_previous_one():
-    """The reference is torch alone. Sixteen bits leave a small difference, no delay a large one."""
+@pytest.mark.parametrize("predicts", [False, True])
+def test_with_a_delay_a_step_has_the_gradient_of_the_weights_from_before_the_previous_one(predicts):
+    """The reference is torch alone. Sixteen bits leave a small difference, no delay a large one. Predicted weights are those of the
+    optimizer, with its newest change added once more."""
     rows = np.random.default_rng(0).normal(size=(12, 5)).astype("float32")
     graph = Graph("line")
     graph.cost("mse", graph.linear(graph.input("x", (4,)), out_dim=1, id="line", bias=False), target="y")
     recipe = replace(RECIPE, gradient_bits=16, delay=1, clip_norm=0.0, optimizer=SGD(lr=0.2), schedule=Constant())
-    trainer = Trainer(graph, recipe, {"x": rows[:, :4], "y": rows[:, 4:]})
+    trainer = Trainer(graph, replace(recipe, weight_prediction=predicts), {"x": rows[:, :4], "y": rows[:, 4:]})
     weights = [torch.from_numpy(trainer.state_dict()["line.weight"])] * 2
     x, y = torch.from_numpy(rows).split([4, 1], dim=1)
+    optimized = weights[0]
     for _ in range(5):
         read = weights[-2].clone().requires_grad_()
         loss = torch.nn.functional.mse_loss(x @ read.T, y)
-        weights.append(weights[-1] - 0.2 * torch.autograd.grad(loss, read)[0])
+        change = -0.2 * torch.autograd.grad(loss, read)[0]
+        optimized = optimized + change
+        weights.append(optimized + change if predicts else optimized)
         assert trainer.step().loss == pytest.approx(loss.item(), abs=1e-3)
         np.testing.assert_allclose(trainer.state_dict()["line.weight"], weights[-1], atol=1e-3)
 
@@ -265,10 +272,10 @@ def test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(monke
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("delay", [0, 1])
-def test_a_state_continues(delay):
+@pytest.mark.parametrize("recipe", [RECIPE, replace(RECIPE, delay=1), for_home_links(RECIPE)])
+def test_a_state_continues(recipe):
     """That of a checkpoint, in an updater and in a contributor."""
-    session = Session(mlp(), replace(RECIPE, delay=delay), mlp_rows())
+    session = Session(mlp(), recipe, mlp_rows())
     first = session.open(updates=True)
     for _ in range(2):
         step = session.oracle.step().step

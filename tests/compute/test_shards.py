@@ -13,13 +13,14 @@ from dcnr.workers.data_parallel.shards import FlatBuffer, from_bytes, labels, to
 
 
 @pytest.mark.parametrize("dtype", ["int8", "int16", "int32", "int64", "uint8", "uint16", "uint32", "uint64"])
-def test_numbers_at_the_border_of_each_size_return(dtype):
+@pytest.mark.parametrize("pack", [False, True])
+def test_numbers_at_the_border_of_each_size_return(dtype, pack):
     limits = np.iinfo(dtype)
     borders = {sign * 2**bits + more for sign in (1, -1) for bits in range(65) for more in (-1, 0)}
     for number in sorted(borders):
         if limits.min <= number <= limits.max:
-            numbers = np.array([0, number, number // 3], dtype)
-            (found,) = from_bytes(LABEL, to_bytes(LABEL, [numbers]), [(3, dtype)])
+            numbers = np.array([0, number, number // 3, 0, 1], dtype)
+            (found,) = from_bytes(LABEL, to_bytes(LABEL, [numbers], pack=pack), [(5, dtype)])
             assert found.tolist() == numbers.tolist()
 
 
@@ -29,6 +30,16 @@ def test_numbers_take_about_their_entropy_and_a_spike_costs_little():
     data = to_bytes(LABEL, [numbers])
     assert 8 * len(data) / len(numbers) < 5.2, "the entropy is 5.05 bits"
     assert np.array_equal(from_bytes(LABEL, data, [(len(numbers), "int32")])[0], numbers)
+
+
+@pytest.mark.parametrize("deviation", [0.2, 0.5, 1, 8])
+def test_packed_numbers_take_about_their_entropy_however_sparse(deviation):
+    numbers = np.random.default_rng(0).normal(0, deviation, 300_001).round().astype(np.int32)
+    shares = np.unique(numbers, return_counts=True)[1] / len(numbers)
+    packed, plain = (to_bytes(LABEL, [numbers], pack=pack) for pack in (True, False))
+    assert 8 * len(packed) / len(numbers) < -shares @ np.log2(shares) + 0.2
+    assert len(packed) < len(plain) or (deviation == 8 and packed == plain)
+    assert np.array_equal(from_bytes(LABEL, packed, [(len(numbers), "int32")])[0], numbers)
 
 
 @pytest.mark.parametrize("lengths", [(1,), (5, 1, 1, 9), (1000, 3, 64)])
@@ -69,10 +80,11 @@ def test_wrong_sizes_and_bombs_are_refused_without_memory():
         tracemalloc.stop()
 
 
-def test_damaged_bytes_are_refused_or_give_as_many_numbers():
+@pytest.mark.parametrize(("deviation", "pack"), [(300, False), (1, True)])
+def test_damaged_bytes_are_refused_or_give_as_many_numbers(deviation, pack):
     """The sha256 of an object tells damage from other numbers."""
     chance, forms = random.Random(0), [(500, "int32")]
-    data = to_bytes(LABEL, [np.array([round(chance.gauss(0, 300)) for _ in range(500)], np.int32)])
+    data = to_bytes(LABEL, [np.array([round(chance.gauss(0, deviation)) for _ in range(500)], np.int32)], pack=pack)
     for at in range(len(data)):
         with pytest.raises(ValueError, match=r"truncated|is not shard"):
             from_bytes(LABEL, data[:at], forms)

@@ -94,8 +94,9 @@ def assert_a_request_pauses(worker: psutil.Process, client: Client, pnode: Child
 
 @pytest.mark.trial
 @pytest.mark.timeout(150)
+@pytest.mark.parametrize("links", ["fast", "home"])
 def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of_one(
-    processes: Processes, tmp_path: Path
+    processes: Processes, tmp_path: Path, links: str
 ) -> None:
     address, invite = found_community(processes, "--test")
     with dcnr.connect(address) as client:
@@ -104,7 +105,7 @@ def test_pnodes_with_different_kernels_one_killed_and_one_lying_have_the_bits_of
         until(lambda: any(node.operator for node in client.nodes()))
         killed = start_pnode(processes, "killed", invite, kernels="generic")
         liar = start_pnode(processes, "liar", invite, "--misbehave", "scaled", kernels="sse2")
-        run = train(client, tmp_path, checkpoint_every=ENDLESS, **WORK_FOR_ALL)
+        run = train(client, tmp_path, checkpoint_every=ENDLESS, links=links, **WORK_FOR_ALL)
         until(lambda: audits(client, liar.peer, "failed") and audits(client, killed.peer, "passed"))
         killed.kill()
         Following(run).until_further_step()

@@ -9,6 +9,7 @@ import os
 import platform
 import subprocess
 import sys
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
@@ -17,12 +18,13 @@ import pytest
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
 from dcnr.qlora.engines import int8_engines
+from dcnr.training.hyperparameters import for_home_links
 from tests.aarch64 import CPUS, aarch64_python
 from tests.huggingface.tiny_models import TINY
 from tests.inference.test_equal_bits import CONFIGS, IN_CI, TEMPLATES, graph_of
 from tests.kernels.running import RUNNABLE
 from tests.portable import HAS_TORCH
-from tests.qlora.sessions import ALL, Session, digest
+from tests.qlora.sessions import ALL, RECIPE, Session, digest
 
 pytestmark = pytest.mark.portable
 
@@ -102,6 +104,14 @@ def test_the_kernels_of_the_newer_families_keep_their_bits(name):
 @pytest.mark.parametrize("name", [pytest.param(n, marks=pytest.mark.trial(long=n != "template gpt")) for n in NAMES])
 def test_the_instruction_set_changes_no_bit(name, target):
     assert digest(session_of(name).data_parallel(int8_engines(2, target))) == DIGESTS[name]
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("target", RUNNABLE)
+def test_the_bits_of_home_links_depend_on_no_machine(target):
+    session = Session(session_of("template gpt").definition, for_home_links(replace(RECIPE, steps=5)))
+    hosts = ("a", "") if target == "native" else ("",)
+    assert digest(session.data_parallel(int8_engines(2, target), hosts=hosts)) == "b73980aad1b3"
 
 
 @pytest.mark.trial

@@ -114,4 +114,4 @@ def make_lora(
     """Builds the LoRA settings from ``--lora`` and its options, each of which implies it. Raises :class:`UsageError`."""
     if not wanted and rank is None and alpha is None and not targets and base_precision is None:
         return None
-    return LoRA(LoRA().rank if rank is None else rank, alpha, targets, base_precision)
+    return LoRA(rank, alpha, targets, base_precision)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -32,7 +32,7 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UsageError
 from dcnr.model.lora import implied_lora
 from dcnr.training.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
-from dcnr.training.recipe import NOT_REPEATABLE
+from dcnr.training.recipe import DELAY_FROM_SCRATCH, NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     "microbatches",
     "context",
     "parallel",
+    "links",
     "gradient_bits",
     "weight_gradients",
     "exact",
@@ -96,10 +97,11 @@ def plan(
     Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
     --parallel data, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
-    from dcnr.client.base_precision import check_orchestrator, with_base_precision
+    from dcnr.client.base_precision import check_home_links, check_orchestrator, with_base_precision
     from dcnr.membership.names import Names
     from dcnr.planning.candidates import read_pnodes, unfit_reason, usable
     from dcnr.planning.forecast import data_parallel_forecast
+    from dcnr.planning.home_links import home_links_forecast
     from dcnr.planning.inputs import planned_data, planned_model, planned_recipe
     from dcnr.planning.memory import inference_fit
     from dcnr.planning.remarks import mixed_advice
@@ -143,19 +145,27 @@ def plan(
     recipe = replace(planned_recipe(chosen, measured), redundancy=redundancy)
     if recipe.int8_base and status is not None:
         check_orchestrator(status)
+    if recipe.for_home_links and status is not None:
+        check_home_links(status)
     adapters, why = with_base_precision(recipe, source.written, status, infos)
     chosen = replace(chosen, lora=adapters)
     if infos and replace(recipe, lora=adapters).int8_base:
         candidates = tuple(usable(infos, source.written.id))
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
     recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
-    more = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
+    more: dict[str, Any] = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
+    home = home_links_forecast(planned)
+    more["home_links"] = home and asdict(home)
     weights = "its GGUF weights" if run.gguf else "int8 weights"
     remarks = {"inference": f"with {weights} {inference_fit(serving, candidates, '')}"} if serving else {}
     if recipe.lora is not None:
         remarks = {"base precision": why or recipe.base_precision} | remarks
     if mixed := NOT_REPEATABLE if recipe.mixed else mixed_advice(planned.mixed_speedup):
         remarks["exactness"] = mixed
+    if recipe.suffers_from_delay and source.release is None:
+        remarks["links"] = DELAY_FROM_SCRATCH
+    elif home is not None and home.pays:
+        remarks["links"] = home.advice
     if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
         if json:
             print_json(session_forecast(planned) | more | {"base_precision": recipe.base_precision or None})

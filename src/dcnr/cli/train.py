@@ -176,7 +176,7 @@ def train(
     from dcnr.huggingface.sources import is_published
     from dcnr.model.node_type import PRECISIONS
     from dcnr.people.submissions import DATASET
-    from dcnr.planning.remarks import idle_remark, mixed_remark
+    from dcnr.planning.remarks import idle_remark, links_remark, mixed_remark
     from dcnr.roles.client import check_reading
     from dcnr.session.record import check_name
 
@@ -242,7 +242,7 @@ def train(
             )
         info = run.info()
         mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
-        for remark in filter(None, (idle_remark(net, info), mixed)):
+        for remark in filter(None, (idle_remark(net, info), mixed, links_remark(net, info, options["lora"]))):
             warn(remark)
         if turns := net.memory_fit(session=run.id).turns:
             warn(f"warning: {turns}")

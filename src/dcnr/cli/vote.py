@@ -93,6 +93,7 @@ def training(
             if request["vote"]
             else request.get("phase", request["outcome"]),
             "session": request["session"],
+            "links": "home" if request.get("home_links") else "",
             "step": f"{request['step']:,} of {request['steps']:,}" if "step" in request else "",
             "waits": _WAITS.get(request.get("waits", ""), request.get("waits_reason", "")),
             "failure": request["failure"],

@@ -14,7 +14,7 @@ from dcnr.orchestrator.placement.older_pnodes import why_older_pnodes_are_needed
 from dcnr.platform.machine_name import alias
 from dcnr.protocol.messages import NodeInfo, Status
 from dcnr.session.light_pnodes import is_light
-from dcnr.training.recipe import LORA_INT8, MIXED, PORTABLE, Recipe
+from dcnr.training.recipe import HOME_LINKS, LORA_INT8, MIXED, PORTABLE, Recipe
 
 _OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"
 
@@ -23,6 +23,12 @@ def check_orchestrator(status: Status) -> None:
     """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read a recipe with an int8 base."""
     if LORA_INT8 not in status.features:
         raise NotInThisVersion(f"base_precision: {_OLDER_ORCHESTRATOR}. Upgrade it, or choose float32")
+
+
+def check_home_links(status: Status) -> None:
+    """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read a recipe for home links."""
+    if HOME_LINKS not in status.features:
+        raise NotInThisVersion("the orchestrator is too old for links home, and for gradient_bits 6: upgrade it")
 
 
 def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:

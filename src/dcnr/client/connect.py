@@ -41,7 +41,7 @@ from dcnr.session.record import check_name
 from dcnr.training.chat import Example
 from dcnr.training.columns import Choice, Wanted
 from dcnr.training.dataset import Manifest
-from dcnr.training.recipe import Recipe
+from dcnr.training.recipe import DELAY_FROM_SCRATCH, Recipe
 
 if TYPE_CHECKING:
     from dcnr.client.forward import Outputs
@@ -219,7 +219,8 @@ class AsyncClient(PeopleRequests):
 
         Raises :class:`UsageError` for an invalid recipe, :class:`InvalidNetwork`, :class:`InvalidData`.
         """
-        from dcnr.client.base_precision import check_orchestrator, with_base_precision  # It loads the placement.
+        # It loads the placement.
+        from dcnr.client.base_precision import check_home_links, check_orchestrator, with_base_precision
 
         model, data, name, notify = options.model, options.data, options.name, options.told
         precision, init_from = options.precision, options.init_from
@@ -251,6 +252,8 @@ class AsyncClient(PeopleRequests):
             rewritten(analyse(definition), rewrites)
         if options.recipe().int8_base:
             check_orchestrator(await self.status())
+        if options.recipe().for_home_links:
+            check_home_links(await self.status())
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
@@ -269,6 +272,8 @@ class AsyncClient(PeopleRequests):
             dataset, choice = await fitter.stored(data)
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
         recipe = fitter.recipe(choice, manifest)
+        if recipe.suffers_from_delay and not init_from:
+            notify(DELAY_FROM_SCRATCH)
         if options.steps is None:
             rows = fitter.size(manifest).train
             epochs = options.epochs or recipe.steps * recipe.batch_size // max(rows, 1)

@@ -6,14 +6,18 @@ from dcnr.client.community_data import APPROVED_EXAMPLES
 from dcnr.client.connect import AsyncClient
 from dcnr.model.lora import LoRA
 from dcnr.protocol import messages as m
+from dcnr.training.hyperparameters import FAST, HOME
 
 
 async def advance(client: AsyncClient) -> None:
     """Creates the request's session, or opens its vote. It may be killed at any point, and may run on two servers at once. Raises the
     errors of those calls."""
     match await client.training_request():
-        case {"phase": "preparing", "number": number, "session_name": name, "base": base, "nonce": nonce}:
-            run = await client.train(base, APPROVED_EXAMPLES, lora=LoRA(), name=name, nonce=nonce, told=_ignore)
+        case {"phase": "preparing", "number": number, "session_name": name, "base": base, "nonce": nonce} as asked:
+            links = HOME if asked["home_links"] else FAST
+            run = await client.train(
+                base, APPROVED_EXAMPLES, lora=LoRA(), links=links, name=name, nonce=nonce, told=_ignore
+            )
             await client.document(m.ReportTraining(training=number, session=run.id))
         case {"phase": "opening", "waits": "", "number": number, "name": name, "session": session}:
             await client.open_vote(session, name=name, training=number)

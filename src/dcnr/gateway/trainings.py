@@ -20,12 +20,12 @@ async def _forecast(request: Request, fields: Fields) -> dict[str, Any]:
     reply = await as_organizer(request, m.GetTraining(overview=True, measure=True))
     forecast = people_of(request).forecast_training
     if forecast is None or reply["current"] is None:
-        return {"expected_s": None, "lacks_memory": False}
+        return {"expected_s": None, "lacks_memory": False, "home_links": None}
     return await forecast(reply["current"]["id"], reply["examples"]["approved"], reply["mean_characters"])
 
 
 async def _train(request: Request, fields: Fields) -> dict[str, Any]:
-    return await as_organizer(request, m.RequestTraining(id=fields.text("nonce")))
+    return await as_organizer(request, m.RequestTraining(id=fields.text("nonce"), home_links=fields.flag("home_links")))
 
 
 async def _cancel(request: Request, fields: Fields) -> dict[str, Any]:

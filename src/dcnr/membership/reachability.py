@@ -58,6 +58,14 @@ def is_private(address: str) -> bool:
     return any(host in network for network in _PRIVATE if network.version == host.version)
 
 
+def is_local(address: str) -> bool:
+    """Whether an address is neither relayed nor on the internet: it has a private or loopback IP address, or a host name without a domain."""
+    host = host_of(address)
+    if "/" in address or has_domain(address):
+        return False
+    return not is_ip(host) or is_private(address) or ipaddress.ip_address(host).is_loopback
+
+
 def host_of(address: str) -> str:
     """Returns the host of an address: an IP address or name, the id of a LAN, or '' for a relayed one."""
     near = parse_near(address)

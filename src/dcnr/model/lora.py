@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from dcnr.errors import UsageError
 
@@ -26,6 +26,7 @@ _PEFT_TARGETS = {
     "all-linear": _TRANSFORMER,
 }
 """The targets that peft's names of modules stand for."""
+_DEFAULT_RANK = 8
 RANK_MOST = 1024
 ALPHA_MOST = 1e6
 SUFFIX = "_lora"
@@ -44,7 +45,8 @@ INT8_BASE = "int8_base"
 class LoRA:
     """Fine-tuning with low-rank adapters: the model's weights are frozen, and each target matrix W acts as W + alpha / rank * B @ A.
 
-    ``alpha`` defaults to twice the rank. ``targets``: some of :data:`TARGETS`, or peft's names such as ``q_proj``, as a list or
+    ``rank`` defaults to 8, and ``alpha`` to twice the rank. With ``links="home"``, a new adapter's rank defaults to 2, with the alpha of 8.
+    ``targets``: some of :data:`TARGETS`, or peft's names such as ``q_proj``, as a list or
     separated by commas; by default attention and dense feed-forward layers. ``base_precision``: ``int8`` trains on the quantized weights
     that serve, with equal bits on every CPU; ``float32`` on the original ones; by default the client chooses. Raises
     :class:`~dcnr.errors.UsageError` for other values.
@@ -56,14 +58,18 @@ class LoRA:
     """The adapted matrices in the order of :data:`TARGETS`; empty = the default ones that the model has."""
     base_precision: str | None
     """One of :data:`BASE_PRECISIONS`; ``None`` = it was not chosen, which in a recipe means ``float32``. It is no property of a release."""
+    rank_chosen: bool = field(compare=False, repr=False)
+    """Whether the rank was given. Those of records and releases always are."""
 
     def __init__(
         self,
-        rank: int = 8,
+        rank: int | None = None,
         alpha: float | None = None,
         targets: str | Sequence[str] = (),
         base_precision: str | None = None,
     ) -> None:
+        object.__setattr__(self, "rank_chosen", rank is not None)
+        rank = _DEFAULT_RANK if rank is None else rank
         if type(rank) is not int or not 1 <= rank <= RANK_MOST:
             raise UsageError(
                 f"lora_rank must be an integer from 1 to {RANK_MOST}, found {rank!r:.40}", argument="lora_rank"
@@ -92,7 +98,11 @@ class LoRA:
 
     def on_base(self, base_precision: str | None) -> LoRA:
         """Returns the same adapters with another ``base_precision``."""
-        return LoRA(self.rank, self.alpha, self.targets, base_precision)
+        return LoRA(self.rank if self.rank_chosen else None, self.alpha, self.targets, base_precision)
+
+    def with_default_rank(self, rank: int) -> LoRA:
+        """Returns the same settings with this rank, unless one was chosen."""
+        return self if self.rank_chosen else LoRA(rank, self.alpha, self.targets, self.base_precision)
 
     @property
     def scale(self) -> float:
@@ -137,8 +147,10 @@ def implied_lora(asked: LoRA | None, rewrites: Iterable[str]) -> LoRA | None:
     """Returns the settings for training a release with these ``rewrites``. An adapter release implies its own, unless the user has
     ``asked`` for others than the defaults. Raises :class:`UsageError` as :func:`lora_in` does."""
     own = lora_in(rewrites)
-    if own is None or (asked is not None and asked.rewrite != LoRA().rewrite):
+    if own is None:
         return asked
+    if asked is not None and asked.rewrite != LoRA().rewrite:
+        return asked.with_default_rank(own.rank)
     return own.on_base(None if asked is None else asked.base_precision)
 
 

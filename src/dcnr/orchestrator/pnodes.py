@@ -482,6 +482,7 @@ class PNodes:
             paused=node.paused and node.linked,
             upload_bytes_per_s=upload.bytes_per_s,
             upload_source=upload.source,
+            sent_bytes_per_s=node.sent_bytes_per_s,
             computed_flops=self.effects.nodes.computed.get(peer, 0.0),
             idle=idle,
             disk=node.disk,

@@ -31,6 +31,8 @@ class Training:
     """Id of the release that was current at the request."""
     organizer: str
     unix_s: float
+    home_links: bool = False
+    """Whether the organizer has chosen ``--links home``."""
     outcome: str = ACTIVE
     session: str = ""
     """Id of the session; '' = the examples are not frozen yet."""

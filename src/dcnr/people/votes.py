@@ -205,12 +205,14 @@ class Votes(LogState):
                 reason_code="vote_is_open",
             )
 
-    def train(self, id: str, name: str, base: str, organizer: str, unix_s: float) -> Entry:
+    def train(self, id: str, name: str, base: str, organizer: str, unix_s: float, home_links: bool = False) -> Entry:
         """Records a training request. Raises :class:`Refused` while another one is active, or a vote is open."""
         trainings.check_none_active(self.trainings)
         self._check_none_open()
         number = len(self.trainings) + 1
-        request = Training(number=number, id=id, name=name, base=base, organizer=organizer, unix_s=unix_s)
+        request = Training(
+            number=number, id=id, name=name, base=base, organizer=organizer, unix_s=unix_s, home_links=home_links
+        )
         return request.change(**asdict(request))
 
     def cancel(self, number: int, organizer: str = "") -> Entry | None:

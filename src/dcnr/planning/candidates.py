@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import yaml
 
 from dcnr.errors import UsageError
 from dcnr.ids import NetworkId, PeerId
+from dcnr.membership.reachability import is_local, networks_of
 from dcnr.membership.roster import reclaimable_bytes
 from dcnr.model.file_encoding import decoded
 from dcnr.model.invisible import cleaned
@@ -19,6 +21,8 @@ from dcnr.system.sizes import duration, parse_size
 
 PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link", "gpu_gflops", "gpu_memory")
 USABLE = ("green", "yellow")
+HOME_UPLINK_BYTES_PER_S = 10e6 / 8
+"""Upload speed that a plan assumes for a PNode outside a LAN until it is measured."""
 
 
 def read_pnodes(file: Path) -> tuple[Candidate, ...]:
@@ -115,4 +119,36 @@ def usable(nodes: Iterable[NodeInfo], int8_base: NetworkId | None = None) -> lis
         reclaimable = reclaimable_bytes(info, int8_base, None)
         return info.memory_free_bytes + max(reclaimable, info.kept_bytes)  # Both may be the same replica's.
 
-    return [as_candidate(replace(info, memory_free_bytes=room(info))) for info in nodes if not unfit_reason(info)]
+    fit = [replace(info, memory_free_bytes=room(info)) for info in nodes if not unfit_reason(info)]
+    near = _in_main_lan(fit)
+    return [as_candidate(info if info.descriptor.peer in near else _on_home_link(info)) for info in fit]
+
+
+def idle_candidates(nodes: Iterable[NodeInfo]) -> list[Candidate]:
+    """The usable PNodes with all their memory, whatever has reserved it."""
+    return usable(
+        replace(node, memory_free_bytes=node.capabilities.memory_bytes, kept_bytes=0, servings=(), packed=())
+        for node in nodes
+    )
+
+
+def _on_home_link(info: NodeInfo) -> NodeInfo:
+    """Gives a PNode whose uplink is not measured that of a home connection, or the best rate at which it has sent."""
+    if info.upload_source in ("measured", "assumed"):
+        return info
+    assumed = max(HOME_UPLINK_BYTES_PER_S, info.sent_bytes_per_s)
+    return replace(info, upload_bytes_per_s=min(assumed, info.upload_bytes_per_s or assumed))
+
+
+def _in_main_lan(nodes: Sequence[NodeInfo]) -> set[PeerId]:
+    """The PNodes of the LAN or machine that has more than half of all; none if there is no such one."""
+    members: defaultdict[tuple[str, str], set[PeerId]] = defaultdict(set)
+    for info in nodes:
+        peer, addresses = info.descriptor.peer, info.descriptor.addresses
+        members["machine", info.capabilities.hostname].add(peer)
+        for network in networks_of(addresses):
+            members["lan", network].add(peer)
+        if all(map(is_local, addresses)):  # As in a network without a community.
+            members["lan", ""].add(peer)
+    largest = max(members.values(), key=len, default=set())
+    return largest if 2 * len(largest) > len(nodes) else set()

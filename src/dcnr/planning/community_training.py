@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
+from dataclasses import asdict
 from typing import Any
 
 from dcnr.client.requests import Requests
-from dcnr.errors import NotInThisVersion, UsageError
+from dcnr.client.train_options import TrainOptions
+from dcnr.errors import NoCapacity, NotInThisVersion, UsageError
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
-from dcnr.planning.candidates import as_candidate, unfit_reason
-from dcnr.protocol.messages import NodeInfo
+from dcnr.model.lora import INT8, LoRA, implied_lora
+from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.planning.candidates import idle_candidates
+from dcnr.session.release import Release
 from dcnr.training.chat import default_held_out
 from dcnr.training.defaults import DataSize
 
@@ -22,25 +25,36 @@ _TEMPLATE_TOKENS = 45
 
 
 async def forecast(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
-    """Returns the expected seconds as ``expected_s`` (``None`` = they are unknown), and whether the PNodes lack the memory."""
-    nodes = [node for node in await client.nodes() if not unfit_reason(node)]
-    unknown = {"expected_s": None, "lacks_memory": False}
-    if not examples or not nodes:
+    """Returns the expected seconds as ``expected_s`` (``None`` = they are unknown), and whether the PNodes lack the memory. ``home_links``
+    has the fields of :class:`~dcnr.planning.home_links.HomeLinksForecast` and ``pays``; ``None`` = that choice is not offered."""
+    # All memory counts, because a session takes turns with the models that are served.
+    idle = idle_candidates(await client.nodes())
+    unknown = {"expected_s": None, "lacks_memory": False, "home_links": None}
+    if not examples or not idle:
         return unknown
-    definition = (await client.network((await client.release(release)).release.network))[1]
+    current = (await client.release(release)).release
+    definition = (await client.network(current.network))[1]
     held, tokens = default_held_out(examples), _TEMPLATE_TOKENS + mean_characters / _CHARACTERS_PER_TOKEN
     size = DataSize(train=examples - held, validation=held, mean_tokens=tokens, chat=True, longest=round(tokens))
     try:
-        hours = await asyncio.to_thread(_hours, definition, nodes, size)
+        return unknown | await asyncio.to_thread(_predict, definition, current, idle, size)
+    except NoCapacity:
+        return unknown | {"lacks_memory": True}
     except (UsageError, NotInThisVersion):  # The model has no int8 base.
         return unknown
-    return {"expected_s": None if hours is None else 3600 * hours, "lacks_memory": hours is None}
 
 
-def _hours(definition: Definition, nodes: list[NodeInfo], size: DataSize) -> float | None:
-    from dcnr.planning.suggestions import fine_tuning_forecast  # It loads the importers of models.
+def _predict(definition: Definition, current: Release, pnodes: list[Candidate], size: DataSize) -> dict[str, Any]:
+    # These load the importers of models.
+    from dcnr.planning.home_links import home_links_forecast
+    from dcnr.planning.inputs import PlannedData, PlannedModel
+    from dcnr.planning.session import session_forecast
+    from dcnr.planning.training import plan_training
 
-    # All memory counts, because a session takes turns with the models that are served.
-    idle = [as_candidate(replace(node, memory_free_bytes=node.capabilities.memory_bytes)) for node in nodes]
-    hours: float | None = fine_tuning_forecast(analyse(definition), idle, size)["hours"]
-    return hours
+    # No download of the base counts: the PNodes that serve the model have it, and no step waits for the others.
+    model = PlannedModel(written=analyse(definition), release=current)
+    options = TrainOptions("", "", lora=implied_lora(LoRA(base_precision=INT8), current.rewrites))
+    plan = plan_training(model, PlannedData(size=size), options, pnodes)
+    home = home_links_forecast(plan)
+    offered = home and asdict(home) | {"pays": home.pays}
+    return {"expected_s": session_forecast(plan)["total_s"], "home_links": offered}

@@ -1,23 +1,29 @@
-"""Remarks on a session that leaves connected machines unused, for ``dcnr train``, ``nodes`` and ``explain``."""
+"""Remarks on a session that leaves connected machines unused or waiting, for ``dcnr train``, ``nodes`` and ``explain``."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 
 from dcnr.client.blocking import Client
+from dcnr.errors import NoCapacity
 from dcnr.model.analysis import analyse
+from dcnr.model.lora import LoRA, implied_lora
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup, step_estimator
 from dcnr.orchestrator.placement.numeric_classes import are_alike
 from dcnr.orchestrator.placement.occupancy import idle_cores
-from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S
 from dcnr.orchestrator.placement.search import solve
-from dcnr.planning.candidates import usable
+from dcnr.planning.candidates import idle_candidates
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
-from dcnr.protocol.messages import NodeInfo, SessionInfo
+from dcnr.planning.home_links import count_too_old, home_links_forecast, older_pnodes
+from dcnr.planning.inputs import PlannedData, PlannedModel
+from dcnr.planning.training import plan_recipe
+from dcnr.protocol.messages import SessionInfo
 from dcnr.session.record import Record
+from dcnr.training.dataset import Manifest
+from dcnr.training.defaults import DataSize
 
 
 def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
@@ -26,17 +32,12 @@ def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
     return written, rewritten(written, Record.from_bytes(info.record).rewrites)
 
 
-def _candidates(nodes: Sequence[NodeInfo]) -> list[Candidate]:
-    """The usable PNodes with all their memory, which the session itself may have reserved already."""
-    return usable(replace(node, memory_free_bytes=node.capabilities.memory_bytes, kept_bytes=0) for node in nodes)
-
-
 def idle_remark(net: Client, info: SessionInfo) -> str:
     """Says that a data-parallel session has too few microbatches for the cores of the connected PNodes, and the remedy; '' = it has not."""
     recipe = Record.from_bytes(info.record).recipe
     if not recipe.gradient_bits or recipe.redundancy > 1:
         return ""
-    candidates = _candidates(net.nodes())
+    candidates = idle_candidates(net.nodes())
     if recipe.microbatches >= sum(one.threads for one in candidates):
         return ""
     problem = placement_problem(*session_models(net, info), recipe, candidates)
@@ -46,7 +47,7 @@ def idle_remark(net: Client, info: SessionInfo) -> str:
 
 def mixed_remark(net: Client, info: SessionInfo) -> str:
     """Says how much faster a session would be with ``--exact mixed``; '' = not clearly."""
-    recipe, candidates = Record.from_bytes(info.record).recipe, _candidates(net.nodes())
+    recipe, candidates = Record.from_bytes(info.record).recipe, idle_candidates(net.nodes())
     if recipe.mixed or recipe.redundancy > 1 or are_alike(candidates):
         return ""
     problem = placement_problem(*session_models(net, info), recipe, candidates)
@@ -63,3 +64,28 @@ def mixed_advice(speedup: float) -> str:
     """Describes the predicted ``speedup`` of ``--exact mixed``; '' if that is 0."""
     text = f"about {speedup:.1f} times as fast with --exact mixed, which uses every CPU type and GPU at its full speed"
     return f"{text}; repeating such a run gives other bits" if speedup else ""
+
+
+def links_remark(net: Client, info: SessionInfo, asked: LoRA | None) -> str:
+    """Says how much faster a new session would be with ``--links home``, or which PNodes that option leaves out; '' = neither applies.
+    ``asked``: the LoRA settings that the user has given."""
+    record, candidates = Record.from_bytes(info.record), idle_candidates(net.nodes())
+    recipe, session = record.recipe, f"session {info.session[:8]}"
+    if recipe.for_home_links:
+        too_old = count_too_old(candidates)
+        return f"{session} leaves out {older_pnodes(too_old)}: --links home needs an upgrade there" if too_old else ""
+    if recipe.redundancy > 1 or all(one.link_bytes_per_s == LINK_BYTES_PER_S for one in candidates):
+        return ""
+    base = net.named_release(info.init_release) if info.init_release else None
+    if base is not None and (lora := implied_lora(asked, base.release.rewrites)) is not None:
+        recipe = replace(
+            recipe, lora=lora.on_base(recipe.base_precision)
+        )  # The record does not say whether the rank was chosen.
+    manifest = Manifest.from_bytes(net.dataset(info.dataset)[1])
+    model = PlannedModel(written=session_models(net, info)[0], release=base and base.release)
+    data = PlannedData(size=DataSize.of(manifest, record.context), manifest=manifest)
+    try:
+        home = home_links_forecast(plan_recipe(model, data, recipe, candidates))
+    except NoCapacity:
+        return ""
+    return f"{session} would be {home.advice}" if home is not None and home.pays else ""

@@ -32,8 +32,8 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
     microbatches = dict.fromkeys(threads, recipe.microbatches)
     if placement.data_parallel:
         estimator = StepEstimator(problem, placement, untrusted=True)
-        step, threads, gpus = estimator.step(recipe.microbatches), estimator.threads, estimator.gpus
-        step_s, microbatches, sent_bytes = step.step_s, step.microbatches, step.sent_bytes
+        step, threads, gpus = estimator.step(recipe.microbatches, recipe.delay), estimator.threads, estimator.gpus
+        step_s, microbatches, sent_bytes = step.seconds(recipe.delay), step.microbatches, step.sent_bytes
         unused = estimator.unused
         idle = idle_cores(recipe, threads.values())
         needs = {peer: estimator.memory_bytes(peer) for peer in threads}

@@ -49,7 +49,13 @@ def plan_training(
 ) -> Plan:
     """Places a model on ``candidates``. ``twins``: two PNodes compute each stage. Raises :class:`NoCapacity`, :class:`UsageError`."""
     check_frozen(model.written.definition, options.lora)
-    recipe = planned_recipe(options, data)
+    return plan_recipe(model, data, planned_recipe(options, data), candidates, twins=twins)
+
+
+def plan_recipe(
+    model: PlannedModel, data: PlannedData, recipe: Recipe, candidates: Sequence[Candidate], *, twins: bool = False
+) -> Plan:
+    """Like :func:`plan_training`, for a recipe that is complete."""
     if data.manifest is not None and data.manifest.tokenizer is not None:
         context_of(model.written, data.manifest, recipe)
     run = rewritten(model.written, (*TRAINING, *recipe.rewrites))

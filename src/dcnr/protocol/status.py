@@ -82,6 +82,8 @@ class NodeInfo(Message):
     """Why the PNode's home cannot be written, or has no room for new work."""
     trusted_until_unix_s: int = 0
     """When the trust in the PNode ends, or has ended; 0 = no operator has certified it."""
+    sent_bytes_per_s: float = 0.0
+    """The highest rate at which the PNode has sent to another machine, which its uplink carries at least; 0 = none was measured."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,6 +23,8 @@ class RequestTraining(Message):
 
     id: str
     """Random letters and digits, by which a repetition is recognized."""
+    home_links: bool = False
+    """Whether the session is to have ``--links home``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,17 +18,19 @@ DATA_PARALLEL, PIPELINE = "data", "pipeline"
 _DATA_PARALLEL_GRADIENT_BITS = 8
 FAST, HOME = "fast", "home"
 """The values of the option ``links``."""
-_HOME_GRADIENT_BITS, _HOME_DELTA_BITS = 6, 4
+_HOME_GRADIENT_BITS, _HOME_DELTA_BITS, _HOME_RANK = 6, 4, 2
 
 
 def for_home_links(recipe: Recipe) -> Recipe:
-    """Returns a data-parallel recipe as ``links="home"`` changes it: the exchange of a step has half the bytes, and overlaps the next step."""
+    """Returns a recipe as ``links="home"`` changes it: data-parallel, with an exchange of fewer bytes that overlaps the next step."""
     return replace(
         recipe,
         gradient_bits=recipe.gradient_bits if recipe.mixed else _HOME_GRADIENT_BITS,
         delta_bits=_HOME_DELTA_BITS,
         delay=1,
         weight_prediction=True,
+        weight_gradients="step",
+        lora=recipe.lora and recipe.lora.with_default_rank(_HOME_RANK),
     )
 
 
@@ -48,8 +50,8 @@ class Hyperparameters(RecipeOptions):
     links: str = option(
         FAST,
         PARALLELISM,
-        "home: data-parallel training for slow uplinks, which sends fewer bits while the next step is computed. It learns a little less "
-        "per step; `dcnr plan` says when it pays.",
+        "home: data-parallel for slow uplinks. Fewer bits travel while the next step is computed, and a new adapter has rank 2. "
+        "`dcnr plan` says when it pays.",
         metavar="fast|home",
         autocompletion=lambda: [FAST, HOME],
     )
@@ -149,9 +151,7 @@ class Hyperparameters(RecipeOptions):
             return 0
         if self.exact == MIXED:
             return MIXED_GRADIENT_BITS
-        if self.parallel == DATA_PARALLEL or self.links == HOME:
-            return _DATA_PARALLEL_GRADIENT_BITS
-        if self.lora is not None and self.weight_gradients == "step":
+        if self.parallel == DATA_PARALLEL or (self.lora is not None and self.weight_gradients == "step"):
             return _DATA_PARALLEL_GRADIENT_BITS
         return 0
 

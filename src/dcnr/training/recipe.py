@@ -34,6 +34,7 @@ MIXED_GRADIENT_BITS = 8
 """The default ``gradient_bits`` of a mixed session."""
 NOT_REPEATABLE = "--exact mixed admits every CPU type and GPUs, so repeating the run gives other bits"
 """What the command line, the dashboard and releases say about a mixed session."""
+DELAY_FROM_SCRATCH = "warning: from random weights, a delay as with --links home costs AdamW many more steps for the same loss. Use --optimizer muon"
 SEPARATE_WEIGHT_GRADIENTS = "weight-gradients-step"
 """Name of the PNode feature of computing weight gradients separately from the backward pass (``weight_gradients="step"``)."""
 MIN_TOKENS = "min-tokens"
@@ -399,6 +400,11 @@ class Recipe(RecipeOptions):
         return self.weight_prediction or 0 < min(self.gradient_bits, self.update_bits) < _BYTE_BITS
 
     @property
+    def suffers_from_delay(self) -> bool:
+        """Whether training from random weights would need many more steps because of the delay. Adam's does, and Muon's hardly."""
+        return self.delay > 0 and self.optimizer.kind in ("adamw", "adam")
+
+    @property
     def int8_base(self) -> bool:
         """Whether LoRA adapters are trained on the int8 weights that serve, with the native kernels."""
         return self.lora is not None and self.lora.base_precision == INT8
@@ -486,6 +492,7 @@ class Recipe(RecipeOptions):
             value["columns"] = dict(self.columns)
         if self.lora is not None:
             value["lora"]["targets"] = list(self.lora.targets) or "all-linear"
+            del value["lora"]["rank_chosen"]
             if not self.int8_base:  # Older versions can then read the recipe.
                 del value["lora"]["base_precision"]
         return value

@@ -18,8 +18,6 @@ CAUTION = "a step takes longer, because the PNodes compute for less than 5 ms at
 NOT_WITH_TWINS = (
     "not with --redundancy 2, which computes the stages of a pipeline twice; without it, gradient sums are audited"
 )
-DELAY_GAIN = 1.25
-"""Minimum speedup for which ``--delay 1`` is suggested; a smaller one is not worth the higher loss."""
 UNUSED_SHOWN = 5
 
 
@@ -71,16 +69,13 @@ def _advice(data_parallel: Mapping[str, Any] | None, pipeline: Mapping[str, Any]
     if data_parallel is None:
         return "impossible: no trusted PNode has room for the whole model. Nearby machines can hold it as a group (dcnr join --lead)"
     count, best = data_parallel["faster_from_microbatches"], len(data_parallel["microbatches"])
-    gain, delayed = (pipeline["step_s"] / data_parallel[key] for key in ("step_s", "step_s_with_delay"))
+    gain = pipeline["step_s"] / data_parallel["step_s"]
     speed = f"{gain:.2f} times as fast on {best} PNode{'s' if best > 1 else ''} with --parallel data"
     if not count:
         return f"{speed}; never clearly faster than a pipeline without bubbles"
     if count > recipe.microbatches:
         return f"{speed}; clearly faster than a pipeline without bubbles from --microbatches {count} --batch-size {count * recipe.rows} on"
-    return (
-        f"{speed}{f', {delayed:.2f} times with --delay 1' if delayed > DELAY_GAIN * gain else ''}; "
-        f"each sends {size(data_parallel['bytes_per_pnode_and_step'])} in a step"
-    )
+    return f"{speed}; each sends {size(data_parallel['bytes_per_pnode_and_step'])} in a step"
 
 
 def _span(vnodes: list[VNodeId], order: Mapping[VNodeId, int]) -> str:

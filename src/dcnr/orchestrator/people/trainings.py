@@ -22,6 +22,7 @@ from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX
 from dcnr.people.votes import QUOTA, WON, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
+from dcnr.training.recipe import HOME_LINKS
 
 PREPARING, TRAINING, OPENING = "preparing", "training", "opening"
 _ID_CHARACTERS = 64
@@ -42,8 +43,8 @@ class Trainings:
         match message:
             case m.GetTraining():
                 return await self._describe(message)
-            case m.RequestTraining(id=id):
-                await self._request(id, actor)
+            case m.RequestTraining():
+                await self._request(message, actor)
             case m.CancelTraining(training=number):
                 await self._votes.commit(lambda votes: votes.cancel(number, actor.organizer))
             case m.ReportTraining():
@@ -93,10 +94,11 @@ class Trainings:
 
     # --- a new request --------------------------------------------------------------------------------------
 
-    async def _request(self, id: str, actor: Actor) -> None:
+    async def _request(self, message: m.RequestTraining, actor: Actor) -> None:
+        id, home_links = message.id, message.home_links
         if not (id.isascii() and id.isalnum() and len(id) <= _ID_CHARACTERS):
             raise UsageError(f"expected an id of 1 to {_ID_CHARACTERS} letters and digits")
-        obstacle = await self._obstacle()
+        obstacle = await self._obstacle(home_links=home_links)
 
         def decide(votes: Votes) -> Entry | None:
             if any(training.id == id for training in votes.trainings):
@@ -104,11 +106,11 @@ class Trainings:
             if obstacle is not None:
                 raise obstacle
             base = self._releases.find(CURRENT).id
-            return votes.train(id, self._free_name(votes), base, actor.organizer, self._effects.unix_s())
+            return votes.train(id, self._free_name(votes), base, actor.organizer, self._effects.unix_s(), home_links)
 
         await self._votes.commit(decide)
 
-    async def _obstacle(self) -> DCNRError | None:
+    async def _obstacle(self, *, home_links: bool = False) -> DCNRError | None:
         """Why no training can start; ``None`` = one can."""
         await self._releases.fresh()
         current, votes = self._releases.named(CURRENT), await self._votes.fresh()
@@ -127,8 +129,11 @@ class Trainings:
             return Refused("a candidate of the same examples has had its vote", reason_code="no_new_examples")
         if not nodes:
             return Refused("no PNode is connected", reason_code="no_training_machine")
-        if not any(trusts(self._effects, node) for node in nodes):
+        trusted = [node for node in nodes if trusts(self._effects, node)]
+        if not trusted:
             return Refused("no trusted PNode is connected: see `dcnr trust`", reason_code="no_trusted_trainer")
+        if home_links and not any(HOME_LINKS in node.capabilities.features for node in trusted):
+            return Refused("all trusted PNodes are too old for --links home", reason_code="trusted_too_old")
         return None
 
     def _free_name(self, votes: Votes) -> str:

@@ -1,7 +1,7 @@
 """The performance model of data-parallel training: predicts the time and traffic of a step.
 
 Gradient sums go to the two updaters: directly if they are few, otherwise by a sharded tree reduction. The weight delta is broadcast in
-shards, which PNodes pass on. All are assumed to be reachable. ``dcnr bench scale`` checks these predictions against the simulator.
+shards, which PNodes pass on. Relays are assumed not to limit that. ``dcnr bench scale`` checks these predictions against the simulator.
 """
 
 from __future__ import annotations
@@ -143,6 +143,9 @@ class StepEstimate:
         """Step time with ``--delay 1``, where computing a step overlaps with the exchange of the previous one."""
         return max(self.compute_s, self.exchange_s)
 
+    def seconds(self, delay: int) -> float:
+        return self.delayed_s if delay else self.step_s
+
 
 class StepEstimator:
     """Predicts data-parallel steps on the updaters of a placement and the trusted candidates that could contribute. ``untrusted``: on
@@ -166,6 +169,9 @@ class StepEstimator:
                 self.unused[one.peer] = (
                     f"it lacks the {mb(need)} for the model" if name else "it has another numeric class"
                 )
+        for one in problem.candidates:
+            if one.features is not None and set(problem.features) - one.features - {PORTABLE}:
+                self.unused.setdefault(one.peer, "it is too old for this session: upgrade DCNR")
         self._updaters = len(updaters)
         self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
         updating = updating_bytes(problem, everything)
@@ -212,12 +218,12 @@ class StepEstimator:
         """The memory that a PNode reserves, with all its :attr:`threads`."""
         return self._least_bytes[peer] + (self.threads[peer] - 1) * self._thread_bytes
 
-    def step(self, microbatches: int) -> StepEstimate:
+    def step(self, microbatches: int, delay: int = 0) -> StepEstimate:
         """Predicts a step on the number of PNodes that makes it fastest."""
         counts, most = [1], min(len(self._pnodes), microbatches)
         while counts[-1] < most:
             counts.append(min(counts[-1] + 1 + counts[-1] // 8, most))
-        return min((self.step_with(count, microbatches) for count in counts), key=lambda each: each.step_s)
+        return min((self.step_with(count, microbatches) for count in counts), key=lambda each: each.seconds(delay))
 
     def step_with(self, count: int, microbatches: int) -> StepEstimate:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
@@ -266,7 +272,7 @@ class StepEstimator:
         costs, microbatches = self._costs, sum(shares)
         up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_download_speed, pnodes))
         groups = math.ceil(len(pnodes) / LIMITS.reducer_fan_in)
-        reducers = min(len(pnodes) / groups, self._shards)
+        reducers = min(sum(one.trusted for one in pnodes) / groups, self._shards)
         """Number of reducers per group."""
         # A reducer keeps its own shards.
         sent = [costs.sum_bytes(share) * (1 - groups / len(pnodes)) for share in shares]
@@ -278,8 +284,10 @@ class StepEstimator:
             size += total * (groups - above)
             groups = above
         total, updaters = costs.sum_bytes(microbatches), pnodes[: self._updaters]
-        seconds += max(total * len(updaters) / reducers / up, total / min(map(_download_speed, updaters)))
-        return seconds, size + total * len(updaters) * (1 - 1 / len(pnodes))
+        # If the updaters are the only reducers, each keeps its own totals.
+        copies = len(updaters) - 1 if sum(one.trusted for one in pnodes) <= len(updaters) else len(updaters)
+        seconds += max(total * copies / reducers / up, total / min(map(_download_speed, updaters)))
+        return seconds, size + total * min(copies, len(updaters) * (1 - 1 / len(pnodes)))
 
     def _broadcast(self, pnodes: Sequence[Candidate]) -> tuple[float, float]:
         """Seconds and total bytes of broadcasting the weight delta to all PNodes."""

@@ -10,11 +10,12 @@ from dcnr.model.types import fewer
 from dcnr.orchestrator.placement.cost import memory_of, need_of
 from dcnr.orchestrator.placement.problem import Candidate, Problem
 from dcnr.orchestrator.placement.units import Unit
-from dcnr.training.recipe import LORA_INT8, PORTABLE, SEPARATE_WEIGHT_GRADIENTS
+from dcnr.training.recipe import HOME_LINKS, LORA_INT8, PORTABLE, SEPARATE_WEIGHT_GRADIENTS
 
 _INSTEAD = {
     frozenset({SEPARATE_WEIGHT_GRADIENTS}): "--weight-gradients microbatch",
     frozenset({LORA_INT8}): "--base-precision float32",
+    frozenset({HOME_LINKS}): "--links fast",
 }
 """The option with which a session does without a feature."""
 

@@ -30,6 +30,21 @@ export default {
     en: "Switch to {name} first, so that the new version builds on it.",
     de: "Wechsle zuerst zu {name}, damit die neue Version darauf aufbaut.",
   },
+  "training.links": { en: "Method", de: "Verfahren" },
+  "training.links_fast": { en: "Standard", de: "Standard" },
+  "training.links_home": { en: "For home connections", de: "Für Heimanschlüsse" },
+  "training.links_home_pays": {
+    en: "The method for home connections sends less data, and learns slightly less. It pays with these machines.",
+    de: "Das Verfahren für Heimanschlüsse sendet weniger Daten und lernt etwas weniger. Hier lohnt es sich.",
+  },
+  "training.links_home_needless": {
+    en: "The method for home connections learns slightly less, and saves little time with these machines.",
+    de: "Das Verfahren für Heimanschlüsse lernt etwas weniger und spart mit diesen Rechnern kaum Zeit.",
+  },
+  "training.links_left_out": {
+    en: "Machines whose DCNR is too old for it are left out: {count}.",
+    de: "Rechner, deren DCNR dafür zu alt ist, bleiben außen vor: {count}.",
+  },
   "training.start": { en: "Train and open the vote", de: "Trainieren und abstimmen lassen" },
   "training.start_help": {
     en: "Members keep getting answers from the current model, perhaps more slowly.",
@@ -153,6 +168,10 @@ export default {
   "failure.no_training_machine": {
     en: "No machine is connected. Ask a volunteer to switch one on.",
     de: "Kein Rechner ist verbunden. Bitte Freiwillige, einen einzuschalten.",
+  },
+  "failure.trusted_too_old": {
+    en: "The trusted machines need a newer DCNR for this method. Choose the standard one.",
+    de: "Die vertrauenswürdigen Rechner brauchen für dieses Verfahren ein neueres DCNR. Wähle das Standardverfahren.",
   },
   "failure.no_trusted_trainer": {
     en: "A training needs a trusted machine, and none is connected. Ask whoever runs the server.",

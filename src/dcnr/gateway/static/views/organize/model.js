@@ -75,11 +75,33 @@ function Decision({ label, quiet, title, help, path, body, reload }) {
     }`;
 }
 
+// The choice of `--links home`, with the predicted time of either answer.
+function Links({ forecast: { expected_s, home_links }, isHome, onChange }) {
+  const choice = (value, label, seconds) => html`
+    <label class="check">
+      <input type="radio" name="links" checked=${isHome === value} onChange=${() => onChange(value)} />
+      <span>${label}: ${roughly(seconds)}</span>
+    </label>`;
+  return html`
+    <div role="radiogroup" aria-label=${t("training.links")}>
+      ${choice(false, t("training.links_fast"), expected_s)}
+      ${choice(true, t("training.links_home"), home_links.total_s)}
+      <p class="muted note">
+        ${home_links.pays ? t("training.links_home_pays") : t("training.links_home_needless")}${" "}
+        ${home_links.left_out > 0 && t("training.links_left_out", { count: home_links.left_out })}
+      </p>
+    </div>`;
+}
+
+const expectedS = (forecast, isHome) => (isHome ? forecast?.home_links?.total_s : forecast?.expected_s);
+
 function Start({ model: { examples, obstacle, training, winner, winner_is_new }, forecast, reload }) {
   // After a lost reply, another tap repeats the same request.
   const nonce = useRef(newNonce());
+  const [wantsHome, setWantsHome] = useState(false);
+  const isHome = wantsHome && Boolean(forecast?.home_links);
   const [start, { busy, error }] = useAction(async () => {
-    await organize("model/train", { nonce: nonce.current });
+    await organize("model/train", { nonce: nonce.current, home_links: isHome });
     nonce.current = newNonce();
     await reload();
   });
@@ -88,9 +110,10 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
     await reload();
   });
   const blocked = obstacle ? failure(obstacle.reason) : forecast?.lacks_memory && failure("no_training_memory");
+  const offersHome = !blocked && forecast?.home_links;
   const areFew = examples.approved < ENOUGH_EXAMPLES;
   const expected =
-    forecast?.expected_s === null ? t("training.time_unknown") : forecast && predicted(forecast.expected_s);
+    forecast?.expected_s === null ? t("training.time_unknown") : forecast && predicted(expectedS(forecast, isHome));
   return html`
     <${Card} title=${t("training.title")}>
       ${
@@ -110,6 +133,7 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
       <${Failure} tone="warning" error=${blocked} />
       ${!blocked && winner_is_new && html`<p>${t("training.promote_first", winner)}</p>`}
       ${!blocked && areFew && html`<p>${t("training.few", { least: ENOUGH_EXAMPLES })}</p>`}
+      ${offersHome && html`<${Links} forecast=${forecast} isHome=${isHome} onChange=${setWantsHome} />`}
       <button class="start" disabled=${busy || Boolean(blocked)} onClick=${start}>${t("training.start")}</button>
       <${Failure} error=${error} />
       <p class="muted note">${t("training.start_help")}</p>
@@ -117,8 +141,9 @@ function Start({ model: { examples, obstacle, training, winner, winner_is_new },
 }
 
 function Progress({ model, forecast, reload }) {
-  const { phase, step = 0, steps, left_s, base, waits_reason } = model.training;
-  const expected = forecast?.expected_s && predicted(forecast.expected_s * (steps ? 1 - step / steps : 1));
+  const { phase, step = 0, steps, left_s, base, waits_reason, home_links } = model.training;
+  const total = expectedS(forecast, home_links);
+  const expected = total && predicted(total * (steps ? 1 - step / steps : 1));
   const waits = whyItWaits(model);
   const left = !waits && phase !== "opening" && (left_s ? roughly(left_s) : expected);
   return html`
@@ -128,6 +153,7 @@ function Progress({ model, forecast, reload }) {
       <${Facts} rows=${[
         [t("training.progress"), steps && t("training.steps", { step, steps })],
         [t("training.left"), left],
+        [t("training.links"), home_links && t("training.links_home")],
       ]} />
       ${waits && html`<div class="banner warning failure"><p>${waits}</p><${Details} message=${waits_reason} /></div>`}
       ${model.current && base !== model.current.id && html`<p>${t("training.model_changed", model.current)}</p>`}

@@ -1,0 +1,72 @@
+"""Predicts whether ``--links home`` would make a session faster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from dcnr.errors import NoCapacity
+from dcnr.orchestrator.placement.problem import Candidate
+from dcnr.planning.session import session_forecast
+from dcnr.planning.training import Plan, plan_recipe
+from dcnr.training.hyperparameters import for_home_links
+from dcnr.training.recipe import HOME_LINKS
+
+SPEEDUP_LEAST = 1.25
+"""Smallest speedup that pays: the same loss may take up to that many more steps."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HomeLinksForecast:
+    """The predictions for a planned session, if it had ``--links home``."""
+
+    step_s: float
+    total_s: float
+    speedup: float
+    """How many times as fast the session would be once the PNodes have the base model. A plan without a length compares a step."""
+    left_out: int
+    """Number of PNodes that are too old to take part."""
+    needs_muon: bool
+    """Whether the session trains from random weights with an optimizer that suffers from the delay."""
+
+    @property
+    def pays(self) -> bool:
+        return self.speedup >= SPEEDUP_LEAST
+
+    @property
+    def advice(self) -> str:
+        options = "--links home --optimizer muon" if self.needs_muon else "--links home"
+        without = f", without {older_pnodes(self.left_out)}" if self.left_out else ""
+        return f"about {self.speedup:.1f} times as fast with {options}{without}"
+
+
+def home_links_forecast(plan: Plan) -> HomeLinksForecast | None:
+    """Returns ``None`` if the plan has ``--links home`` already, or cannot have it: with twins, or without a trusted PNode that is new
+    enough and holds the model."""
+    if plan.recipe.weight_prediction or plan.problem.twins:
+        return None
+    try:
+        changed = plan_recipe(plan.model, plan.data, for_home_links(plan.recipe), plan.problem.candidates)
+    except NoCapacity:
+        return None
+    if not changed.placement.data_parallel:
+        return None
+    usual, home = session_forecast(plan), session_forecast(changed)
+    speedup = usual["step_s"] / home["step_s"]
+    if plan.recipe.steps > 1:
+        speedup = (usual["total_s"] - usual["base_s"]) / (home["total_s"] - home["base_s"])
+    return HomeLinksForecast(
+        step_s=home["step_s"],
+        total_s=home["total_s"],
+        speedup=speedup,
+        left_out=count_too_old(plan.problem.candidates),
+        needs_muon=plan.model.release is None and changed.recipe.suffers_from_delay,
+    )
+
+
+def count_too_old(candidates: Iterable[Candidate]) -> int:
+    return sum(one.features is not None and HOME_LINKS not in one.features for one in candidates)
+
+
+def older_pnodes(count: int) -> str:
+    return "1 older PNode" if count == 1 else f"{count} older PNodes"
