@@ -140,7 +140,7 @@ def test_two_servers_train_once_and_either_cancels(tmp_path, monkeypatch):
 @pytest.mark.trial(long=True)
 def test_the_next_request_continues_the_adapter_with_the_recipe_of_the_command(tmp_path):
     with club_in(tmp_path, community=True) as club:
-        club.organize(m.RequestTraining(id="first"))
+        club.organize(m.RequestTraining(id="first", home_links=True))
         club.wait_for(lambda training: training["vote"] == 1)
         club.net.close_vote()
         club.net.promote("training-1")
@@ -149,7 +149,11 @@ def test_the_next_request_continues_the_adapter_with_the_recipe_of_the_command(t
         club.organize(m.RequestTraining(id="second"))
         club.net.roll_back("current")
         club.wait_for(lambda training: training["vote"] == 2)
-        _, by_command, requested = (Record.from_bytes(session.record) for session in club.net.sessions())
+        first, by_command, requested = (Record.from_bytes(session.record) for session in club.net.sessions())
+        assert [(one.recipe.for_home_links, one.recipe.lora.rank) for one in (first, requested)] == [
+            (True, 2),
+            (False, 2),
+        ]
         assert (requested.recipe, requested.dataset, requested.init) == (
             by_command.recipe,
             by_command.dataset,

@@ -24,8 +24,8 @@ def local(tmp_path_factory):
         yield local
 
 
-def test_a_gguf_model(local, gguf, tmp_path):
-    compare(local, gguf, "gguf", tmp_path, steps=3, batch_size=4, seed=2)
+def test_a_gguf_model_with_home_links(local, gguf, tmp_path):
+    compare(local, gguf, "gguf", tmp_path, steps=4, batch_size=4, seed=2, links="home")
 
 
 @pytest.mark.trial(long=True)

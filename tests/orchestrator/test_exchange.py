@@ -46,7 +46,7 @@ class Network:
         self.open = {}
         self.sent, self.received = Counter(), Counter()
         self.timers, self.voided, self.cut = [], [], []
-        self.stores = None
+        self.stores, self.has_relay = None, False
         self.full, self.old = set(), set()
         self.hidden = set()
         """Those behind routers."""
@@ -60,6 +60,9 @@ class Network:
 
     def reachable(self, peer):
         return peer not in self.hidden
+
+    def relayed(self, peer):
+        return self.has_relay and peer in self.hidden
 
     def reducers(self):
         return [peer for peer in self.homes if self.reachable(peer)]
@@ -106,7 +109,7 @@ class Network:
             outcome = m.Outcome(number=order.number, total=(total,))
         else:
             source, target = (peer, order.peer.peer) if kind == "send" else (order.peer.peer, peer)
-            assert self.reachable(order.peer.peer)
+            assert self.reachable(order.peer.peer) or self.relayed(order.peer.peer)
             outcome = m.Outcome(number=order.number, failure=self.transfer(source, target, order.object.sha256))
         self.orders.handle(peer, m.Exchanged(session=SESSION, epoch=EPOCH, outcomes=(outcome,)))
         return True
@@ -310,6 +313,19 @@ def test_the_updaters_send_little_more_than_others() -> None:
     assert {len(home) for home in network.homes.values()} == {32}
     assert sum(network.sent.values()) == 98 * 32
     assert max(network.sent.values()) <= 2 * 32
+
+
+@pytest.mark.parametrize(("hidden", "they_send"), [(3, False), (10, True)])
+def test_pnodes_behind_relays_pass_weights_on_only_if_most_are(hidden, they_send) -> None:
+    network = Network(10)
+    network.has_relay = True
+    network.hidden = set(list(network.homes)[-hidden:])
+    passing = spread(network, 8)
+    while network.run_one(passing):
+        pass
+    assert {len(home) for home in network.homes.values()} == {8}
+    assert any(network.sent[peer] for peer in network.hidden - {*network.updaters()}) == they_send
+    assert max(network.sent.values()) <= 2 * 8
 
 
 def test_the_updater_that_stores_a_checkpoint_leaves_the_weights_to_the_other_one() -> None:

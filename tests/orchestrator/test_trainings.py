@@ -15,6 +15,7 @@ from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT, Release
 from dcnr.store.standby.barrier import feed_for
+from dcnr.training.recipe import FEATURES
 from tests.orchestrator.test_organizers import by
 from tests.orchestrator.test_people import Orchestrator, ballot, submit, with_releases
 from tests.released import python_path
@@ -26,10 +27,13 @@ OPEN = m.OpenVote(candidate="v1", quota=20, training=1)
 class Server(Orchestrator):
     """An orchestrator to which a PNode is connected, whose ``operator`` trusts it; ``None`` = there is no PNode."""
 
-    def __init__(self, objects, operator="operator"):
+    def __init__(self, objects, operator="operator", features=tuple(FEATURES)):
         super().__init__(objects)
         self.trainings = self._machine._clients.people.trainings
-        nodes = {} if operator is None else {"pnode": SimpleNamespace(usable=True, leaving=False, operator=operator)}
+        pnode = SimpleNamespace(
+            usable=True, leaving=False, operator=operator, capabilities=SimpleNamespace(features=features)
+        )
+        nodes = {} if operator is None else {"pnode": pnode}
         self.trainings._effects = Connected(self.trainings._effects, nodes)
 
     def organize(self, request):
@@ -89,6 +93,14 @@ def entries(objects):
 
 def promote(name):
     return m.PromoteSession(session="", step=0, release=name)
+
+
+def test_home_links_are_a_recorded_choice_that_needs_a_trusted_pnode_of_this_version():
+    objects, server = club("When?")
+    request = m.RequestTraining(id="first", home_links=True)
+    assert Server(objects, features=()).organize(request).reason_code == "trusted_too_old"
+    assert server.organize(request) == {}
+    assert Server(objects).overview["training"]["home_links"] is True
 
 
 def test_a_request_is_refused_with_the_reason_that_the_page_has_shown():

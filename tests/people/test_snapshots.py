@@ -93,7 +93,7 @@ def about_votes(state, rng):
         candidate = replace(release(name), dataset=name)
         return rng.choice(
             [
-                lambda: state.train(name, name, "old", "ada", rng.random()),
+                lambda: state.train(name, name, "old", "ada", rng.random(), home_links=name < "n5"),
                 lambda: trainings.bind(trainings.find(state.trainings, number), name),
                 lambda: trainings.fail(trainings.find(state.trainings, number), "code", "reason"),
                 lambda: state.cancel(number),
@@ -190,4 +190,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (7, "ca650156950d")
+    assert (SNAPSHOT_FORMAT, digest) == (8, "9f5ad02562f6")

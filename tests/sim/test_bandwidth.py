@@ -66,7 +66,7 @@ def test_a_transfer_that_is_broken_off_leaves_the_line_to_others() -> None:
 def test_each_transfer_is_the_fastest_on_a_line_that_is_full(seed: int) -> None:
     draw = np.random.default_rng(seed)
     ups, downs, speeds = draw.integers(0, 6, 30), draw.integers(6, 12, 30), draw.uniform(1, 100, 12)
-    shares = fair_shares(ups, downs, speeds)
+    shares = fair_shares(np.stack([ups, downs], axis=1), speeds)
     using = [shares[(ups == way) | (downs == way)] for way in range(12)]
     assert all(found.sum() <= speed + 1e-9 for found, speed in zip(using, speeds, strict=True))
     for share, *ways in zip(shares, ups, downs, strict=True):

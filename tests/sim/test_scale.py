@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from dcnr.devtools.sim import scale
 from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.cost_model import CostModel, CostModelExecutor
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
@@ -17,6 +18,7 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
 from dcnr.pnode.data_parallel import tasks as t
+from dcnr.training.hyperparameters import for_home_links
 from dcnr.training.recipe import Recipe
 
 pytestmark = pytest.mark.trial
@@ -48,6 +50,37 @@ def test_steps_take_the_time_and_the_bytes_that_are_planned(pnodes: int) -> None
     assert sum(found.step_s) / 2 == pytest.approx(planned.step_s, rel=0.25)
     assert sum(found.phases_s.values()) == pytest.approx(sum(found.step_s) / 2, rel=0.05)
     assert sum(found.sent_bytes.values()) == pytest.approx(planned.sent_bytes, rel=0.1)
+
+
+def test_home_links_take_the_bytes_that_are_planned_and_less_time_than_a_delay_alone() -> None:
+    chosen = replace(setting(6), gflops=(40.0,) * 6)
+    delayed, home = (
+        replace(chosen, recipe=recipe) for recipe in (replace(chosen.recipe, delay=1), for_home_links(chosen.recipe))
+    )
+    planned, found = step_estimator(home.problem(), 6).step_with(6, 48), ScaleWorld(home, 0).measure(4, PATIENCE_S)
+    assert sum(found.sent_bytes.values()) == pytest.approx(planned.sent_bytes, rel=0.15)
+    assert found.tokens_per_s > 1.3 * ScaleWorld(delayed, 0).measure(4, PATIENCE_S).tokens_per_s
+
+
+def test_a_relay_limits_the_pnodes_behind_it() -> None:
+    def tokens_per_s(bytes_per_s):
+        relay = Bandwidth(up_bytes_per_s=bytes_per_s, down_bytes_per_s=bytes_per_s)
+        return ScaleWorld(replace(setting(6), relay=relay), 0).measure(2, PATIENCE_S).tokens_per_s
+
+    direct = ScaleWorld(setting(6), 0).measure(2, PATIENCE_S).tokens_per_s
+    assert tokens_per_s(1e8) == pytest.approx(direct, rel=0.2)
+    assert tokens_per_s(1e6) < direct / 2
+
+
+def test_idle_audits_take_place_and_cost_time(monkeypatch) -> None:
+    chosen = replace(setting(5), trusted_every=2)
+    chosen = replace(chosen, recipe=replace(for_home_links(chosen.recipe), steps=20))
+    worlds = [ScaleWorld(chosen, 0)]
+    monkeypatch.setattr(scale, "LIMITS", replace(scale.LIMITS, idle_audit_wait_s=0.0, idle_audit_wait_share=0.0))
+    worlds.append(ScaleWorld(chosen, 0))
+    with_them, without = (world.finish(PATIENCE_S) for world in worlds)
+    assert with_them > without
+    assert worlds[0].audits > worlds[1].audits
 
 
 def test_with_a_delay_a_step_is_computed_while_the_one_before_is_exchanged() -> None:
@@ -107,7 +140,8 @@ def test_few_microbatches_go_to_the_fastest_threads_and_the_base_is_passed_on() 
 
 def test_a_step_whose_sums_are_all_audited_takes_less_than_three_times_as_long() -> None:
     chosen = replace(with_lora(10, 30), trusted_every=5)
-    planned, found = step_estimator(chosen.problem(), 8).step(30), ScaleWorld(chosen, seed=0).measure(2, PATIENCE_S)
+    planned = step_estimator(chosen.problem(), 8, untrusted=True).step(30)
+    found = ScaleWorld(chosen, seed=0).measure(2, PATIENCE_S)
     assert found.audits >= 12
     assert 1.5 * planned.step_s < sum(found.step_s) / 2 < 3 * planned.step_s
 

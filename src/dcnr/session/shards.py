@@ -9,9 +9,11 @@ from dcnr.model.network import Network
 
 SHARDS_MOST: Final = 32
 """Maximum number of shards of one gradient sum, one update, or the complete weights."""
-_SAVED_BITS: Final = 3.6
-"""Bits per value that compression saves on a quantized gradient or update, compared with ``gradient_bits``."""
-_DOUBLING_BITS: Final = 1.05
+_SAVED_BITS: Final = 3.4
+"""Bits per value that compression saves on a quantized gradient or update, compared with the bits of the recipe."""
+_SPARSE_BITS: Final = 1.2
+"""Bits per value of an update with 4 bits, of which seven values in ten are zero."""
+_DOUBLING_BITS: Final = 0.7
 """Bits per value that each doubling of the microbatches in a sum adds. This and :data:`_SAVED_BITS` are fitted to a small GPT with a tied
 embedding, early in its training, when gradients are alike. Independent ones would add half a bit."""
 
@@ -44,4 +46,4 @@ def exchanged_bytes(values: int) -> int:
 
 def update_bytes(values: int, bits: int) -> int:
     """Returns the expected size of all shards of a weight update."""
-    return math.ceil(values * (bits - _SAVED_BITS) / 8)
+    return math.ceil(values * max(bits - _SAVED_BITS, _SPARSE_BITS) / 8)

@@ -17,6 +17,7 @@ BENCHMARKS = {
     "train": ("dcnr.devtools.bench.train", "pipeline-parallel throughput and memory, against PyTorch"),
     "finetune": ("dcnr.devtools.bench.finetune", "fine-tuning throughput, against transformers or peft"),
     "gradients": ("dcnr.devtools.bench.gradients", "validation loss with quantized gradients"),
+    "convergence": ("dcnr.devtools.bench.convergence", "extra steps that --links home needs for equal loss"),
     "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup: 2 real PNodes, up to 1,000 simulated"),
     "group": ("dcnr.devtools.bench.group", "throughput and memory of a group of two, against one PNode"),
     "head": ("dcnr.devtools.bench.head", "memory of the fused output layer and loss"),
@@ -73,7 +74,7 @@ def bench(
         ),
     ] = None,
     steps: Annotated[
-        int | None, typer.Option(min=2, help="For gradients and finetune --lora: number of steps of each training.")
+        int | None, typer.Option(min=2, help="For gradients, convergence and finetune --lora: steps of each training.")
     ] = None,
     rate: Annotated[
         str | None,
@@ -144,15 +145,15 @@ def bench(
     options = {
         "full": (["recovery"], full or None),
         "store": (["recovery"], store),
-        "steps": (["gradients", "finetune --lora"], steps),
+        "steps": (["gradients", "convergence", "finetune --lora"], steps),
         "rate": (["link"], rate),
         "requests": (["serve"], requests),
-        "only": (["serve", "finetune --lora", "documents"], only),
+        "only": (["serve", "finetune --lora", "documents", "convergence", "scale"], only),
         "gguf": (["serve", "finetune --lora"], gguf),
         "llama_bench": (["serve --gguf"], llama_bench),
         "baseline": (["serve", "documents"], baseline),
         "split": (["documents"], split),
-        "model": (["finetune --lora", "documents"], model),
+        "model": (["finetune --lora", "documents", "convergence"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),
     }

@@ -15,7 +15,7 @@ from typing import Any
 from dcnr.cli.show.output import warn
 from dcnr.client.blocking import Client
 from dcnr.data.text import python_corpus
-from dcnr.devtools.bench import scale_simulated
+from dcnr.devtools.bench import scale_home_links, scale_simulated
 from dcnr.devtools.bench.harness import Figure, Testbed, alternate, figure, step_speeds
 from dcnr.errors import NoCapacity
 from dcnr.model import templates
@@ -58,8 +58,12 @@ class _SlowNetwork(LocalNetwork):
         super().start()
 
 
-def measure(rounds: int, pnodes: int | None = None) -> Iterator[Figure]:
-    """Yield the scaling figures. With ``pnodes``, only simulate, up to that many PNodes; with 0, only run real ones."""
+def measure(rounds: int, pnodes: int | None = None, only: str = "") -> Iterator[Figure]:
+    """Yield the scaling figures. With ``pnodes``, only simulate, up to that many PNodes; with 0, only run real ones. ``only``: just these
+    cases of :mod:`~dcnr.devtools.bench.scale_home_links`."""
+    if only:
+        yield from scale_home_links.measure(rounds, only.split(","), pnodes or SIMULATED_MOST)
+        return
     if not pnodes:
         with Testbed() as bed:
             clients = _networks(bed, LocalNetwork)
@@ -74,6 +78,8 @@ def measure(rounds: int, pnodes: int | None = None) -> Iterator[Figure]:
         )
         yield line | {"planned": round(gain, 2)}
     yield from scale_simulated.measure(rounds, SIMULATED_MOST if pnodes is None else pnodes)
+    if pnodes is None:
+        yield from scale_home_links.measure(rounds, scale_home_links.CASES, SIMULATED_MOST)
 
 
 def _networks(bed: Testbed, two: type[LocalNetwork]) -> Clients:

@@ -11,13 +11,13 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.config import LIMITS
 from dcnr.devtools.bench import scale_simulated as scenario
 from dcnr.devtools.bench.harness import Figure
-from dcnr.devtools.sim.scale import ScaleWorld
+from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import INT8, LoRA
 from dcnr.planning.inputs import PlannedData, PlannedModel, planned_recipe
 from dcnr.planning.session import session_forecast
-from dcnr.planning.training import plan_training
+from dcnr.planning.training import plan_recipe
 from dcnr.training.defaults import DataSize
 
 CONFIG: dict[str, Any] = {
@@ -66,18 +66,31 @@ def measure(definition: Definition, laptops: int) -> Iterator[Figure]:
 def minutes(definition: Definition, count: int, batch_size: int | None) -> tuple[float, float]:
     """Return the duration of the session on ``count`` laptops: simulated, and as ``dcnr plan`` predicts it."""
     options = TrainOptions("", "", lora=LoRA(base_precision=INT8), epochs=EPOCHS, batch_size=batch_size)
+    setting = laptops_with(definition, count, LENGTHS, options)
+    return ScaleWorld(setting, 0).finish(scenario.PATIENCE_S) / 60, planned_minutes(setting)
+
+
+def laptops_with(definition: Definition, count: int, lengths: tuple[int, ...], options: TrainOptions) -> ScaleSetting:
+    """Return the setting in which ``count`` laptops that have the base model train on examples of these ``lengths``."""
     setting = replace(
         scenario.homes(1, 1),
         definition=definition,
-        context=max(LENGTHS),
-        lengths=LENGTHS,
+        context=max(lengths),
+        lengths=lengths,
         gflops=(CORES * CORE_GFLOPS,) * count,
         thread_gflops=CORE_GFLOPS,
         memory_bytes=MEMORY_BYTES - LIMITS.pnode_overhead_bytes,
         base_cached=True,
     )
+    return replace(setting, recipe=planned_recipe(options, _data(setting)))
+
+
+def planned_minutes(setting: ScaleSetting) -> float:
+    model = PlannedModel(written=analyse(setting.definition))
+    plan = plan_recipe(model, _data(setting), setting.recipe, setting.problem().candidates)
+    return float(session_forecast(plan)["total_s"]) / 60
+
+
+def _data(setting: ScaleSetting) -> PlannedData:
     manifest, _ = setting.dataset()
-    data = PlannedData(size=DataSize.of(manifest, 0), manifest=manifest)
-    setting = replace(setting, recipe=planned_recipe(options, data))
-    plan = plan_training(PlannedModel(written=analyse(definition)), data, options, setting.problem().candidates)
-    return ScaleWorld(setting, 0).finish(scenario.PATIENCE_S) / 60, session_forecast(plan)["total_s"] / 60
+    return PlannedData(size=DataSize.of(manifest, 0), manifest=manifest)

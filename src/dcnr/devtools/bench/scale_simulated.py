@@ -143,7 +143,7 @@ def tokens_per_s(results: Sequence[ScaleResult]) -> float:
 
 def planned_step(setting: ScaleSetting) -> StepEstimate:
     """Return the step time and traffic that ``dcnr plan`` predicts: with the best number of a mixed fleet's PNodes, and otherwise with all."""
-    estimator = step_estimator(setting.problem(), GRADIENT_BITS)
+    estimator = step_estimator(setting.problem(), setting.recipe.gradient_bits, untrusted=True)
     assert estimator is not None
     count = setting.recipe.microbatches
     return estimator.step(count) if setting.mixed_fleet else estimator.step_with(len(setting.gflops), count)
@@ -162,7 +162,7 @@ def speed_figure(name: str, setting: ScaleSetting, results: Sequence[ScaleResult
         figure["against"] += f"{1 / setting.trusted_every:.0%} of them trusted, the others new at the start"
         return figure | {"audits_per_step": round(fmean(each.audits for each in results) / steps, 1)}
     planned = planned_step(setting)
-    step_s = planned.delayed_s if setting.recipe.delay else planned.step_s
+    step_s = planned.seconds(setting.recipe.delay)
     return figure | {"planned": round(setting.recipe.batch_size * setting.context / step_s, 1)}
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,6 +19,10 @@ from dcnr.devtools.sim.store import Columns, DataService, Store, TransferEffect
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.flow import Asked
 from dcnr.machine import GetPiece, Upload
+
+_DIRECT_LINKS, _RELAYED_LINKS = 2, 4
+_NO_LINK = 0
+"""Index of a link without a limit, which fills the path of a transfer that needs no relay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,22 +42,19 @@ class ObjectTransfer:
     ended: bool = False
 
 
-def fair_shares(ups: NDArray[np.intp], downs: NDArray[np.intp], speeds: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return each transfer's max-min fair rate in bytes per second. ``ups`` and ``downs`` index its uplink and downlink in ``speeds``."""
-    shares, free, open = np.zeros(len(ups)), speeds.copy(), np.arange(len(ups))
-
-    def by_direction(which: NDArray[np.intp], weights: NDArray[np.float64] | None = None) -> NDArray[Any]:
-        return np.bincount(ups[which], weights, len(speeds)) + np.bincount(downs[which], weights, len(speeds))
-
+def fair_shares(paths: NDArray[np.intp], speeds: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return each transfer's max-min fair rate in bytes per second. Its row of ``paths`` indexes the links that it crosses in ``speeds``."""
+    shares, free, open = np.zeros(len(paths)), speeds.copy(), np.arange(len(paths))
     while len(open):
-        up, down = ups[open], downs[open]
-        equal = free / np.maximum(by_direction(open), 1)
-        # A direction is a bottleneck if none of its transfers gets less at its other end.
+        links = paths[open]
+        equal = (free / np.maximum(np.bincount(links.ravel(), minlength=len(speeds)), 1))[links]
+        rates = equal.min(axis=1)
+        # A link is a bottleneck if none of its transfers gets less on another one.
         bottleneck = np.ones(len(speeds), bool)
-        bottleneck[up[equal[down] < equal[up]]] = bottleneck[down[equal[up] < equal[down]]] = False
-        fixed = bottleneck[up] | bottleneck[down]
-        rates = shares[open[fixed]] = np.minimum(equal[up[fixed]], equal[down[fixed]])
-        free -= by_direction(open[fixed], rates)
+        bottleneck[links[rates[:, None] < equal]] = False
+        fixed = bottleneck[links].any(axis=1)
+        shares[open[fixed]] = rates[fixed]
+        free -= np.bincount(links[fixed].ravel(), rates[fixed].repeat(paths.shape[1]), len(speeds))
         open = open[~fixed]
     return shares
 
@@ -62,15 +62,16 @@ def fair_shares(ups: NDArray[np.intp], downs: NDArray[np.intp], speeds: NDArray[
 class SharedBandwidth:
     """Divides all machines' bandwidth among transfers. Rates are recomputed at most every ``pause_us``, so transfers are up to that late."""
 
-    def __init__(self, world: Timeline, pause_us: int) -> None:
-        self._world = world
+    def __init__(self, world: Timeline, pause_us: int, relay: str = "") -> None:
+        """``relay``: the machine through which all transfers between others pass; '' = they are direct."""
+        self._world, self._relay = world, relay
         self._pause_us = pause_us
         self._numbers: dict[str, int] = {}
         """Index of each machine's uplink in ``_speeds``. Its downlink has the next index."""
-        self._speeds = np.zeros(0)
+        self._speeds = np.array([math.inf])
         self._running: list[ObjectTransfer] = []
         self._new: list[ObjectTransfer] = []
-        self._ups, self._downs = np.zeros(0, np.intp), np.zeros(0, np.intp)
+        self._paths = np.zeros((0, _RELAYED_LINKS if relay else _DIRECT_LINKS), np.intp)
         self._left_bytes, self._shares = np.zeros(0), np.zeros(0)
         self._broken = False
         """Whether the list of running transfers has aborted ones, which the next recomputation of the rates must remove."""
@@ -92,6 +93,15 @@ class SharedBandwidth:
             self._share_at(self._world.now_us)
             transfer.then(False)
 
+    def _path(self, transfer: ObjectTransfer) -> list[int]:
+        """The indexes of the links that a transfer crosses."""
+        ends = [self._numbers[transfer.source], self._numbers[transfer.sink] + 1]
+        if not self._relay:
+            return ends
+        if self._relay in (transfer.source, transfer.sink):
+            return [*ends, _NO_LINK, _NO_LINK]
+        return [*ends, self._numbers[self._relay], self._numbers[self._relay] + 1]
+
     def _share_at(self, time_us: int) -> None:
         time_us = max(time_us, self._shared_us + self._pause_us)
         if self._due_us is None or time_us < self._due_us:
@@ -112,10 +122,9 @@ class SharedBandwidth:
                 transfer.then(True)
         new, self._new = [transfer for transfer in self._new if not transfer.ended], []
         self._running += new
-        self._ups = np.append(self._ups[~over], np.array([self._numbers[t.source] for t in new], np.intp))
-        self._downs = np.append(self._downs[~over], np.array([self._numbers[t.sink] + 1 for t in new], np.intp))
+        self._paths = np.vstack([self._paths[~over], *map(self._path, new)])
         self._left_bytes = np.append(self._left_bytes[~over], [t.size_bytes for t in new])
-        self._shares = fair_shares(self._ups, self._downs, self._speeds)
+        self._shares = fair_shares(self._paths, self._speeds)
         if self._running:
             self._share_at(now_us + math.ceil(1e6 * (self._left_bytes / self._shares).min()))
 

@@ -26,7 +26,8 @@ from dcnr.devtools.sim.run import capabilities_of, dataset
 from dcnr.devtools.sim.timeline import peer_id
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.worker import KernelError
-from dcnr.ids import Sha256
+from dcnr.ids import PeerId, Sha256
+from dcnr.membership.reachability import relayed_address
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition, canonical_json, json_bytes
 from dcnr.model.rewrite import TRAINING, rewritten
@@ -63,6 +64,7 @@ _STRETCHED = (
 _BATCH_US = 10_000
 """Duration of a batch of events, after which the driver of a busy orchestrator asks for the next deadline."""
 _CLASS = "1" * 64
+_ORCHESTRATOR = "orchestrator-0"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +92,8 @@ class ScaleSetting:
     """In a community with audits, one of so many PNodes is trusted, evenly spread over ``gflops``; 0 = no community."""
     base_cached: bool = False
     """Whether the first PNodes have the base model of LoRA from an earlier session. Those that replace them download it."""
+    relay: Bandwidth | None = None
+    """Bandwidth of the orchestrator, if all PNodes are behind NATs and it relays their transfers; ``None`` = they are reachable."""
     mixed_fleet: bool = False
     """Whether the PNodes are those of :mod:`dcnr.devtools.sim.fleet`, instead of all of one numeric class."""
     heartbeat_factor: int = 1
@@ -106,14 +110,7 @@ class ScaleSetting:
 
     def admitted(self) -> int:
         """Return the number of PNodes that offer a numeric class which the session admits."""
-        problem = self.problem()
-        if self.trusted_every:
-            pnodes = (
-                replace(one, trusted=self.is_trusted(n), operator="operator" if self.is_trusted(n) else "")
-                for n, one in enumerate(problem.candidates)
-            )
-            problem = replace(problem, candidates=tuple(pnodes))
-        estimator = step_estimator(problem, self.recipe.gradient_bits, untrusted=True)
+        estimator = step_estimator(self.problem(), self.recipe.gradient_bits, untrusted=True)
         return len(self.gflops if estimator is None or not self.mixed_fleet else estimator.threads)
 
     def capabilities(self, name: str, number: int) -> m.Capabilities:
@@ -130,15 +127,17 @@ class ScaleSetting:
 
     def problem(self) -> Problem:
         """Return the placement problem that ``dcnr plan`` would solve for this setting."""
-        candidates = (
-            candidate(
-                peer_id(number),
-                self.capabilities(f"pnode-{number}", number - 1),
+        candidates = []
+        for number in range(len(self.gflops)):
+            offered, certified = self.capabilities(f"pnode-{number + 1}", number), self.is_trusted(number)
+            pnode = candidate(
+                peer_id(number + 1),
+                offered,
                 self.memory_bytes,
+                trusted=certified or not self.trusted_every,
                 upload_bytes_per_s=self.line.up_bytes_per_s,
             )
-            for number in range(1, len(self.gflops) + 1)
-        )
+            candidates.append(replace(pnode, operator="operator" if certified else ""))
         network = rewritten(analyse(self.definition), (*TRAINING, *self.recipe.rewrites))
         problem = training_problem(network, self.recipe, candidates, window_extra=self.limits.window_extra)
         return replace(problem, fill=fill_of(self.dataset()[0], self.recipe))
@@ -226,7 +225,8 @@ class ScaleWorld(Driver):
         self._clock = clock
         problem = setting.problem()
         self._sizes = CostModel(problem.network, setting.recipe, costs_of(problem), setting.lengths)
-        self._lines = SharedBandwidth(self, round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s))
+        pause_us = round(1e6 * _PAUSE_BYTES / setting.line.up_bytes_per_s)
+        self._lines = SharedBandwidth(self, pause_us, _ORCHESTRATOR if setting.relay else "")
         columns = dict.fromkeys(self._sizes.columns, ((setting.context,), "int64"))
         self.data = ThrottledDataService(self, self.store, self.network, columns, self._lines)
         self.data.on_carried = self._carried
@@ -247,7 +247,7 @@ class ScaleWorld(Driver):
         self._founder_bytes = self._certified = 0
         self._orchestrator_s = 0.0
         self._arming = False
-        self._orchestrator = self._add("orchestrator", 0, SERVER, self._build_orchestrator)
+        self._orchestrator = self._add("orchestrator", 0, setting.relay or SERVER, self._build_orchestrator)
 
     def measure(self, steps: int, patience_s: float) -> ScaleResult:
         """Simulate the start and ``steps`` more steps. Raises :class:`Violation` if one takes more than ``patience_s`` virtual seconds."""
@@ -271,7 +271,7 @@ class ScaleWorld(Driver):
             placements=self._counts["placements"],
             base_s=(sorted(self._opened_us.values())[admitted - 1] - 2 * _JOINING_US) / 1e6,
             founder_bytes=self._founder_bytes,
-            audits=self._counts["audited"],
+            audits=self.audits,
         )
 
     def finish(self, patience_s: float) -> float:
@@ -279,6 +279,11 @@ class ScaleWorld(Driver):
         self._start()
         self._run_to(self._setting.recipe.steps + 1, patience_s)
         return (self._done_us[-1] - 2 * _JOINING_US) / 1e6
+
+    @property
+    def audits(self) -> int:
+        """Number of gradient sums that were audited, drawn or idle."""
+        return self._counts["audited"]
 
     def _start(self) -> None:
         self.start(self._orchestrator)
@@ -317,7 +322,9 @@ class ScaleWorld(Driver):
     def _add(self, role: str, number: int, line: Bandwidth, build: Callable[[StartArguments], Any]) -> Process:
         name = f"{role}-{len(self.processes)}"
         self._lines.connect(name, line)
-        return self.spawn(role, f"{name}:50051", self._setting.capabilities(name, number), build, local=False)
+        relayed = self._setting.relay and name != _ORCHESTRATOR
+        address = relayed_address(self._orchestrator.peer, PeerId(name)) if relayed else f"{name}:50051"
+        return self.spawn(role, address, self._setting.capabilities(name, number), build, local=False)
 
     def _build_orchestrator(self, start: StartArguments) -> OrchestratorMachine:
         member = community.orchestrator(start) if self._setting.trusted_every else {}

@@ -19,6 +19,9 @@ from dcnr.ids import PeerId
 from dcnr.orchestrator.data_parallel.transfers import OrderId, TransferOrders
 from dcnr.protocol import messages as m
 
+_REACHABLE_SHARE = 0.5
+"""Share of directly reachable recipients from which they alone pass shards on, which spares the relays. Each then sends two copies."""
+
 
 class Topology(Protocol):
     """The facts about a session's PNodes from which the weight broadcast chooses its sources."""
@@ -30,6 +33,9 @@ class Topology(Protocol):
 
     def reachable(self, peer: PeerId) -> bool:
         """Whether others can connect to a PNode without a relay."""
+
+    def relayed(self, peer: PeerId) -> bool:
+        """Whether others can connect to a PNode through a relay."""
 
     def later(self, then: Callable[[], None]) -> None:
         """Call ``then`` when a failed transfer may be retried."""
@@ -146,12 +152,22 @@ class WeightBroadcast:
         if not awaited:
             return
         updaters, storing = self._topology.updaters(), self._topology.storing()
+        relayed_too = self._lacks_sources()
         # The uplinks of the updaters are needed for shards that nobody else has.
         for source in sorted(free, key=lambda peer: peer in updaters):
-            if source in updaters or self._topology.reachable(source):
+            if (
+                source in updaters
+                or self._topology.reachable(source)
+                or (relayed_too and self._topology.relayed(source))
+            ):
                 others = [peer for peer in updaters if peer != source] if source == storing else []
                 held = (shard for shard in awaited if source in shard.holders)
                 self._use(source, [shard for shard in held if shard.holders.keys().isdisjoint(others)])
+
+    def _lacks_sources(self) -> bool:
+        """Whether so few recipients are directly reachable that those behind relays have to pass shards on too."""
+        reachable = sum(map(self._topology.reachable, self._receivers))
+        return reachable < _REACHABLE_SHARE * len(self._receivers)
 
     def _use(self, source: PeerId, objects: Sequence[_WeightShard]) -> None:
         most = self._limits.passed_at_once

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from dcnr.ids import PeerId, shared
+from dcnr.membership.reachability import parse_relayed
 from dcnr.orchestrator.data_parallel.broadcast import WeightBroadcast
 from dcnr.orchestrator.data_parallel.transfers import OrderTimeouts, TransferOrders
 from dcnr.orchestrator.data_parallel.weight_versions import WeightVersions
@@ -95,6 +96,10 @@ class Collectives:
             nodes = self._session.effects.nodes
             self._reachable[peer] = peer in nodes and nodes.reachable(peer)
         return self._reachable[peer]
+
+    def relayed(self, peer: PeerId) -> bool:
+        node = self._session.effects.nodes.get(peer)
+        return node is not None and any(map(parse_relayed, node.descriptor.addresses))
 
     def later(self, then: Callable[[], None]) -> None:
         """Call ``then`` when a failed transfer may be retried, and advance the steps afterwards."""
