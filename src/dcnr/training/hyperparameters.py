@@ -43,7 +43,7 @@ class Hyperparameters(RecipeOptions):
     parallel: str | None = option(
         None,
         PARALLELISM,
-        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, --exact mixed or --gradient-bits.",
+        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, --links home, --exact mixed or --gradient-bits.",
         metavar="data|pipeline",
         autocompletion=lambda: [DATA_PARALLEL, PIPELINE],
     )

@@ -25,7 +25,7 @@ from dcnr.training.hyperparameters import DATA_PARALLEL, FAST, HOME, Hyperparame
 from dcnr.training.recipe import Cosine, Muon
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-STEPS = {"dates": 60, "club": 60, "gpt": 400}
+STEPS = {"dates": 20, "club": 60, "gpt": 400}
 """Steps of the default recipe, by task."""
 MORE_STEPS = 1.25
 """Factor of the steps in the longer run, and the most that home links should need."""
