@@ -9,7 +9,6 @@ from __future__ import annotations
 import importlib
 import json
 import os
-import signal
 import subprocess
 import sys
 import tempfile
@@ -24,6 +23,7 @@ from dcnr.huggingface import hub, read_definition
 from dcnr.model.lora import INT8, LoRA
 from dcnr.training.hyperparameters import Hyperparameters
 from tests.e2e.namespaces import Host, Internet
+from tests.waiting import until
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 PNODES, CONTEXT, BATCH = 3, 128, 9
@@ -74,13 +74,13 @@ class Network:
         self._start(self._server, "orchestrator", "--listen", ADDRESS)
         for host in self._pnodes:
             self._start(host, "pnode", "--bootstrap", ADDRESS, "--listen", f"{host.ipv4}:50051", "--threads", "1")
+        until(lambda: self.command("nodes", "--json").communicate()[0].count(b'"green"') == PNODES)
 
     def _start(self, host: Host, *arguments: str) -> None:
         named = "unshare", "--uts", "sh", "-c", f'hostname {host.name} && exec "$@"', "sh"
         home = "--home", str(self._folder / host.name), "--insecure"
         with (self._folder / f"{host.name}.log").open("wb") as log:
-            process = host.start([*named, *DCNR, *arguments, *home], stdout=subprocess.PIPE, stderr=log)
-        assert process.stdout.readline()
+            host.start([*named, *DCNR, *arguments, *home], stdout=log, stderr=log)
 
     def command(self, *arguments: str) -> subprocess.Popen:
         environment = os.environ | {"HF_HUB_OFFLINE": "1", "XDG_STATE_HOME": str(self._folder)}
@@ -108,7 +108,7 @@ class Network:
                 done_at.append(time.monotonic())
             if len(done_at) == DROPPED + MEASURED:
                 break
-        following.send_signal(signal.SIGINT)
+        following.kill()
         following.wait()
         assert self.command("session", "stop", name).wait() == 0
         return (done_at[-1] - done_at[DROPPED - 1]) / MEASURED
