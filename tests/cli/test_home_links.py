@@ -1,7 +1,8 @@
 """``--links home``: the recipe that it makes, and when ``dcnr plan`` and ``dcnr train`` advise it."""
 
 import asyncio
-from dataclasses import replace
+import copy
+from dataclasses import asdict, replace
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
@@ -10,11 +11,12 @@ from dcnr import templates
 from dcnr.devtools.sim.chats import chat_dataset
 from dcnr.errors import UsageError
 from dcnr.model.compatibility import offered
-from dcnr.model.lora import LoRA, implied_lora
+from dcnr.model.lora import LoRA, check_continued, implied_lora
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S
 from dcnr.planning import community_training
 from dcnr.planning.candidates import HOME_UPLINK_BYTES_PER_S, usable
 from dcnr.planning.remarks import links_remark
+from dcnr.session.record import InitialCheckpoint
 from dcnr.training.defaults import DataSize
 from dcnr.training.fit import fitted
 from dcnr.training.hyperparameters import Hyperparameters
@@ -40,7 +42,7 @@ def test_one_option_chooses_the_four_numbers_and_is_stored_as_them():
     assert (recipe.lora.rank, recipe.lora.alpha) == (2, 16)
     assert Recipe.from_json(recipe.to_json()) == recipe
     assert HOME_LINKS in recipe.needs()
-    assert HOME_LINKS in recipe_of(links="fast", gradient_bits=6).needs()
+    assert HOME_LINKS in Recipe(steps=1, gradient_bits=6).needs()
     assert recipe_of(exact="mixed").gradient_bits == 8
 
 
@@ -59,14 +61,24 @@ def test_other_recipes_are_stored_as_before_and_need_no_new_pnode():
         (LoRA(base_precision="int8"), LoRA()),
         (LoRA(targets="q,v"), LoRA(8, targets="q,v")),
         (LoRA(targets="q,v"), LoRA(2, 16, "q,v")),
+        (LoRA(2), LoRA(2, 16)),
+        (LoRA(), LoRA(8, 4)),
     ],
 )
 def test_an_existing_adapter_keeps_its_rank(asked, existing):
     assert recipe_of(lora=implied_lora(asked, [existing.rewrite])).lora.rewrite == existing.rewrite
 
 
-def test_a_rank_that_is_given_stays():
-    assert recipe_of(lora=LoRA(8).on_base("int8")).lora.rank == 8
+def test_settings_that_are_given_stay():
+    def chosen(lora):
+        lora = recipe_of(lora=copy.deepcopy(lora).on_base("int8")).lora
+        return lora.rank, lora.alpha
+
+    asked = LoRA(), LoRA(8), LoRA(2), LoRA(32), LoRA(alpha=4), replace(LoRA(), rank=4), LoRA(**asdict(LoRA()))
+    assert list(map(chosen, asked)) == [(2, 16), (8, 16), (2, 16), (32, 64), (2, 4), (4, 16), (8, 16)]
+    rewrites = [LoRA(2, 16).rewrite]
+    with pytest.raises(UsageError, match="is an adapter with rank 2, alpha 16"):
+        check_continued(implied_lora(LoRA(8), rewrites), rewrites, "week-1")
 
 
 @pytest.mark.parametrize(
@@ -77,7 +89,8 @@ def test_a_rank_that_is_given_stays():
         ({"gradient_bits": 16}, "gradient_bits 16 contradicts links home"),
         ({"redundancy": 2}, "redundancy 2 contradicts links home"),
         ({"weight_gradients": "microbatch"}, "weight_gradients microbatch contradicts links home"),
-        ({"links": "fast", "exact": "mixed", "gradient_bits": 6}, "mixed needs gradient_bits 8 or 16"),
+        ({"delay": 5}, "delay 5 contradicts links home"),
+        ({"links": "fast", "gradient_bits": 6}, "gradient_bits must be 0, 8 or 16, found 6"),
     ],
 )
 def test_contradictions_are_refused(options, message):
@@ -93,7 +106,9 @@ def test_a_plan_advises_it_on_slow_links_only(hub):
     assert home["total_s"] == usual["home_links"]["total_s"] < usual["total_s"] / 1.25
     assert (home["recipe"]["lora"]["rank"], home["home_links"]) == (2, None)
     assert told(*slow, "--links", "home", "--lora-rank", "8")["recipe"]["lora"]["rank"] == 8
+    assert "--links" not in dcnr(*slow, "--gradient-bits", "16").stdout
     assert "--links" not in dcnr(*command("memory: 4GiB, gflops: 5", 8)).stdout
+    assert "--links" not in dcnr(*command("memory: 4GiB, gflops: 5, link: 50K", 1)).stdout
 
 
 @pytest.mark.trial
@@ -142,18 +157,24 @@ def test_unmeasured_links_outside_a_lan_count_as_home_links():
 def test_a_new_session_gets_the_advice_or_hears_who_is_left_out():
     net, manifest = MagicMock(), chat_dataset([128] * 300)[0]
     net.network.return_value, net.dataset.return_value = ("", MODEL), ("", manifest.to_bytes())
-    net.named_release.return_value.release.rewrites = ()
+    net.named_release.return_value.release.rewrites, net.status.return_value.features = (), tuple(FEATURES)
 
     def remark(nodes, links="fast"):
         chosen = Hyperparameters(lora=LoRA(base_precision="int8"), links=links)
         recipe = fitted(chosen.recipe(DataSize.of(manifest, 0)), manifest)
-        record = replace(RECORD, recipe=recipe, context=0, rewrites=(recipe.lora.rewrite,))
+        record = replace(
+            RECORD,
+            recipe=recipe,
+            context=0,
+            init=InitialCheckpoint(session="base", step=0, manifest="a" * 64),
+            rewrites=(recipe.lora.rewrite,),
+        )
         net.nodes.return_value = nodes
-        return links_remark(net, replace(info(), record=record.to_bytes(), init_release="base"), LoRA())
+        return links_remark(net, replace(info(), record=record.to_bytes(), init_release="base"), chosen)
 
     at_home = [laptop(number) for number in range(8)]
-    assert remark(at_home).endswith("times as fast with --links home")
-    assert remark([*at_home, laptop(8, older=True)]).endswith("--links home, without 1 older PNode")
+    assert remark(at_home).endswith("times as fast with --links home, which gives the adapter a lower rank for good")
+    assert remark([*at_home, laptop(8, older=True)]).endswith(", without 1 older PNode")
     assert "leaves out 1 older PNode" in remark([*at_home, laptop(8, older=True)], "home")
     assert remark(at_home, "home") == remark([laptop(number, f"10.0.0.{number}:1") for number in range(8)]) == ""
 
@@ -171,6 +192,7 @@ def test_organizers_get_both_times_unless_the_only_trusted_pnode_is_too_old():
     assert offer["home_links"]["total_s"] < offer["expected_s"] / 1.25
     assert (offer["home_links"]["pays"], offer["home_links"]["left_out"]) == (True, 1)
     continued = forecast(laptop(0), *others, rewrites=(LoRA().rewrite,))
+    assert (offer["home_links"]["lowers_rank"], continued["home_links"]["lowers_rank"]) == (True, False)
     assert continued["home_links"]["total_s"] > offer["home_links"]["total_s"]
     assert not forecast(laptop(0))["home_links"]["pays"]
     refused = forecast(laptop(0, older=True), *others)

@@ -22,7 +22,8 @@ from dcnr.model.rewrite import TRAINING
 from dcnr.oracle import Trainer
 from dcnr.pnode.data_parallel import tasks as t
 from dcnr.runtime.tensors import CountedTable
-from dcnr.training.hyperparameters import for_home_links
+from dcnr.session.shards import sum_bytes, trained_values, update_bytes
+from dcnr.training.hyperparameters import with_home_links
 from dcnr.training.recipe import SGD, Constant, Muon, Recipe
 from dcnr.training.rows import microbatch_rows
 from dcnr.workers.data_parallel.executor import ModelExecutor
@@ -175,7 +176,7 @@ class Process:
         ),
         (mlp(), mlp_rows(), replace(RECIPE, optimizer=SGD(lr=0.1), clip_scope="vnode")),
         (gpt(layers=1, precision="bf16", param_precision="bf16"), token_rows(), replace(RECIPE, delay=1)),
-        (gpt(layers=1, precision="bf16", param_precision="bf16"), token_rows(), for_home_links(RECIPE)),
+        (gpt(layers=1, precision="bf16", param_precision="bf16"), token_rows(), with_home_links(RECIPE)),
     ],
     ids=["gpt", "bfloat16", "mlp", "delay", "home links"],
 )
@@ -220,6 +221,19 @@ def test_every_grouping_gives_the_bits_of_one_process(definition, rows, recipe):
             contributor.run(t.ApplyUpdate(step=step, slices=names(updates[0].update)))
     for contributor in contributors:
         assert contributor.run(t.WriteWeights(slices=SLICES)) == updaters[0].run(t.WriteWeights(slices=SLICES))
+
+
+@pytest.mark.trial
+@pytest.mark.parametrize("recipe", [RECIPE, with_home_links(RECIPE)], ids=["default", "home links"])
+def test_real_objects_have_about_the_sizes_that_plans_and_simulations_assume(recipe):
+    session = Session(gpt(layers=1, dim=64), replace(recipe, steps=8), token_rows())
+    updater, values = session.open(updates=True), trained_values(session.oracle.network)
+    for step in range(1, 9):
+        written, _ = updater.sum(step, range(MICROBATCHES), slices=1)
+        updater.gather(step, [written])
+        delta = updater.run(t.UpdateModel(step=step, slices=1)).update
+    assert written.slices[0].size_bytes == pytest.approx(sum_bytes(values, recipe.gradient_bits, MICROBATCHES), rel=0.2)
+    assert delta.slices[0].size_bytes == pytest.approx(update_bytes(values, recipe.update_bits), rel=0.2)
 
 
 @pytest.fixture
@@ -272,7 +286,7 @@ def test_with_a_delay_microbatches_of_the_next_step_go_on_during_an_update(monke
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize("recipe", [RECIPE, replace(RECIPE, delay=1), for_home_links(RECIPE)])
+@pytest.mark.parametrize("recipe", [RECIPE, replace(RECIPE, delay=1), with_home_links(RECIPE)])
 def test_a_state_continues(recipe):
     """That of a checkpoint, in an updater and in a contributor."""
     session = Session(mlp(), recipe, mlp_rows())

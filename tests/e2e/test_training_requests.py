@@ -150,7 +150,7 @@ def test_the_next_request_continues_the_adapter_with_the_recipe_of_the_command(t
         club.net.roll_back("current")
         club.wait_for(lambda training: training["vote"] == 2)
         first, by_command, requested = (Record.from_bytes(session.record) for session in club.net.sessions())
-        assert [(one.recipe.for_home_links, one.recipe.lora.rank) for one in (first, requested)] == [
+        assert [(one.recipe.needs_home_links, one.recipe.lora.rank) for one in (first, requested)] == [
             (True, 2),
             (False, 2),
         ]

@@ -165,7 +165,7 @@ def test_the_settings_survive_in_a_recipe_and_a_rewrite():
 
 
 def test_an_adapter_release_implies_its_settings_and_refuses_others():
-    own, other = dcnr.LoRA(2), dcnr.LoRA(4)
+    own, other = dcnr.LoRA(2), dcnr.LoRA(4, alpha=8)
     adapter, asked = (*TRAINING, own.rewrite), [None, dcnr.LoRA(), own, other]
     assert [implied_lora(each, adapter) for each in asked] == [own, own, own, other]
     assert [implied_lora(each, TRAINING) for each in asked] == asked

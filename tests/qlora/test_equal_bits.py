@@ -17,8 +17,9 @@ import pytest
 
 from dcnr.model import templates
 from dcnr.model.graph import canonical_json
+from dcnr.model.lora import LoRA
 from dcnr.qlora.engines import int8_engines
-from dcnr.training.hyperparameters import for_home_links
+from dcnr.training.hyperparameters import with_home_links
 from tests.aarch64 import CPUS, aarch64_python
 from tests.huggingface.tiny_models import TINY
 from tests.inference.test_equal_bits import CONFIGS, IN_CI, TEMPLATES, graph_of
@@ -109,7 +110,10 @@ def test_the_instruction_set_changes_no_bit(name, target):
 @pytest.mark.trial
 @pytest.mark.parametrize("target", RUNNABLE)
 def test_the_bits_of_home_links_depend_on_no_machine(target):
-    session = Session(session_of("template gpt").definition, for_home_links(replace(RECIPE, steps=5)))
+    session = Session(
+        session_of("template gpt").definition,
+        with_home_links(replace(RECIPE, steps=5, lora=LoRA(3, 6, base_precision="int8"))),
+    )
     hosts = ("a", "") if target == "native" else ("",)
     assert digest(session.data_parallel(int8_engines(2, target), hosts=hosts)) == "b73980aad1b3"
 

@@ -18,7 +18,7 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.placement.data_parallel import costs_of, step_estimator
 from dcnr.pnode.data_parallel import tasks as t
-from dcnr.training.hyperparameters import for_home_links
+from dcnr.training.hyperparameters import with_home_links
 from dcnr.training.recipe import Recipe
 
 pytestmark = pytest.mark.trial
@@ -55,7 +55,7 @@ def test_steps_take_the_time_and_the_bytes_that_are_planned(pnodes: int) -> None
 def test_home_links_take_the_bytes_that_are_planned_and_less_time_than_a_delay_alone() -> None:
     chosen = replace(setting(6), gflops=(40.0,) * 6)
     delayed, home = (
-        replace(chosen, recipe=recipe) for recipe in (replace(chosen.recipe, delay=1), for_home_links(chosen.recipe))
+        replace(chosen, recipe=recipe) for recipe in (replace(chosen.recipe, delay=1), with_home_links(chosen.recipe))
     )
     planned, found = step_estimator(home.problem(), 6).step_with(6, 48), ScaleWorld(home, 0).measure(4, PATIENCE_S)
     assert sum(found.sent_bytes.values()) == pytest.approx(planned.sent_bytes, rel=0.15)
@@ -74,7 +74,7 @@ def test_a_relay_limits_the_pnodes_behind_it() -> None:
 
 def test_idle_audits_take_place_and_cost_time(monkeypatch) -> None:
     chosen = replace(setting(5), trusted_every=2)
-    chosen = replace(chosen, recipe=replace(for_home_links(chosen.recipe), steps=20))
+    chosen = replace(chosen, recipe=replace(with_home_links(chosen.recipe), steps=20))
     worlds = [ScaleWorld(chosen, 0)]
     monkeypatch.setattr(scale, "LIMITS", replace(scale.LIMITS, idle_audit_wait_s=0.0, idle_audit_wait_share=0.0))
     worlds.append(ScaleWorld(chosen, 0))

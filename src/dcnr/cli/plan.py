@@ -32,7 +32,7 @@ from dcnr.client.train_options import TrainOptions
 from dcnr.errors import UsageError
 from dcnr.model.lora import implied_lora
 from dcnr.training.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
-from dcnr.training.recipe import DELAY_FROM_SCRATCH, NOT_REPEATABLE
+from dcnr.training.recipe import DELAY_FROM_SCRATCH, HOME_LINKS, NOT_REPEATABLE
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
@@ -97,7 +97,7 @@ def plan(
     Also shows the bytes that a step sends between pipeline stages, and whether data-parallel training would be faster. With --lora,
     --parallel data, --steps or --epochs: the time, memory and disk space of the whole session, and the machines that it can occupy.
     """
-    from dcnr.client.base_precision import check_home_links, check_orchestrator, with_base_precision
+    from dcnr.client.base_precision import check_orchestrator, with_base_precision
     from dcnr.membership.names import Names
     from dcnr.planning.candidates import read_pnodes, unfit_reason, usable
     from dcnr.planning.forecast import data_parallel_forecast
@@ -143,10 +143,8 @@ def plan(
         with progress_bar() as progress:
             measured = planned_data(source, chosen, connect, progress)
     recipe = replace(planned_recipe(chosen, measured), redundancy=redundancy)
-    if recipe.int8_base and status is not None:
-        check_orchestrator(status)
-    if recipe.for_home_links and status is not None:
-        check_home_links(status)
+    if status is not None:
+        check_orchestrator(status, recipe)
     adapters, why = with_base_precision(recipe, source.written, status, infos)
     chosen = replace(chosen, lora=adapters)
     if infos and replace(recipe, lora=adapters).int8_base:
@@ -154,7 +152,8 @@ def plan(
     planned = plan_training(source, measured, chosen, candidates, twins=redundancy > 1)
     recipe, run, serving = planned.recipe, planned.problem.network, planned.inference_bytes
     more: dict[str, Any] = {"inference_bytes": serving, "mixed_speedup": planned.mixed_speedup or None}
-    home = home_links_forecast(planned)
+    is_possible = not chosen.against_home_links and (status is None or HOME_LINKS in status.features)
+    home = home_links_forecast(planned, from_scratch=source.release is None) if is_possible else None
     more["home_links"] = home and asdict(home)
     weights = "its GGUF weights" if run.gguf else "int8 weights"
     remarks = {"inference": f"with {weights} {inference_fit(serving, candidates, '')}"} if serving else {}

@@ -242,7 +242,9 @@ def train(
             )
         info = run.info()
         mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
-        for remark in filter(None, (idle_remark(net, info), mixed, links_remark(net, info, options["lora"]))):
+        for remark in filter(
+            None, (idle_remark(net, info), mixed, links_remark(net, info, TrainOptions(model, data, **options)))
+        ):
             warn(remark)
         if turns := net.memory_fit(session=run.id).turns:
             warn(f"warning: {turns}")

@@ -1,4 +1,4 @@
-"""Chooses the base precision of a new LoRA session. It is the one default that depends on the network, and the recipe records it."""
+"""Fits a new session to the versions in a network. LoRA's base precision is the one default that depends on them, and the recipe records it."""
 
 from __future__ import annotations
 
@@ -19,16 +19,12 @@ from dcnr.training.recipe import HOME_LINKS, LORA_INT8, MIXED, PORTABLE, Recipe
 _OLDER_ORCHESTRATOR = "the orchestrator is too old for int8"
 
 
-def check_orchestrator(status: Status) -> None:
-    """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read a recipe with an int8 base."""
-    if LORA_INT8 not in status.features:
+def check_orchestrator(status: Status, recipe: Recipe) -> None:
+    """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read the recipe."""
+    if recipe.int8_base and LORA_INT8 not in status.features:
         raise NotInThisVersion(f"base_precision: {_OLDER_ORCHESTRATOR}. Upgrade it, or choose float32")
-
-
-def check_home_links(status: Status) -> None:
-    """Raises :class:`NotInThisVersion` if the orchestrator with this status cannot read a recipe for home links."""
-    if HOME_LINKS not in status.features:
-        raise NotInThisVersion("the orchestrator is too old for links home, and for gradient_bits 6: upgrade it")
+    if recipe.needs_home_links and HOME_LINKS not in status.features:
+        raise NotInThisVersion("the orchestrator is too old for links home: upgrade it")
 
 
 def check_own_pnodes(nodes: Iterable[NodeInfo]) -> None:

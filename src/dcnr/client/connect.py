@@ -41,6 +41,7 @@ from dcnr.session.record import check_name
 from dcnr.training.chat import Example
 from dcnr.training.columns import Choice, Wanted
 from dcnr.training.dataset import Manifest
+from dcnr.training.hyperparameters import HOME
 from dcnr.training.recipe import DELAY_FROM_SCRATCH, Recipe
 
 if TYPE_CHECKING:
@@ -219,8 +220,7 @@ class AsyncClient(PeopleRequests):
 
         Raises :class:`UsageError` for an invalid recipe, :class:`InvalidNetwork`, :class:`InvalidData`.
         """
-        # It loads the placement.
-        from dcnr.client.base_precision import check_home_links, check_orchestrator, with_base_precision
+        from dcnr.client.base_precision import check_orchestrator, with_base_precision  # It loads the placement.
 
         model, data, name, notify = options.model, options.data, options.name, options.told
         precision, init_from = options.precision, options.init_from
@@ -250,10 +250,8 @@ class AsyncClient(PeopleRequests):
         if rewrites := options.recipe().rewrites:
             check_base(options.lora, init_from, definition.name)
             rewritten(analyse(definition), rewrites)
-        if options.recipe().int8_base:
-            check_orchestrator(await self.status())
-        if options.recipe().for_home_links:
-            check_home_links(await self.status())
+        if options.recipe().int8_base or options.links == HOME:
+            check_orchestrator(await self.status(), options.recipe())
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")

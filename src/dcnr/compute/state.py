@@ -29,6 +29,8 @@ EARLIER = "earlier."
 """Key prefix of the weights and quantization scales from before the newest update, which a state also holds with a delay."""
 _LAST_CHANGE = "optim.{}.last_change"
 """Key of the optimizer's newest change of a parameter, by which the weights run ahead with weight prediction."""
+_PREDICTED_AT_ONCE = 1 << 16
+"""Weights that are predicted together, so that temporaries stay small."""
 
 
 def layout(network: Network, recipe: Recipe, vnode: VNodeId) -> TensorLayout:
@@ -300,9 +302,12 @@ class VNodeState:
 def _predict(before: Array, after: Array, last_change: Array) -> None:
     """Weight prediction, in place. The weights ``before`` the optimizer step ran ahead by its ``last_change``; those ``after`` it then run
     ahead by the new change. So a delayed step computes its gradients about where the weights are when they are applied."""
-    change = after - before
-    after += change - last_change
-    last_change[...] = change
+    before, after, last_change = before.reshape(-1), after.reshape(-1), last_change.reshape(-1)
+    for first in range(0, len(after), _PREDICTED_AT_ONCE):
+        chunk = slice(first, first + _PREDICTED_AT_ONCE)
+        change = after[chunk] - before[chunk]
+        after[chunk] += change - last_change[chunk]
+        last_change[chunk] = change
 
 
 def _copy(tensor: Tensor, arithmetic: Arithmetic) -> Tensor:

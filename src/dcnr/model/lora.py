@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from typing import Any, ClassVar
 
 from dcnr.errors import UsageError
 
@@ -41,11 +42,11 @@ INT8_BASE = "int8_base"
 """Name of the graph rewrite (:mod:`dcnr.model.int8_base`) of a session with the base precision ``int8``."""
 
 
-@dataclass(frozen=True, slots=True, init=False)
+@dataclass(frozen=True, init=False)
 class LoRA:
     """Fine-tuning with low-rank adapters: the model's weights are frozen, and each target matrix W acts as W + alpha / rank * B @ A.
 
-    ``rank`` defaults to 8, and ``alpha`` to twice the rank. With ``links="home"``, a new adapter's rank defaults to 2, with the alpha of 8.
+    ``rank`` defaults to 8, and ``alpha`` to twice the rank. With ``links="home"``, they default to 2 and to at least 16.
     ``targets``: some of :data:`TARGETS`, or peft's names such as ``q_proj``, as a list or
     separated by commas; by default attention and dense feed-forward layers. ``base_precision``: ``int8`` trains on the quantized weights
     that serve, with equal bits on every CPU; ``float32`` on the original ones; by default the client chooses. Raises
@@ -58,8 +59,8 @@ class LoRA:
     """The adapted matrices in the order of :data:`TARGETS`; empty = the default ones that the model has."""
     base_precision: str | None
     """One of :data:`BASE_PRECISIONS`; ``None`` = it was not chosen, which in a recipe means ``float32``. It is no property of a release."""
-    rank_chosen: bool = field(compare=False, repr=False)
-    """Whether the rank was given. Those of records and releases always are."""
+    _given: ClassVar[dict[str, Any]]
+    """Those of ``rank``, ``alpha`` and ``targets`` that the constructor got. Each instance has its own, which is no field of the value."""
 
     def __init__(
         self,
@@ -68,7 +69,8 @@ class LoRA:
         targets: str | Sequence[str] = (),
         base_precision: str | None = None,
     ) -> None:
-        object.__setattr__(self, "rank_chosen", rank is not None)
+        arguments = {"rank": rank, "alpha": alpha, "targets": targets or None}
+        object.__setattr__(self, "_given", {name: value for name, value in arguments.items() if value is not None})
         rank = _DEFAULT_RANK if rank is None else rank
         if type(rank) is not int or not 1 <= rank <= RANK_MOST:
             raise UsageError(
@@ -98,11 +100,11 @@ class LoRA:
 
     def on_base(self, base_precision: str | None) -> LoRA:
         """Returns the same adapters with another ``base_precision``."""
-        return LoRA(self.rank if self.rank_chosen else None, self.alpha, self.targets, base_precision)
+        return LoRA(**self._given, base_precision=base_precision)
 
-    def with_default_rank(self, rank: int) -> LoRA:
-        """Returns the same settings with this rank, unless one was chosen."""
-        return self if self.rank_chosen else LoRA(rank, self.alpha, self.targets, self.base_precision)
+    def with_defaults(self, **defaults: Any) -> LoRA:
+        """Returns these settings with other defaults for those of ``rank``, ``alpha`` and ``targets`` that were not given."""
+        return LoRA(**defaults | self._given, base_precision=self.base_precision)
 
     @property
     def scale(self) -> float:
@@ -144,14 +146,12 @@ def check_base(lora: LoRA | None, source: str, model: str) -> None:
 
 
 def implied_lora(asked: LoRA | None, rewrites: Iterable[str]) -> LoRA | None:
-    """Returns the settings for training a release with these ``rewrites``. An adapter release implies its own, unless the user has
-    ``asked`` for others than the defaults. Raises :class:`UsageError` as :func:`lora_in` does."""
+    """Returns the settings for training a release with these ``rewrites``. An adapter release implies all that the user has not
+    ``asked`` for. Raises :class:`UsageError` as :func:`lora_in` does."""
     own = lora_in(rewrites)
     if own is None:
         return asked
-    if asked is not None and asked.rewrite != LoRA().rewrite:
-        return asked.with_default_rank(own.rank)
-    return own.on_base(None if asked is None else asked.base_precision)
+    return (asked or LoRA()).with_defaults(rank=own.rank, alpha=own.alpha, targets=own.targets)
 
 
 def check_continued(lora: LoRA | None, rewrites: Iterable[str], release: str) -> None:

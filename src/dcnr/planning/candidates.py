@@ -148,7 +148,7 @@ def _in_main_lan(nodes: Sequence[NodeInfo]) -> set[PeerId]:
         members["machine", info.capabilities.hostname].add(peer)
         for network in networks_of(addresses):
             members["lan", network].add(peer)
-        if all(map(is_local, addresses)):  # As in a network without a community.
+        if addresses and all(map(is_local, addresses)):  # As in a network without a community.
             members["lan", ""].add(peer)
     largest = max(members.values(), key=len, default=set())
     return largest if 2 * len(largest) > len(nodes) else set()

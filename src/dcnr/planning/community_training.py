@@ -26,7 +26,7 @@ _TEMPLATE_TOKENS = 45
 
 async def forecast(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
     """Returns the expected seconds as ``expected_s`` (``None`` = they are unknown), and whether the PNodes lack the memory. ``home_links``
-    has the fields of :class:`~dcnr.planning.home_links.HomeLinksForecast` and ``pays``; ``None`` = that choice is not offered."""
+    has the fields of :class:`~dcnr.planning.home_links.HomeLinksForecast`; ``None`` = that choice is not offered."""
     # All memory counts, because a session takes turns with the models that are served.
     idle = idle_candidates(await client.nodes())
     unknown = {"expected_s": None, "lacks_memory": False, "home_links": None}
@@ -55,6 +55,5 @@ def _predict(definition: Definition, current: Release, pnodes: list[Candidate], 
     model = PlannedModel(written=analyse(definition), release=current)
     options = TrainOptions("", "", lora=implied_lora(LoRA(base_precision=INT8), current.rewrites))
     plan = plan_training(model, PlannedData(size=size), options, pnodes)
-    home = home_links_forecast(plan)
-    offered = home and asdict(home) | {"pays": home.pays}
-    return {"expected_s": session_forecast(plan)["total_s"], "home_links": offered}
+    home = home_links_forecast(plan, from_scratch=False)
+    return {"expected_s": session_forecast(plan)["total_s"], "home_links": home and asdict(home)}

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import NoCapacity
+from dcnr.orchestrator.placement.data_parallel import HOME_BYTES_PER_S
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.planning.session import session_forecast
 from dcnr.planning.training import Plan, plan_recipe
-from dcnr.training.hyperparameters import for_home_links
+from dcnr.session.shards import trained_values
+from dcnr.training.hyperparameters import with_home_links
 from dcnr.training.recipe import HOME_LINKS
 
 SPEEDUP_LEAST = 1.25
@@ -28,25 +30,25 @@ class HomeLinksForecast:
     """Number of PNodes that are too old to take part."""
     needs_muon: bool
     """Whether the session trains from random weights with an optimizer that suffers from the delay."""
-
-    @property
-    def pays(self) -> bool:
-        return self.speedup >= SPEEDUP_LEAST
+    lowers_rank: bool
+    """Whether the new adapter would get a lower rank, which all later trainings of it keep."""
+    pays: bool
 
     @property
     def advice(self) -> str:
         options = "--links home --optimizer muon" if self.needs_muon else "--links home"
+        rank = ", which gives the adapter a lower rank for good" if self.lowers_rank else ""
         without = f", without {older_pnodes(self.left_out)}" if self.left_out else ""
-        return f"about {self.speedup:.1f} times as fast with {options}{without}"
+        return f"about {self.speedup:.1f} times as fast with {options}{rank}{without}"
 
 
-def home_links_forecast(plan: Plan) -> HomeLinksForecast | None:
+def home_links_forecast(plan: Plan, *, from_scratch: bool) -> HomeLinksForecast | None:
     """Returns ``None`` if the plan has ``--links home`` already, or cannot have it: with twins, or without a trusted PNode that is new
-    enough and holds the model."""
+    enough and holds the model. ``from_scratch``: the session begins with random weights."""
     if plan.recipe.weight_prediction or plan.problem.twins:
         return None
     try:
-        changed = plan_recipe(plan.model, plan.data, for_home_links(plan.recipe), plan.problem.candidates)
+        changed = plan_recipe(plan.model, plan.data, with_home_links(plan.recipe), plan.problem.candidates)
     except NoCapacity:
         return None
     if not changed.placement.data_parallel:
@@ -60,8 +62,15 @@ def home_links_forecast(plan: Plan) -> HomeLinksForecast | None:
         total_s=home["total_s"],
         speedup=speedup,
         left_out=count_too_old(plan.problem.candidates),
-        needs_muon=plan.model.release is None and changed.recipe.suffers_from_delay,
+        needs_muon=from_scratch and changed.recipe.suffers_from_delay,
+        lowers_rank=trained_values(changed.problem.network) < trained_values(plan.problem.network),
+        pays=speedup >= SPEEDUP_LEAST and has_slow_links(plan.problem.candidates),
     )
+
+
+def has_slow_links(candidates: Sequence[Candidate]) -> bool:
+    """Whether there are several PNodes, of which one has a home connection. Otherwise only a lower rank could save time."""
+    return len(candidates) > 1 and any(one.link_bytes_per_s < HOME_BYTES_PER_S for one in candidates)
 
 
 def count_too_old(candidates: Iterable[Candidate]) -> int:

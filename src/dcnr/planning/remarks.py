@@ -7,23 +7,24 @@ from dataclasses import replace
 from dcnr.client.blocking import Client
 from dcnr.errors import NoCapacity
 from dcnr.model.analysis import analyse
-from dcnr.model.lora import LoRA, implied_lora
+from dcnr.model.lora import implied_lora
 from dcnr.model.network import Network
 from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup, step_estimator
 from dcnr.orchestrator.placement.numeric_classes import are_alike
 from dcnr.orchestrator.placement.occupancy import idle_cores
-from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S
 from dcnr.orchestrator.placement.search import solve
 from dcnr.planning.candidates import idle_candidates
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
-from dcnr.planning.home_links import count_too_old, home_links_forecast, older_pnodes
+from dcnr.planning.home_links import count_too_old, has_slow_links, home_links_forecast, older_pnodes
 from dcnr.planning.inputs import PlannedData, PlannedModel
 from dcnr.planning.training import plan_recipe
 from dcnr.protocol.messages import SessionInfo
 from dcnr.session.record import Record
 from dcnr.training.dataset import Manifest
 from dcnr.training.defaults import DataSize
+from dcnr.training.hyperparameters import Hyperparameters
+from dcnr.training.recipe import HOME_LINKS
 
 
 def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
@@ -66,26 +67,26 @@ def mixed_advice(speedup: float) -> str:
     return f"{text}; repeating such a run gives other bits" if speedup else ""
 
 
-def links_remark(net: Client, info: SessionInfo, asked: LoRA | None) -> str:
+def links_remark(net: Client, info: SessionInfo, asked: Hyperparameters) -> str:
     """Says how much faster a new session would be with ``--links home``, or which PNodes that option leaves out; '' = neither applies.
-    ``asked``: the LoRA settings that the user has given."""
+    ``asked``: the options that the user has given."""
     record, candidates = Record.from_bytes(info.record), idle_candidates(net.nodes())
     recipe, session = record.recipe, f"session {info.session[:8]}"
-    if recipe.for_home_links:
+    if recipe.needs_home_links:
         too_old = count_too_old(candidates)
         return f"{session} leaves out {older_pnodes(too_old)}: --links home needs an upgrade there" if too_old else ""
-    if recipe.redundancy > 1 or all(one.link_bytes_per_s == LINK_BYTES_PER_S for one in candidates):
+    if asked.against_home_links or not has_slow_links(candidates) or HOME_LINKS not in net.status().features:
         return ""
     base = net.named_release(info.init_release) if info.init_release else None
-    if base is not None and (lora := implied_lora(asked, base.release.rewrites)) is not None:
+    if base is not None and (lora := implied_lora(asked.lora, base.release.rewrites)) is not None:
         recipe = replace(
             recipe, lora=lora.on_base(recipe.base_precision)
         )  # The record does not say whether the rank was chosen.
     manifest = Manifest.from_bytes(net.dataset(info.dataset)[1])
-    model = PlannedModel(written=session_models(net, info)[0], release=base and base.release)
+    model = PlannedModel(written=session_models(net, info)[0])
     data = PlannedData(size=DataSize.of(manifest, record.context), manifest=manifest)
     try:
-        home = home_links_forecast(plan_recipe(model, data, recipe, candidates))
+        home = home_links_forecast(plan_recipe(model, data, recipe, candidates), from_scratch=record.init is None)
     except NoCapacity:
         return ""
     return f"{session} would be {home.advice}" if home is not None and home.pays else ""

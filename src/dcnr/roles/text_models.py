@@ -18,7 +18,16 @@ from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.chat_templates import ChatTemplates
 from dcnr.data.chat.chat_model import ChatModel
 from dcnr.data.text.tokenizer import Tokenizer, load_tokenizer
-from dcnr.errors import DCNRError, InvalidData, NotInThisVersion, Refused, Unavailable, UnknownName, Unreachable
+from dcnr.errors import (
+    DCNRError,
+    InvalidData,
+    NotInThisVersion,
+    ProtocolError,
+    Refused,
+    Unavailable,
+    UnknownName,
+    Unreachable,
+)
 from dcnr.gateway.ports import Listed
 from dcnr.ids import NetworkId
 from dcnr.inference.chat.templates import no_template_warning
@@ -243,7 +252,7 @@ class TextModels:
         except Unreachable:  # A standby without the store only serves releases.
             newest, sessions = {}, ()
         for session in reversed(sessions):
-            if session.committed_step > 0 and Record.from_bytes(session.record).tokenizer:
+            if session.committed_step > 0 and _has_tokenizer(session):
                 of_model = [session.network_name] if newest.get(session.network_name) == session.network else []
                 for name in (*of_model, session.name or session.session):
                     found.setdefault(name, (session.created_unix_s, session.network))
@@ -333,3 +342,10 @@ def _warm_tokenizer(data: bytes) -> Tokenizer:
     tokenizer = load_tokenizer(data)
     tokenizer.encode_prompt("", begins=True)
     return tokenizer
+
+
+def _has_tokenizer(session: m.SessionInfo) -> bool:
+    try:
+        return bool(Record.from_bytes(session.record).tokenizer)
+    except ProtocolError:  # A later version has created it.
+        return False

@@ -15,13 +15,13 @@ from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, 
 _INHERITED = options_of(RecipeOptions)
 DATA_PARALLEL, PIPELINE = "data", "pipeline"
 """The values of the option ``parallel``."""
-_DATA_PARALLEL_GRADIENT_BITS = 8
+_DATA_PARALLEL_GRADIENT_BITS, _OFFERED_BITS = 8, (0, 8, 16)
 FAST, HOME = "fast", "home"
 """The values of the option ``links``."""
 _HOME_GRADIENT_BITS, _HOME_DELTA_BITS, _HOME_RANK = 6, 4, 2
 
 
-def for_home_links(recipe: Recipe) -> Recipe:
+def with_home_links(recipe: Recipe) -> Recipe:
     """Returns a recipe as ``links="home"`` changes it: data-parallel, with an exchange of fewer bytes that overlaps the next step."""
     return replace(
         recipe,
@@ -30,7 +30,7 @@ def for_home_links(recipe: Recipe) -> Recipe:
         delay=1,
         weight_prediction=True,
         weight_gradients="step",
-        lora=recipe.lora and recipe.lora.with_default_rank(_HOME_RANK),
+        lora=recipe.lora and recipe.lora.with_defaults(rank=_HOME_RANK, alpha=max(recipe.lora.alpha, LoRA().alpha)),
     )
 
 
@@ -88,7 +88,7 @@ class Hyperparameters(RecipeOptions):
             **chosen,
         )
         if self.links == HOME:
-            recipe = for_home_links(recipe)
+            recipe = with_home_links(recipe)
         if data is None:
             return recipe
         if steps is None:
@@ -104,19 +104,28 @@ class Hyperparameters(RecipeOptions):
         """Raises :class:`UsageError` if ``links`` is unknown, or if another option contradicts it."""
         if self.links not in (FAST, HOME):
             raise UsageError(f"links must be fast or home, found {self.links!r}", argument="links")
+        if self.links == HOME and (name := self.against_home_links):
+            raise UsageError(
+                f"{name} {getattr(self, name)} contradicts links home, which is data-parallel and chooses the bits and the delay: "
+                "leave out one of them",
+                argument=name,
+            )
+        if self.gradient_bits not in (None, *_OFFERED_BITS):
+            raise UsageError(
+                f"gradient_bits must be 0, 8 or 16, found {self.gradient_bits!r:.40}", argument="gradient_bits"
+            )
+
+    @property
+    def against_home_links(self) -> str:
+        """The name of an option whose value excludes ``links="home"``; '' = none does."""
         conflicts = {
             "parallel": self.parallel == PIPELINE,
             "gradient_bits": self.gradient_bits is not None,
             "weight_gradients": self.weight_gradients == "microbatch",
             "redundancy": self.redundancy == 2,
+            "delay": self.delay not in (0, 1),
         }
-        for name, conflicting in conflicts.items():
-            if conflicting and self.links == HOME:
-                raise UsageError(
-                    f"{name} {getattr(self, name)} contradicts links home, which is data-parallel and chooses the bits: "
-                    "leave out one of them",
-                    argument=name,
-                )
+        return next((name for name, conflicting in conflicts.items() if conflicting), "")
 
     def _check_parallel(self) -> None:
         """Raises :class:`UsageError` if ``parallel`` is unknown, or if another option needs the other strategy."""

@@ -220,9 +220,9 @@ class RecipeOptions:
         metavar="K",
     )
     """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
-    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 6, 8 or 16; 0 for a pipeline.", before=0)
+    gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.", before=0)
     """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
-    = no quantization. Sums of integers do not depend on their order."""
+    = no quantization. Sums of integers do not depend on their order. 6 is that of ``links="home"``."""
     delay: int = option(
         0,
         PARALLELISM,
@@ -395,7 +395,7 @@ class Recipe(RecipeOptions):
         return self.delta_bits or self.gradient_bits
 
     @property
-    def for_home_links(self) -> bool:
+    def needs_home_links(self) -> bool:
         """Whether the recipe has any setting that PNodes need the feature :data:`HOME_LINKS` for."""
         return self.weight_prediction or 0 < min(self.gradient_bits, self.update_bits) < _BYTE_BITS
 
@@ -492,7 +492,6 @@ class Recipe(RecipeOptions):
             value["columns"] = dict(self.columns)
         if self.lora is not None:
             value["lora"]["targets"] = list(self.lora.targets) or "all-linear"
-            del value["lora"]["rank_chosen"]
             if not self.int8_base:  # Older versions can then read the recipe.
                 del value["lora"]["base_precision"]
         return value
@@ -539,7 +538,7 @@ FEATURES: dict[str, Callable[[Recipe, Collection[str]], bool]] = {
     "extensions": lambda recipe, _: recipe.extensions != (),
     "gradient-bits": lambda recipe, _: recipe.gradient_bits != 0,
     "delay": lambda recipe, _: recipe.delay != 0,
-    HOME_LINKS: lambda recipe, _: recipe.for_home_links,
+    HOME_LINKS: lambda recipe, _: recipe.needs_home_links,
     LORA: lambda recipe, _: recipe.lora is not None,
     LORA_INT8: lambda recipe, _: recipe.int8_base,
     "context": lambda recipe, _: recipe.context != 0,

@@ -1,6 +1,6 @@
 """``dcnr bench convergence``: how many more steps ``--links home`` needs for the validation loss of the default recipe.
 
-Each task is trained three times per seed, from the same initial weights: with the default recipe, and for home links with as many steps
+Each task is trained with each seed: with the default recipe, and for home links with as many steps
 and with a quarter more. Every run has its own complete learning rate schedule.
 """
 
@@ -14,21 +14,25 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from dcnr.cli.show.output import warn
 from dcnr.compute.environment import prepare
 from dcnr.devtools.bench import dates
 from dcnr.devtools.bench.gradients import source_words
-from dcnr.devtools.bench.harness import Figure, figure
+from dcnr.devtools.bench.harness import Figure, figure, progress, short_figure
 from dcnr.devtools.bench.processes import compute
 from dcnr.errors import UsageError
+from dcnr.model.lora import LoRA
 from dcnr.training.hyperparameters import DATA_PARALLEL, FAST, HOME, Hyperparameters
 from dcnr.training.recipe import Cosine, Muon
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 STEPS = {"dates": 20, "club": 60, "gpt": 400}
 """Steps of the default recipe, by task."""
+RANKS = {"home": None, "home_rank_8": 8}
+"""The rank that is given to each kind of run for home links. The second stands for an adapter that exists already."""
 MORE_STEPS = 1.25
 """Factor of the steps in the longer run, and the most that home links should need."""
+RIGHT_LEAST = 0.95
+"""Share of the default recipe's right answers that home links should reach."""
 DATES, HELD_OUT = 640, 0.25
 CLUB = Path("examples", "club.csv")
 GPT: dict[str, Any] = {"layers": 4, "dim": 256, "heads": 4, "vocab": 2048, "context": 64}
@@ -45,19 +49,33 @@ def measure(rounds: int, only: str = ",".join(STEPS), steps: int = 0, model: str
     if "club" in only and not CLUB.is_file():
         raise UsageError(f"the task club reads {CLUB}: run this in a checkout of DCNR")
     for task in only.split(","):
-        usual = steps or STEPS[task]
-        longer = math.ceil(MORE_STEPS * usual)
-        runs = {"default": (FAST, usual), "home": (HOME, usual), "home_longer": (HOME, longer)}
-        results: dict[str, list[Result]] = {name: [] for name in runs}
-        for seed in range(rounds):
-            for name, (links, count) in runs.items():
-                results[name] += compute(train, task, model, links, count, seed)
-                warn(f"{task}, seed {seed}, links {links}, {count} steps: {results[name][-1]}")
-        losses = [fmean(result["loss"] for result in results[name]) for name in runs]
-        against = f"the {usual} steps of the default recipe; the longer run has {longer}"
-        yield figure(
-            f"{task}_steps", steps_factor(*losses, longer / usual), "ratio", against, results, at_most=MORE_STEPS
-        )
+        yield from _compare(task, model, steps or STEPS[task], rounds)
+
+
+def _compare(task: str, model: str, steps: int, seeds: int) -> Iterator[Figure]:
+    def runs(links: str, rank: int | None, count: int) -> list[Result]:
+        results: list[Result] = []
+        for seed in progress(seeds, f"{task}, links {links}, {count} steps: seed {{}}"):
+            results += compute(train, task, model, links, rank, count, seed)
+        return results
+
+    default, more = runs(FAST, None, steps), math.ceil(MORE_STEPS * steps)
+    for kind, rank in RANKS.items():
+        if rank and task not in _EXAMPLES:
+            continue
+        samples = {"default": default, "same_steps": runs(HOME, rank, steps), "more_steps": runs(HOME, rank, more)}
+        wanted, same_steps, more_steps = (_mean(results, "loss") for results in samples.values())
+        factor = steps_factor(wanted, same_steps, more_steps, more / steps)
+        against = f"the {steps} steps of the default recipe; the longer runs have {more}"
+        yield figure(f"{task}_{kind}_steps", factor, "ratio", against, samples, at_most=MORE_STEPS)
+        if task in _EXAMPLES:
+            recall = _mean(samples["same_steps"], "right") / max(_mean(default, "right"), 1)
+            against = f"the right answers of the default recipe, after {steps} steps"
+            yield short_figure(f"{task}_{kind}_right", recall, "ratio", against, at_least=RIGHT_LEAST)
+
+
+def _mean(results: Sequence[Result], key: str) -> float:
+    return fmean(result[key] for result in results)
 
 
 def steps_factor(wanted: float, same_steps: float, more_steps: float, more: float) -> float:
@@ -70,13 +88,13 @@ def steps_factor(wanted: float, same_steps: float, more_steps: float, more: floa
     return float(more ** (math.log(same_steps / wanted) / math.log(same_steps / more_steps)))
 
 
-def train(task: str, model: str, links: str, steps: int, seed: int) -> Iterator[Result]:
+def train(task: str, model: str, links: str, rank: int | None, steps: int, seed: int) -> Iterator[Result]:
     """In a child process with one thread: trains a task."""
     prepare(1)
     if task == "gpt":
         yield _pretrain(links, steps, seed)
     else:
-        yield _finetune(model, _EXAMPLES[task](), links=links, steps=steps, seed=seed)
+        yield _finetune(model, _EXAMPLES[task](), lora=LoRA(rank), links=links, steps=steps, seed=seed)
 
 
 def _club_examples() -> list[dict[str, Any]]:

@@ -19,7 +19,7 @@ from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.errors import UsageError
 from dcnr.model.lora import INT8, LoRA
-from dcnr.training.hyperparameters import FAST, HOME, for_home_links
+from dcnr.training.hyperparameters import FAST, HOME, with_home_links
 from dcnr.training.recipe import Muon
 
 CASES = "laptops", "community", "gpt"
@@ -91,7 +91,7 @@ def _pretraining(rounds: int, count: int) -> Iterator[Figure]:
     def tokens_per_s(pnodes: int, links: str, steps: int, repetitions: int) -> float:
         setting = scenario.homes(pnodes, scenario.BATCH)
         recipe = replace(setting.recipe, optimizer=Muon())
-        setting = replace(setting, recipe=for_home_links(recipe) if links == HOME else recipe)
+        setting = replace(setting, recipe=with_home_links(recipe) if links == HOME else recipe)
         return scenario.tokens_per_s(scenario.simulate(setting, steps, repetitions))
 
     alone = tokens_per_s(1, FAST, 1, 1)

@@ -11,7 +11,7 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from typing import Protocol
 
 from dcnr.config import Limits
@@ -152,13 +152,13 @@ class WeightBroadcast:
         if not awaited:
             return
         updaters, storing = self._topology.updaters(), self._topology.storing()
-        relayed_too = self._lacks_sources()
+        lacks_sources = cache(self._lacks_sources)  # It looks at all recipients.
         # The uplinks of the updaters are needed for shards that nobody else has.
         for source in sorted(free, key=lambda peer: peer in updaters):
             if (
                 source in updaters
                 or self._topology.reachable(source)
-                or (relayed_too and self._topology.relayed(source))
+                or (self._topology.relayed(source) and lacks_sources())
             ):
                 others = [peer for peer in updaters if peer != source] if source == storing else []
                 held = (shard for shard in awaited if source in shard.holders)

@@ -17,7 +17,7 @@ from dcnr.model.memory import RECOMPUTED_WORK, mb
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
-from dcnr.orchestrator.placement.refusals import possible_contributors
+from dcnr.orchestrator.placement.refusals import possible_contributors, usable
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.session import shards
 from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
@@ -170,8 +170,8 @@ class StepEstimator:
                     f"it lacks the {mb(need)} for the model" if name else "it has another numeric class"
                 )
         for one in problem.candidates:
-            if one.features is not None and set(problem.features) - one.features - {PORTABLE}:
-                self.unused.setdefault(one.peer, "it is too old for this session: upgrade DCNR")
+            if one.peer not in here and (reason := usable(replace(problem, candidates=(one,)))[1]):
+                self.unused.setdefault(one.peer, reason)
         self._updaters = len(updaters)
         self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
         updating = updating_bytes(problem, everything)
@@ -332,7 +332,7 @@ def mixed_speedup(problem: Problem, microbatches: int, pipeline_s: float) -> flo
     )
     if exact is None or mixed is None:
         return 0.0
-    exact_s, mixed_s = exact.step(microbatches).step_s, mixed.step(microbatches).step_s
+    exact_s, mixed_s = (each.step(microbatches, problem.delay).seconds(problem.delay) for each in (exact, mixed))
     own_s = pipeline_s or exact_s
     return own_s / mixed_s if mixed_s * _MIXED_GAIN_LEAST < min(exact_s, own_s) else 0.0
 

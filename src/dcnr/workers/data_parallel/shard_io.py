@@ -39,7 +39,7 @@ class ShardIO:
     ) -> None:
         """``parts`` are the model's partitions, keyed by the hosts of ``whole``."""
         self._session, self._objects = t.shared(session), objects
-        self._pack = whole.recipe.for_home_links
+        self._pack = whole.recipe.needs_home_links
         network = whole.network
         specs = [(parts[whole.hosts[v]], spec) for v in whole.trained for spec in network.vnodes[v].parameters]
         values = PartitionedBuffer((part, spec.elements) for part, spec in specs)

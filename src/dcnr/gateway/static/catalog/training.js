@@ -41,6 +41,10 @@ export default {
     en: "The method for home connections learns slightly less, and saves little time with these machines.",
     de: "Das Verfahren für Heimanschlüsse lernt etwas weniger und spart mit diesen Rechnern kaum Zeit.",
   },
+  "training.links_lower_rank": {
+    en: "It trains a smaller adapter, which later versions keep.",
+    de: "Es trainiert einen kleineren Adapter, den spätere Versionen behalten.",
+  },
   "training.links_left_out": {
     en: "Machines whose DCNR is too old for it are left out: {count}.",
     de: "Rechner, deren DCNR dafür zu alt ist, bleiben außen vor: {count}.",
