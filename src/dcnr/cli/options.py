@@ -47,11 +47,9 @@ MomentumOption = Annotated[
 ]
 LoraOption = Annotated[
     bool,
-    typer.Option("--lora", help="Train low-rank adapters on a release's frozen weights. It needs no other option."),
+    typer.Option("--lora", help="Train low-rank adapters on frozen weights."),
 ]
-LoraRankOption = Annotated[
-    int | None, typer.Option("--lora-rank", help="Rank of the adapters. Default: 8; with --links home 2.")
-]
+LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Default: 8; with --links home 2.")]
 LoraAlphaOption = Annotated[
     float | None,
     typer.Option("--lora-alpha", help="Scale is alpha / rank. Default: twice the rank; with --links home at least 16."),

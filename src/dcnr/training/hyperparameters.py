@@ -39,19 +39,18 @@ class Hyperparameters(RecipeOptions):
     """The choices of a user, from which a recipe follows once the size of the dataset is known. ``None`` = a default."""
 
     steps: int | None = option(None, LENGTH, "Number of optimizer updates.", min=1)
-    epochs: int | None = option(None, LENGTH, "Passes over the data, in place of --steps.", min=1)
+    epochs: int | None = option(None, LENGTH, "Passes over the data; or --steps.", min=1)
     parallel: str | None = option(
         None,
         PARALLELISM,
-        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, --links home, --exact mixed or --gradient-bits.",
+        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, or if an option needs it.",
         metavar="data|pipeline",
         autocompletion=lambda: [DATA_PARALLEL, PIPELINE],
     )
     links: str = option(
         FAST,
         PARALLELISM,
-        "home: data-parallel for slow uplinks. Fewer bits travel while the next step is computed, and a new adapter has rank 2. "
-        "`dcnr plan` says when it pays.",
+        "home: for slow uplinks; `dcnr plan` says when it pays.",
         metavar="fast|home",
         autocompletion=lambda: [FAST, HOME],
     )

@@ -226,7 +226,7 @@ class RecipeOptions:
     delay: int = option(
         0,
         PARALLELISM,
-        "1, with --parallel data: weights lag by one step, at a higher loss. On slow uplinks, prefer --links home.",
+        "1, with --parallel data: weights lag by one step. Prefer --links home.",
     )
     weight_gradients: str = option(
         "step",
