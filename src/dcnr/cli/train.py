@@ -154,7 +154,7 @@ def train(
             "--column",
             metavar="NAME=COLUMN,...",
             help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
-            "one input: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
+            "one input: x=a,b or the range x=a..d. Repeatable.",
         ),
     ] = None,
     skip_unreadable: SkipOption = False,
