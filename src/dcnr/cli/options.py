@@ -47,11 +47,12 @@ MomentumOption = Annotated[
 ]
 LoraOption = Annotated[
     bool,
-    typer.Option("--lora", help="Train low-rank adapters on a release's frozen weights. It needs no other option."),
+    typer.Option("--lora", help="Train low-rank adapters on frozen weights."),
 ]
-LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Rank of the adapters. Default: 8.")]
+LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Default: 8; with --links home 2.")]
 LoraAlphaOption = Annotated[
-    float | None, typer.Option("--lora-alpha", help="Scale is alpha / rank. Default: twice the rank.")
+    float | None,
+    typer.Option("--lora-alpha", help="Scale is alpha / rank. Default: twice the rank; with --links home at least 16."),
 ]
 LoraTargetsOption = Annotated[
     str,
@@ -86,7 +87,7 @@ DataFromOption = Annotated[
 ]
 SkipOption = Annotated[
     bool,
-    typer.Option("--skip-unreadable", help="Skip and list text files that are binary or damaged."),
+    typer.Option("--skip-unreadable", help="Skip and list binary or damaged text files."),
 ]
 
 # --- of commands that follow a session -----------------------------------------------------------------------

@@ -154,7 +154,7 @@ def train(
             "--column",
             metavar="NAME=COLUMN,...",
             help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
-            "one input: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
+            "one input: x=a,b or the range x=a..d. Repeatable.",
         ),
     ] = None,
     skip_unreadable: SkipOption = False,
@@ -176,7 +176,7 @@ def train(
     from dcnr.huggingface.sources import is_published
     from dcnr.model.node_type import PRECISIONS
     from dcnr.people.submissions import DATASET
-    from dcnr.planning.remarks import idle_remark, mixed_remark
+    from dcnr.planning.remarks import idle_remark, links_remark, mixed_remark
     from dcnr.roles.client import check_reading
     from dcnr.session.record import check_name
 
@@ -242,7 +242,9 @@ def train(
             )
         info = run.info()
         mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
-        for remark in filter(None, (idle_remark(net, info), mixed)):
+        for remark in filter(
+            None, (idle_remark(net, info), mixed, links_remark(net, info, TrainOptions(model, data, **options)))
+        ):
             warn(remark)
         if turns := net.memory_fit(session=run.id).turns:
             warn(f"warning: {turns}")

@@ -41,7 +41,8 @@ from dcnr.session.record import check_name
 from dcnr.training.chat import Example
 from dcnr.training.columns import Choice, Wanted
 from dcnr.training.dataset import Manifest
-from dcnr.training.recipe import Recipe
+from dcnr.training.hyperparameters import HOME
+from dcnr.training.recipe import DELAY_FROM_SCRATCH, Recipe
 
 if TYPE_CHECKING:
     from dcnr.client.forward import Outputs
@@ -249,8 +250,8 @@ class AsyncClient(PeopleRequests):
         if rewrites := options.recipe().rewrites:
             check_base(options.lora, init_from, definition.name)
             rewritten(analyse(definition), rewrites)
-        if options.recipe().int8_base:
-            check_orchestrator(await self.status())
+        if options.recipe().int8_base or options.links == HOME:
+            check_orchestrator(await self.status(), options.recipe())
         named = await self.named_release(name) if name else None
         if named is not None and named.release.name == name:  # Before data are uploaded.
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
@@ -273,6 +274,8 @@ class AsyncClient(PeopleRequests):
         recipe = fitter.recipe(choice, manifest)
         if is_community:
             options = community_data.with_learning_rate(options, recipe)
+        if recipe.suffers_from_delay and not init_from:
+            notify(DELAY_FROM_SCRATCH)
         if options.steps is None:
             rows = fitter.size(manifest).train
             epochs = options.epochs or recipe.steps * recipe.batch_size // max(rows, 1)

@@ -15,7 +15,23 @@ from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, Optimizer, Recipe, 
 _INHERITED = options_of(RecipeOptions)
 DATA_PARALLEL, PIPELINE = "data", "pipeline"
 """The values of the option ``parallel``."""
-_DATA_PARALLEL_GRADIENT_BITS = 8
+_DATA_PARALLEL_GRADIENT_BITS, _OFFERED_BITS = 8, (0, 8, 16)
+FAST, HOME = "fast", "home"
+"""The values of the option ``links``."""
+_HOME_GRADIENT_BITS, _HOME_DELTA_BITS, _HOME_RANK = 6, 4, 2
+
+
+def with_home_links(recipe: Recipe) -> Recipe:
+    """Returns a recipe as ``links="home"`` changes it: data-parallel, with an exchange of fewer bytes that overlaps the next step."""
+    return replace(
+        recipe,
+        gradient_bits=recipe.gradient_bits if recipe.mixed else _HOME_GRADIENT_BITS,
+        delta_bits=_HOME_DELTA_BITS,
+        delay=1,
+        weight_prediction=True,
+        weight_gradients="step",
+        lora=recipe.lora and recipe.lora.with_defaults(rank=_HOME_RANK, alpha=max(recipe.lora.alpha, LoRA().alpha)),
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,13 +39,20 @@ class Hyperparameters(RecipeOptions):
     """The choices of a user, from which a recipe follows once the size of the dataset is known. ``None`` = a default."""
 
     steps: int | None = option(None, LENGTH, "Number of optimizer updates.", min=1)
-    epochs: int | None = option(None, LENGTH, "Passes over the data, in place of --steps.", min=1)
+    epochs: int | None = option(None, LENGTH, "Passes over the data; or --steps.", min=1)
     parallel: str | None = option(
         None,
         PARALLELISM,
-        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, --exact mixed or --gradient-bits.",
+        "data: PNodes hold the whole model, if one can. pipeline: they split it. Default: data with LoRA, or if an option needs it.",
         metavar="data|pipeline",
         autocompletion=lambda: [DATA_PARALLEL, PIPELINE],
+    )
+    links: str = option(
+        FAST,
+        PARALLELISM,
+        "home: for slow uplinks; `dcnr plan` says when it pays.",
+        metavar="fast|home",
+        autocompletion=lambda: [FAST, HOME],
     )
     batch_size: int | None = derived(_INHERITED["batch_size"], "8; with LoRA up to 64")  # type: ignore[assignment]
     microbatches: int | None = derived(_INHERITED["microbatches"], "by the batch size")  # type: ignore[assignment]
@@ -53,6 +76,7 @@ class Hyperparameters(RecipeOptions):
         int8_base = self.lora is not None and self.lora.base_precision == INT8
         batch, microbatches = defaults.batches(self.batch_size, self.microbatches, data, lora=lora, int8_base=int8_base)
         chosen.update(batch_size=batch, microbatches=microbatches)
+        self._check_links()
         self._check_parallel()
         chosen.setdefault("gradient_bits", self._default_gradient_bits())
         recipe = Recipe(
@@ -62,6 +86,8 @@ class Hyperparameters(RecipeOptions):
             lora=self.lora,
             **chosen,
         )
+        if self.links == HOME:
+            recipe = with_home_links(recipe)
         if data is None:
             return recipe
         if steps is None:
@@ -72,6 +98,33 @@ class Hyperparameters(RecipeOptions):
                     f"warmup {warmup} is longer than the {recipe.steps} steps of epochs {epochs}", argument="warmup"
                 )
         return self._for_lora(recipe, data) if lora else recipe
+
+    def _check_links(self) -> None:
+        """Raises :class:`UsageError` if ``links`` is unknown, or if another option contradicts it."""
+        if self.links not in (FAST, HOME):
+            raise UsageError(f"links must be fast or home, found {self.links!r}", argument="links")
+        if self.links == HOME and (name := self.against_home_links):
+            raise UsageError(
+                f"{name} {getattr(self, name)} contradicts links home, which is data-parallel and chooses the bits and the delay: "
+                "leave out one of them",
+                argument=name,
+            )
+        if self.gradient_bits not in (None, *_OFFERED_BITS):
+            raise UsageError(
+                f"gradient_bits must be 0, 8 or 16, found {self.gradient_bits!r:.40}", argument="gradient_bits"
+            )
+
+    @property
+    def against_home_links(self) -> str:
+        """The name of an option whose value excludes ``links="home"``; '' = none does."""
+        conflicts = {
+            "parallel": self.parallel == PIPELINE,
+            "gradient_bits": self.gradient_bits is not None,
+            "weight_gradients": self.weight_gradients == "microbatch",
+            "redundancy": self.redundancy == 2,
+            "delay": self.delay not in (0, 1),
+        }
+        return next((name for name, conflicting in conflicts.items() if conflicting), "")
 
     def _check_parallel(self) -> None:
         """Raises :class:`UsageError` if ``parallel`` is unknown, or if another option needs the other strategy."""

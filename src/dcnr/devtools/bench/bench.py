@@ -17,6 +17,7 @@ BENCHMARKS = {
     "train": ("dcnr.devtools.bench.train", "pipeline-parallel throughput and memory, against PyTorch"),
     "finetune": ("dcnr.devtools.bench.finetune", "fine-tuning throughput, against transformers or peft"),
     "gradients": ("dcnr.devtools.bench.gradients", "validation loss with quantized gradients"),
+    "convergence": ("dcnr.devtools.bench.convergence", "extra steps that --links home needs for equal loss"),
     "scale": ("dcnr.devtools.bench.scale", "data-parallel speedup: 2 real PNodes, up to 1,000 simulated"),
     "group": ("dcnr.devtools.bench.group", "throughput and memory of a group of two, against one PNode"),
     "head": ("dcnr.devtools.bench.head", "memory of the fused output layer and loss"),
@@ -76,7 +77,7 @@ def bench(
     ] = None,
     steps: Annotated[
         int | None,
-        typer.Option(min=2, help="For gradients, learning and finetune --lora: number of steps of each training."),
+        typer.Option(min=2, help="For gradients, convergence, learning and finetune --lora: steps of each training."),
     ] = None,
     rate: Annotated[
         str | None,
@@ -98,7 +99,8 @@ def bench(
             "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "
-            "with XQuAD search, meaning, answers, scale, vectors or encoding.",
+            "with XQuAD search, meaning, answers, scale, vectors or encoding. For scale: some of laptops, community and gpt, with --links home. "
+            "For convergence: some of dates, club and gpt.",
         ),
     ] = None,
     model: Annotated[
@@ -155,16 +157,16 @@ def bench(
     options = {
         "full": (["recovery"], full or None),
         "store": (["recovery"], store),
-        "steps": (["gradients", "finetune --lora", "learning"], steps),
+        "steps": (["gradients", "convergence", "finetune --lora", "learning"], steps),
         "rate": (["link"], rate),
         "requests": (["serve"], requests),
-        "only": (["serve", "finetune --lora", "documents"], only),
+        "only": (["serve", "finetune --lora", "documents", "convergence", "scale"], only),
         "gguf": (["serve", "finetune --lora"], gguf),
         "llama_bench": (["serve --gguf"], llama_bench),
         "baseline": (["serve", "documents"], baseline),
         "split": (["documents", "learning"], split),
         "home": (["learning"], home),
-        "model": (["finetune --lora", "documents", "learning"], model),
+        "model": (["finetune --lora", "documents", "convergence", "learning"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),
     }

@@ -1,7 +1,7 @@
 """The performance model of data-parallel training: predicts the time and traffic of a step.
 
 Gradient sums go to the two updaters: directly if they are few, otherwise by a sharded tree reduction. The weight delta is broadcast in
-shards, which PNodes pass on. All are assumed to be reachable. ``dcnr bench scale`` checks these predictions against the simulator.
+shards, which PNodes pass on. Relays are assumed not to limit that. ``dcnr bench scale`` checks these predictions against the simulator.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from dcnr.model.memory import RECOMPUTED_WORK, mb
 from dcnr.orchestrator.placement.cost import SLOWEST_GFLOPS, units_of
 from dcnr.orchestrator.placement.numeric_classes import contributor_class, offered_classes
 from dcnr.orchestrator.placement.problem import Candidate, Placement, Problem
-from dcnr.orchestrator.placement.refusals import possible_contributors
+from dcnr.orchestrator.placement.refusals import possible_contributors, usable
 from dcnr.orchestrator.placement.search import place_updaters, updating_bytes
 from dcnr.session import shards
 from dcnr.training.recipe import MIXED, MIXED_GRADIENT_BITS, PORTABLE
@@ -46,6 +46,8 @@ class ModelCosts:
     values: int
     """Number of values in a gradient."""
     bits: int
+    delta_bits: int = 0
+    """Bits of the weight delta; 0 = ``bits``, those of the gradients."""
     microbatch_gflop: float
     """Work per microbatch: forward, backward, and quantizing and adding the gradient."""
     batched: bool = False
@@ -89,7 +91,7 @@ class ModelCosts:
 
     @property
     def update_bytes(self) -> int:
-        return shards.update_bytes(self.values, self.bits)
+        return shards.update_bytes(self.values, self.delta_bits or self.bits)
 
     def sum_bytes(self, microbatches: int) -> int:
         return shards.sum_bytes(self.values, self.bits, microbatches) if microbatches else 0
@@ -99,7 +101,11 @@ def costs_of(problem: Problem) -> ModelCosts:
     values = shards.trained_values(problem.network)
     gflop = sum(unit.gflop for unit in units_of(problem, [1])[1]) + values * ROUNDING_FLOPS / 1e9
     costs = ModelCosts(
-        values=values, bits=problem.gradient_bits, microbatch_gflop=gflop, batched=bool(problem.network.frozen)
+        values=values,
+        bits=problem.gradient_bits,
+        delta_bits=problem.delta_bits,
+        microbatch_gflop=gflop,
+        batched=bool(problem.network.frozen),
     )
     if not problem.network.int8_base:
         return costs
@@ -137,6 +143,9 @@ class StepEstimate:
         """Step time with ``--delay 1``, where computing a step overlaps with the exchange of the previous one."""
         return max(self.compute_s, self.exchange_s)
 
+    def seconds(self, delay: int) -> float:
+        return self.delayed_s if delay else self.step_s
+
 
 class StepEstimator:
     """Predicts data-parallel steps on the updaters of a placement and the trusted candidates that could contribute. ``untrusted``: on
@@ -160,6 +169,9 @@ class StepEstimator:
                 self.unused[one.peer] = (
                     f"it lacks the {mb(need)} for the model" if name else "it has another numeric class"
                 )
+        for one in problem.candidates:
+            if one.peer not in here and (reason := usable(replace(problem, candidates=(one,)))[1]):
+                self.unused.setdefault(one.peer, reason)
         self._updaters = len(updaters)
         self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
         updating = updating_bytes(problem, everything)
@@ -206,12 +218,12 @@ class StepEstimator:
         """The memory that a PNode reserves, with all its :attr:`threads`."""
         return self._least_bytes[peer] + (self.threads[peer] - 1) * self._thread_bytes
 
-    def step(self, microbatches: int) -> StepEstimate:
+    def step(self, microbatches: int, delay: int = 0) -> StepEstimate:
         """Predicts a step on the number of PNodes that makes it fastest."""
         counts, most = [1], min(len(self._pnodes), microbatches)
         while counts[-1] < most:
             counts.append(min(counts[-1] + 1 + counts[-1] // 8, most))
-        return min((self.step_with(count, microbatches) for count in counts), key=lambda each: each.step_s)
+        return min((self.step_with(count, microbatches) for count in counts), key=lambda each: each.seconds(delay))
 
     def step_with(self, count: int, microbatches: int) -> StepEstimate:
         """Predicts a step on ``count`` PNodes: the updaters and the fastest others."""
@@ -260,7 +272,7 @@ class StepEstimator:
         costs, microbatches = self._costs, sum(shares)
         up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_download_speed, pnodes))
         groups = math.ceil(len(pnodes) / LIMITS.reducer_fan_in)
-        reducers = min(len(pnodes) / groups, self._shards)
+        reducers = min(sum(one.trusted for one in pnodes) / groups, self._shards)
         """Number of reducers per group."""
         # A reducer keeps its own shards.
         sent = [costs.sum_bytes(share) * (1 - groups / len(pnodes)) for share in shares]
@@ -272,8 +284,10 @@ class StepEstimator:
             size += total * (groups - above)
             groups = above
         total, updaters = costs.sum_bytes(microbatches), pnodes[: self._updaters]
-        seconds += max(total * len(updaters) / reducers / up, total / min(map(_download_speed, updaters)))
-        return seconds, size + total * len(updaters) * (1 - 1 / len(pnodes))
+        # If the updaters are the only reducers, each keeps its own totals.
+        copies = len(updaters) - 1 if sum(one.trusted for one in pnodes) <= len(updaters) else len(updaters)
+        seconds += max(total * copies / reducers / up, total / min(map(_download_speed, updaters)))
+        return seconds, size + total * min(copies, len(updaters) * (1 - 1 / len(pnodes)))
 
     def _broadcast(self, pnodes: Sequence[Candidate]) -> tuple[float, float]:
         """Seconds and total bytes of broadcasting the weight delta to all PNodes."""
@@ -318,7 +332,7 @@ def mixed_speedup(problem: Problem, microbatches: int, pipeline_s: float) -> flo
     )
     if exact is None or mixed is None:
         return 0.0
-    exact_s, mixed_s = exact.step(microbatches).step_s, mixed.step(microbatches).step_s
+    exact_s, mixed_s = (each.step(microbatches, problem.delay).seconds(problem.delay) for each in (exact, mixed))
     own_s = pipeline_s or exact_s
     return own_s / mixed_s if mixed_s * _MIXED_GAIN_LEAST < min(exact_s, own_s) else 0.0
 
