@@ -5,10 +5,14 @@ from dataclasses import replace
 import pytest
 
 from dcnr.client import community_data
+from dcnr.client.train_options import TrainOptions
 from dcnr.documents.content.passages import DocumentText, Passage, with_passages
 from dcnr.errors import InvalidData
+from dcnr.model.lora import LoRA
 from dcnr.people.examples import ExcerptReference, RatedExample
 from dcnr.protocol import messages as m
+from dcnr.training.defaults import DataSize
+from dcnr.training.recipe import AdamW
 from tests.chats import talk
 from tests.client.fake import FakeNetwork
 from tests.client.test_connect import ask
@@ -127,3 +131,21 @@ def test_an_evaluation_gives_a_written_example_the_setting_of_training():
     (evaluated,) = ask(fake, lambda net: community_data.held_out_examples(net, SETTING)).train.values()
     (trained,) = frozen(fake, SETTING)[0].splits.validation.values()
     assert evaluated[0]["content"] == trained[0]["content"] != "Is it a?"
+
+
+@pytest.mark.parametrize(
+    ("chosen", "rate"),
+    [
+        ({"lora": LoRA()}, 5e-4),
+        ({"lora": LoRA(), "optimizer": AdamW(), "unchosen": ["lr", "warmup"]}, 5e-4),
+        ({"lora": LoRA(), "steps": 5000}, 3e-4),
+        ({"lora": LoRA(), "optimizer": AdamW(lr=1e-3)}, 1e-3),
+        ({"steps": 10}, 3e-4),
+    ],
+    ids=["default", "default of the command", "long", "chosen", "without LoRA"],
+)
+def test_only_the_default_learning_rate_of_lora_is_lowered(chosen, rate):
+    options, size = TrainOptions("", "", **chosen), DataSize(train=70, validation=4, mean_tokens=130, chat=True)
+    before = options.recipe(size)
+    after = community_data.with_learning_rate(options, before).recipe(size)
+    assert after == replace(before, optimizer=replace(before.optimizer, lr=rate))

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.client.gate_examples import PAIRS_MOST, gate_examples
+from dcnr.client.gate_examples import gate_examples
 from dcnr.documents.content.excerpts import GAP, Excerpt
 from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION, Setting, with_excerpts, with_setting
 from dcnr.documents.language.sentences import sentences
-from dcnr.people.examples import ExcerptReference, RatedExample
+from dcnr.people.examples import GATE_PAIRS_MOST, ExcerptReference, RatedExample
 from tests.chats import talk
 from tests.client.test_community_data import FEE, POOL, SETTING, frozen, network
 
@@ -61,8 +61,8 @@ def test_only_a_question_whose_excerpts_support_the_answer_is_put_to_the_gate(ex
 
 
 def test_the_newest_examples_are_used_with_both_questions_of_the_gate():
-    derived = gate_examples({str(number): correction(FACT, HALL) for number in range(PAIRS_MOST + 1)}, PASSAGES)
-    assert {name.partition(",")[0] for name in derived} == {str(number + 1) for number in range(PAIRS_MOST)}
+    derived = gate_examples({str(number): correction(FACT, HALL) for number in range(GATE_PAIRS_MOST + 1)}, PASSAGES)
+    assert {name.partition(",")[0] for name in derived} == {str(number + 1) for number in range(GATE_PAIRS_MOST)}
     endings = {messages[-2]["content"].rpartition("\n")[2] for messages in derived.values()}
     assert endings == {GATE_QUESTION, SIMPLE_GATE_QUESTION}
 

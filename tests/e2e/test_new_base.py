@@ -228,7 +228,7 @@ def test_passages_are_trained_as_they_are_served_until_their_document_is_removed
     tokenizer = Tokenizer.from_file(str(tmp_path / "old-model" / "tokenizer.json"))
     assert first.tokens[:asked].count(tokenizer.token_to_id("<|im_end|>")) == len(prompt) + 1  # With the setting.
     assert pool.text in tokenizer.decode(first.tokens)
-    assert "left out: 2 too long" in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--context", 96, "--detach")
+    assert "left out: 2 too long" in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--context", 180, "--detach")
 
     assert net.moderate(unused, "delete")["datasets"] == []
     assert f"community-v1 ({manifest.id[:12]})" in net.moderate(documents[pool.id], "delete")["datasets"]
@@ -254,7 +254,7 @@ def test_a_written_example_is_trained_with_the_prompt_of_its_chat(club, instruct
     )
     assert ("setting" in served) == (instructions == "Be brief.")
     club.call("api/v1/submissions", examples=[written])
-    club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
+    assert "learning rate 0.0005," in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
 
     (trained,) = asyncio.run(training_rows(club, "community-v1"))[0]
     ((asked, _),) = trained.answers()

@@ -11,11 +11,14 @@ import pytest
 
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.phase import Phase
+from dcnr.people.examples import GATE_PAIRS_MOST, ExcerptReference, RatedExample
 from dcnr.people.votes import Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT, Release
 from dcnr.store.standby.barrier import feed_for
 from dcnr.training.recipe import FEATURES
+from tests.chats import talk
+from tests.client.test_community_data import POOL
 from tests.orchestrator.test_organizers import by
 from tests.orchestrator.test_people import Orchestrator, ballot, submit, with_releases
 from tests.released import python_path
@@ -145,6 +148,17 @@ def test_the_same_examples_are_not_trained_twice_on_the_same_model():
     server.ask(m.WithdrawExamples(key="Ana", submissions=(page.examples[0].submission,)))
     assert (server.obstacle, server.overview["retracted"]) == (None, True)
     assert server.organize(m.GetTraining(measure=True))["mean_characters"] == 250 + len("Where?answer")  # The setting.
+
+
+@pytest.mark.parametrize(("chats", "derived"), [(0, 0), (3, 6), (100, 2 * GATE_PAIRS_MOST)])
+def test_the_forecast_counts_the_examples_of_the_gate(chats, derived):
+    _, server = club("Written?")
+    references = {"passages": (POOL.id,), "excerpts": (ExcerptReference(spans=((0, 2),)),)}
+    for number in range(chats):
+        example = RatedExample(prompt=tuple(talk(f"{number}?")), chosen="At 7.", **references)
+        (id,) = server.ask(m.SubmitExamples(key="Ana", examples=(example.to_bytes(),)))["submissions"]
+        server.review("Ben", id)
+    assert server.organize(m.GetTraining(measure=True))["gate_examples"] == derived
 
 
 @pytest.mark.parametrize("writes", [0, 1])

@@ -252,10 +252,11 @@ class Story:
         self._journal.say(screen)
         count = int(re.search(rf"community-v{week}: (\d+) approved examples", screen)[1])
         assert re.search(rf"passages and setting: they add \S+ tokens to {count} examples", screen)
-        splits = f"{count - held_out} for training, {held_out} for validation"
+        gate_examples = int(re.search(r"the gate: (\d+) more examples", screen)[1])
+        splits = f"{count - held_out + gate_examples} for training, {held_out} for validation"
         assert f"{splits}; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
         assert self._size.trains_until_audited or not events("turn_over")
-        return count
+        return count + gate_examples
 
     def _vote(self):
         tally = self._person("Ana").call("vote")

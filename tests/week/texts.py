@@ -38,6 +38,8 @@ Tomas teaches the beginners. His lessons begin an hour before the club meets, in
 Beginners need no board of their own. After ten lessons, beginners play their first tournament.
 """,
 }
+INSTRUCTIONS = "Be brief."
+"""The charter's instructions, which the tutorial sets."""
 QUESTION = "When does the club meet?"
 CORRECTIONS = {
     1: {
@@ -69,7 +71,7 @@ def long_example(model, tokens):
     kept = tokens // 2
     for _ in range(_ATTEMPTS):
         question = f"Who won the first round? {report[: offsets[kept][0]]}!"
-        messages = with_setting(talk(question, answer), Setting("Chess club", current_date()))
+        messages = with_setting(talk(question, answer), Setting("Chess club", current_date(), INSTRUCTIONS))
         data = read_chat_data([{"messages": messages}], model, {}, 2 * tokens, 0, lambda *_: None)
         if data.manifest.chat_length == tokens:
             return question, answer

@@ -14,18 +14,15 @@ from dcnr.documents.content.passages import Passage
 from dcnr.documents.grounding.citations import Citer
 from dcnr.documents.grounding.intent import Intent, intent_of
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION, Setting, with_excerpts, with_setting
-from dcnr.people.examples import Message, RatedExample
-
-PAIRS_MOST = 32
-"""Most questions that are put to the gate, each with its evidence and without."""
+from dcnr.people.examples import GATE_PAIRS_MOST, Message, RatedExample
 
 
 def gate_examples(examples: Mapping[str, RatedExample], passages: Mapping[str, Passage]) -> dict[str, list[Message]]:
     """Returns conversations that end with the gate's reply, by the name of their example and that reply. It is Yes for excerpts that
     support the example's answer, and No for the same ones without the supporting sentences. If none is left, those of another example
     take their place."""
-    supported = list(islice(_supported(examples, passages), PAIRS_MOST))
-    conversations = {}
+    supported = list(islice(_supported(examples, passages), GATE_PAIRS_MOST))
+    conversations: dict[str, list[Message]] = {}
     endings = cycle((GATE_QUESTION, SIMPLE_GATE_QUESTION))
     for number, (name, example, excerpts) in enumerate(supported):
         _, _, others = supported[number - 1]

@@ -15,7 +15,7 @@ from dcnr.documents.content.quotation import Quotation, read_quotation, read_spa
 from dcnr.documents.language.folding import fold_case
 from dcnr.errors import InvalidData
 from dcnr.ids import is_sha256
-from dcnr.training.chat import SETTING_OPENING
+from dcnr.training.chat import SETTING_TASK
 
 EXAMPLE_BYTES = 32 << 10
 """Size limit of one example as JSON: about 8,000 tokens, which is more than a person reviews with care."""
@@ -25,6 +25,8 @@ BATCH_BYTES = 3 << 20
 """Size limit of the examples of one request, below that of a gateway's request and of a control frame."""
 EXAMPLE_PASSAGES = 8
 """Most passages that an example refers to."""
+GATE_PAIRS_MOST = 32
+"""Most examples of a dataset from which two more are derived, which ask the gate with their evidence and without."""
 _LAST_DAY = "9999-12-31"
 """The date of an example without a setting: no decision is marked as a future one."""
 _ROLES = ("system", "user", "assistant")
@@ -116,7 +118,7 @@ class RatedExample:
     def in_setting(self, setting: Mapping[str, str] | None) -> RatedExample:
         """Gives a written or uploaded example the setting that serving would add. One from a chat keeps the prompt that the model got, and
         so does an exported one, whose messages have the setting already."""
-        if self.setting or self.passages or SETTING_OPENING.match(self.prompt[0]["content"]):
+        if self.setting or self.passages or SETTING_TASK in self.prompt[0]["content"]:
             return self
         return replace(self, setting=setting)
 

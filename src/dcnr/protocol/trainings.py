@@ -14,7 +14,7 @@ class GetTraining(Message):
     overview: bool = False
     """Also for the examples, the newest vote, the current release, and why no training can start."""
     measure: bool = False
-    """Also for the mean length of the examples, of which some are read for that."""
+    """Also for the mean length of the examples and the number of derived ones, for which some are read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

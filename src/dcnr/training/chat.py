@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby, islice
@@ -13,8 +12,8 @@ HAS_PASSAGES = "has_passages"
 """Key that is true in a message with passages. Serving and training escape all added tokens of such a message."""
 SETTING_DATE = "setting_date"
 """Key of a system message with a community's setting. Its value is the ISO date that the chat template reads as today."""
-SETTING_OPENING = re.compile(r"You are the assistant of .+ and answer its members in the language of their question\. ")
-"""The beginning of a system message with a community's setting, by which an exported example is recognized after an upload."""
+SETTING_TASK = "answer its members in the language of their question"
+"""Words of every system message with a community's setting, by which an exported example is recognized after an upload."""
 UNMARKED_INSTRUCTION = (
     "If I ask for a fact, answer in one sentence with the exact words of the passages above, "
     "followed by the passage's number in square brackets."

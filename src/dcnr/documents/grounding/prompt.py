@@ -16,7 +16,7 @@ from dcnr.documents.grounding.injection import addressing_sentences
 from dcnr.documents.grounding.intent import Intent, intent_of
 from dcnr.documents.grounding.own_words import own_words
 from dcnr.documents.language.detection import LANGUAGE_NAMES, language_of
-from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE
+from dcnr.training.chat import HAS_PASSAGES, SETTING_DATE, SETTING_TASK
 
 Message = Mapping[str, Any]
 
@@ -56,7 +56,7 @@ def with_setting(messages: Sequence[Message], setting: Setting) -> list[dict[str
     """Puts the setting before a conversation's own system message. Earlier answers lose what code has added, which a model would imitate."""
     day = datetime.date.fromisoformat(setting.today)
     introduction = (
-        f"You are the assistant of {setting.community or 'a community'} and answer its members in the language of their question. "
+        f"You are the assistant of {setting.community or 'a community'} and {SETTING_TASK}. "
         f"Today is {day.day} {_MONTHS.split()[day.month - 1]} {day.year}."
     )
     turns = [dict(message) for message in messages]

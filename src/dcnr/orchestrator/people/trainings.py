@@ -12,7 +12,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.promotion import Promoter
-from dcnr.orchestrator.people.training_examples import has_retracted, mean_characters, unvoted
+from dcnr.orchestrator.people.training_examples import estimated_size, has_retracted, unvoted
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.people import trainings
@@ -155,7 +155,7 @@ class Trainings:
         if message.overview:
             reply |= await self._overview(votes)
         if message.measure:
-            reply["mean_characters"] = await mean_characters(self._effects, self._voting.submissions)
+            reply |= await estimated_size(self._effects, self._voting.submissions)
         return reply
 
     async def _progress(self, training: Training) -> dict[str, Any]:
