@@ -27,7 +27,7 @@ from dcnr.training.dataset import tokenizer_key
 from dcnr.training.recipe import Recipe
 
 _LEARNING_RATE_MOST = 5e-4
-"""With higher ones, an adapter more often repeats a trained answer for another question about the same passage."""
+"""Chosen with ``dcnr bench learning --split tune``, where LoRA's default gave more wrong answers from the documents."""
 
 
 class _ApprovedExamples(str):
