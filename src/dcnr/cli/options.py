@@ -87,7 +87,7 @@ DataFromOption = Annotated[
 ]
 SkipOption = Annotated[
     bool,
-    typer.Option("--skip-unreadable", help="Skip and list text files that are binary or damaged."),
+    typer.Option("--skip-unreadable", help="Skip and list binary or damaged text files."),
 ]
 
 # --- of commands that follow a session -----------------------------------------------------------------------

@@ -145,16 +145,14 @@ def train(
     warmup: Annotated[
         int | None, typer.Option(min=0, help="Steps of linear warm-up. Default: 0; with LoRA 5 % of the steps.")
     ] = None,
-    min_lr: Annotated[
-        float, typer.Option(help="Learning rate after the last step; not with --schedule constant.")
-    ] = Schedule().min_lr,
+    min_lr: Annotated[float, typer.Option(help="Learning rate after the last step.")] = Schedule().min_lr,
     column: Annotated[
         list[str] | None,
         typer.Option(
             "--column",
             metavar="NAME=COLUMN,...",
             help="The dataset's column for an input, or for the target of a loss, as in x=input_ids. Several columns of new data can be "
-            "one input: x=a..d means a, d and all between them, x=a,b these two. Repeatable.",
+            "one input: x=a,b or the range x=a..d. Repeatable.",
         ),
     ] = None,
     skip_unreadable: SkipOption = False,

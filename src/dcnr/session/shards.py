@@ -14,8 +14,8 @@ _SAVED_BITS: Final = 3.4
 _SPARSE_BITS: Final = 1.2
 """Bits per value of an update with 4 bits, of which seven values in ten are zero."""
 _DOUBLING_BITS: Final = 0.7
-"""Bits per value that each doubling of the microbatches in a sum adds. This and :data:`_SAVED_BITS` are fitted to a small GPT with a tied
-embedding, early in its training, when gradients are alike. Independent ones would add half a bit."""
+"""Bits per value that each doubling of the microbatches in a sum adds; independent gradients would add half a bit. The three
+constants are fitted to the entropy coder's sizes over the runs of ``dcnr bench convergence``. LoRA's sums are about half a bit smaller."""
 
 
 def trained_values(network: Network) -> int:

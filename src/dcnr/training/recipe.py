@@ -202,7 +202,7 @@ class RecipeOptions:
         min=1,
     )
     """The length of the model's input rows in this session; 0 = as declared. It has no influence on serving."""
-    clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = no clipping.")
+    clip_norm: float = option(1.0, OPTIMIZER, "Maximum gradient norm; 0 = none.")
     clip_scope: str = option("network", OPTIMIZER, "Clip the whole gradient (network) or that of each VNode (vnode).")
     seed: int = option(0, MODEL, "Seed of initial weights, dropout and data order.")
     checkpoint_every: int = option(
