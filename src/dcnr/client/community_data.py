@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import datetime
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from itertools import compress
 from typing import Any
 
+from dcnr.client.documents import referenced_passages
 from dcnr.client.fitting import is_files
 from dcnr.client.people import PeopleRequests
 from dcnr.client.ports import ChatSplits, Progress, Toolkit
+from dcnr.client.train_options import TrainOptions
 from dcnr.errors import DCNRError, InvalidData, UnknownName
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import max_context
@@ -21,6 +24,10 @@ from dcnr.protocol import messages as m
 from dcnr.session.numbering import Learned
 from dcnr.training.chat import default_held_out
 from dcnr.training.dataset import tokenizer_key
+from dcnr.training.recipe import Recipe
+
+_LEARNING_RATE_MOST = 5e-4
+"""With higher ones, an adapter more often repeats a trained answer for another question about the same passage."""
 
 
 class _ApprovedExamples(str):
@@ -51,13 +58,11 @@ class Snapshot:
         self, client: PeopleRequests, toolkit: Toolkit, model: Learned, tell: Callable[[str], None]
     ) -> int:
         """Returns the default limit of an example's tokens: the model's own plus room for the passages, as far as it has positions."""
-        # Not the client's cached one, which would still take its memory while the examples are tokenized with another.
-        tokenizer = toolkit.load_tokenizer(await client.data.get_dataset_object(tokenizer_key(model.tokenizer)))
         declared = declared_length(model.definition)
-        tokens = [len(await tokenizer.tokenize(text, begins=False)) for text in self.added]
+        tokens = await _token_counts(client, toolkit, model, self.added)
         context = min(declared + max(tokens), max_context(analyse(model.definition)))
         tell(
-            f"passages: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
+            f"passages and setting: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
             f"(without them {declared:,}). Time and memory grow with the length: --context N leaves out longer examples"
         )
         return context
@@ -92,13 +97,50 @@ async def means_community(client: PeopleRequests, data: str) -> bool:
     return False
 
 
-async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progress: Progress | None) -> Snapshot:
-    """Downloads the approved examples that have a good answer. Raises :class:`InvalidData` if there is none."""
+async def served_setting(client: PeopleRequests, toolkit: Toolkit, model: Learned | None) -> Mapping[str, str] | None:
+    """Returns the setting that a gateway puts before a chat today; ``None`` = it leaves it out, because ``model`` has too little context."""
+    from dcnr.documents.grounding.prompt import Setting, leaves_room, with_setting  # Its word lists load slowly.
+
+    listed = await client.document_list()
+    setting = Setting(listed.community, datetime.date.today().isoformat(), listed.instructions)
+    if model is not None and model.tokenizer:
+        [message] = with_setting([], setting)
+        [tokens] = await _token_counts(client, toolkit, model, [message["content"]])
+        if not leaves_room(tokens, max_context(analyse(model.definition))):
+            return None
+    return asdict(setting)
+
+
+def with_learning_rate(options: TrainOptions, recipe: Recipe) -> TrainOptions:
+    """Returns the options with a lower learning rate than LoRA's default in ``recipe``, unless the user has chosen one."""
+    is_default = recipe.lora is not None and (options.optimizer is None or "lr" in options.unchosen)
+    if not is_default:
+        return options
+    optimizer = replace(recipe.optimizer, lr=min(recipe.optimizer.lr, _LEARNING_RATE_MOST))
+    return replace(options, optimizer=optimizer, unchosen=[name for name in options.unchosen if name != "lr"])
+
+
+async def _token_counts(client: PeopleRequests, toolkit: Toolkit, model: Learned, texts: Sequence[str]) -> list[int]:
+    # Not the client's cached tokenizer, which would still take its memory while the examples are tokenized with another.
+    tokenizer = toolkit.load_tokenizer(await client.data.get_dataset_object(tokenizer_key(model.tokenizer)))
+    return [len(await tokenizer.tokenize(text, begins=False)) for text in texts]
+
+
+async def snapshot(
+    client: PeopleRequests,
+    tell: Callable[[str], None],
+    on_progress: Progress | None,
+    setting: Mapping[str, str] | None = None,
+) -> Snapshot:
+    """Downloads the approved examples that have a good answer. Written and uploaded ones get ``setting``, see :func:`served_setting`.
+    Raises :class:`InvalidData` if there is none."""
+    from dcnr.client.gate_examples import gate_examples  # Its word lists would slow down every command.
+
     found: list[tuple[m.ApprovedExample, RatedExample]] = []
     first, done = None, 0
     async for page in client.approved_examples():
         first = first or page
-        parsed = ((one, RatedExample.from_bytes(one.text)) for one in page.examples)
+        parsed = ((one, RatedExample.from_bytes(one.text).in_setting(setting)) for one in page.examples)
         found += (pair for pair in parsed if pair[1].chosen)
         done += sum(len(one.text) for one in page.examples)
         if on_progress is not None:
@@ -112,20 +154,29 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
     turns, splits = [example.turns for _, example in found], [one.split for one, _ in found]
     held, new_questions = held_out(turns, splits, first.held_out_questions, default_held_out(len(found)))
     # Examples whose passages are gone get a split too, because the passages may be added again.
-    completed, documents = await client.add_passages([example for _, example in found], tell)
+    examples = [example for _, example in found]
+    passages = await referenced_passages(client, examples)
+    completed, documents = passages.added_to(examples, tell)
+    trained: dict[str, RatedExample] = {}
     train, validation, added = dict[str, Any](), dict[str, Any](), []
     for (one, plain), example, is_held in zip(found, completed, held, strict=True):
         if example is not None:
             # Earlier answers were written with passages that the prompt does not have.
             messages = _last_answer_only(example) if example.passages else example.messages
             (validation if is_held else train)[f"submission {one.number}"] = messages
+            if not is_held:
+                trained[f"submission {one.number}"] = plain
             if example.passages or plain.setting:
                 added.append(_added_text(plain, example))
     name = f"{DATASET}-v{first.version}"
     count = len(train) + len(validation)
     tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
+    if rehearsed := gate_examples(trained, passages.by_id):
+        tell(
+            f"the gate: {len(rehearsed):,} more examples, derived from those with excerpts, teach the model when to decline"
+        )
     return Snapshot(
-        splits=ChatSplits(name=name, train=train, validation=validation),
+        splits=ChatSplits(name=name, train=train | rehearsed, validation=validation),
         version=first.version,
         position=first.position,
         newly_held_out=tuple(one.submission for one, _ in compress(found, held) if not one.split),
@@ -135,11 +186,11 @@ async def snapshot(client: PeopleRequests, tell: Callable[[str], None], on_progr
     )
 
 
-async def held_out_examples(client: PeopleRequests) -> ChatSplits:
+async def held_out_examples(client: PeopleRequests, setting: Mapping[str, str] | None = None) -> ChatSplits:
     """Downloads the approved examples that a frozen dataset holds out, for an evaluation. Only the last answer of each counts, because
     chat templates differ in how many examples they make of several. Raises :class:`InvalidData` if there is none."""
     held = [one async for page in client.approved_examples() for one in page.examples if one.split == "validation"]
-    completed, _ = await client.add_passages([RatedExample.from_bytes(one.text) for one in held])
+    completed, _ = await client.add_passages([RatedExample.from_bytes(one.text).in_setting(setting) for one in held])
     examples = {f"example {n}": _last_answer_only(one) for n, one in enumerate(completed, 1) if one and one.chosen}
     if not examples:
         raise InvalidData(f"no example is held out yet: `dcnr train --data {DATASET}` holds some out, from about 10 on")

@@ -257,8 +257,10 @@ class AsyncClient(PeopleRequests):
             raise UsageError(f"name: {name!r} is the name of a release, choose another one", argument="name")
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
-        if isinstance(data, str) and await community_data.means_community(self, data):
-            approved = await community_data.snapshot(self, notify, options.on_progress)
+        is_community = isinstance(data, str) and await community_data.means_community(self, data)
+        if is_community:
+            setting = await community_data.served_setting(self, self._toolkit, learned)
+            approved = await community_data.snapshot(self, notify, options.on_progress, setting)
             if approved.added and not options.context and learned and learned.tokenizer:
                 context = await approved.context(self, self._toolkit, learned, notify)
                 fitter = replace(fitter, options=replace(options, context=context))
@@ -270,6 +272,8 @@ class AsyncClient(PeopleRequests):
             dataset, choice = await fitter.stored(data)
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
         recipe = fitter.recipe(choice, manifest)
+        if is_community:
+            options = community_data.with_learning_rate(options, recipe)
         if recipe.suffers_from_delay and not init_from:
             notify(DELAY_FROM_SCRATCH)
         if options.steps is None:
@@ -363,7 +367,8 @@ class AsyncClient(PeopleRequests):
         from dcnr.client.evaluation.evaluate import evaluate
 
         if isinstance(options.data, str) and await community_data.means_community(self, options.data):
-            options = replace(options, data=await community_data.held_out_examples(self))
+            setting = await community_data.served_setting(self, self._toolkit, None)
+            options = replace(options, data=await community_data.held_out_examples(self, setting))
         return await evaluate(self, self._toolkit, options)
 
     # --- forward --------------------------------------------------------------------------------------------
