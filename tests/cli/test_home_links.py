@@ -43,7 +43,7 @@ def test_one_option_chooses_the_four_numbers_and_is_stored_as_them():
     assert Recipe.from_json(recipe.to_json()) == recipe
     assert HOME_LINKS in recipe.needs()
     assert HOME_LINKS in Recipe(steps=1, gradient_bits=6).needs()
-    assert recipe_of(exact="mixed").gradient_bits == 8
+    assert (recipe_of().gradient_bits, recipe_of(exact="mixed").gradient_bits) == (7, 8)
 
 
 def test_other_recipes_are_stored_as_before_and_need_no_new_pnode():

@@ -88,8 +88,8 @@ def test_a_recorded_recipe_keeps_what_its_momentum_meant() -> None:
         ({"clip_scope": "layer"}, "clip_scope must be network or vnode, found 'layer'"),
         ({"clip_norm": -1.0}, "clip_norm must be"),
         ({"weight_gradients": "late"}, "weight_gradients must be step or microbatch, found 'late'"),
-        ({"gradient_bits": 4}, "gradient_bits must be 0, 6, 8 or 16, found 4"),
-        ({"gradient_bits": 8.0}, "gradient_bits must be 0, 6, 8 or 16, found 8.0"),
+        ({"gradient_bits": 4}, "gradient_bits must be 0, 6, 7, 8 or 16, found 4"),
+        ({"gradient_bits": 8.0}, "gradient_bits must be 0, 6, 7, 8 or 16, found 8.0"),
         ({"gradient_bits": 8}, "weight_gradients must be step with gradient_bits 8, found microbatch"),
         (
             {"gradient_bits": 8, "weight_gradients": "step", "batch_size": 65_537, "microbatches": 65_537},

@@ -57,7 +57,10 @@ def test_home_links_take_the_bytes_that_are_planned_and_less_time_than_a_delay_a
     delayed, home = (
         replace(chosen, recipe=recipe) for recipe in (replace(chosen.recipe, delay=1), with_home_links(chosen.recipe))
     )
-    planned, found = step_estimator(home.problem(), 6).step_with(6, 48), ScaleWorld(home, 0).measure(4, PATIENCE_S)
+    planned, found = (
+        step_estimator(home.problem(), home.recipe.gradient_bits).step_with(6, 48),
+        ScaleWorld(home, 0).measure(4, PATIENCE_S),
+    )
     assert sum(found.sent_bytes.values()) == pytest.approx(planned.sent_bytes, rel=0.15)
     assert found.tokens_per_s > 1.3 * ScaleWorld(delayed, 0).measure(4, PATIENCE_S).tokens_per_s
 

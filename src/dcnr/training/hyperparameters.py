@@ -18,14 +18,17 @@ DATA_PARALLEL, PIPELINE = "data", "pipeline"
 _DATA_PARALLEL_GRADIENT_BITS, _OFFERED_BITS = 8, (0, 8, 16)
 FAST, HOME = "fast", "home"
 """The values of the option ``links``."""
-_HOME_GRADIENT_BITS, _HOME_DELTA_BITS, _HOME_RANK = 6, 4, 2
+_HOME_LORA_BITS, _HOME_FULL_BITS = 6, 7
+"""Bits of gradients for home links. With 6, a GPT that is trained from scratch needs over a quarter more steps."""
+_HOME_DELTA_BITS, _HOME_RANK = 4, 2
 
 
 def with_home_links(recipe: Recipe) -> Recipe:
     """Returns a recipe as ``links="home"`` changes it: data-parallel, with an exchange of fewer bytes that overlaps the next step."""
+    bits = _HOME_FULL_BITS if recipe.lora is None else _HOME_LORA_BITS
     return replace(
         recipe,
-        gradient_bits=recipe.gradient_bits if recipe.mixed else _HOME_GRADIENT_BITS,
+        gradient_bits=recipe.gradient_bits if recipe.mixed else bits,
         delta_bits=_HOME_DELTA_BITS,
         delay=1,
         weight_prediction=True,

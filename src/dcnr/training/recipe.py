@@ -18,7 +18,7 @@ IMPLEMENTATIONS = ("fused", "foreach", "for-loop")
 CLIP_SCOPES = ("network", "vnode")
 MUON_DTYPES = ("float32", "bfloat16")
 WEIGHT_GRADIENTS = ("step", "microbatch")
-GRADIENT_BITS = (0, 6, 8, 16)
+GRADIENT_BITS = (0, 6, 7, 8, 16)
 DELTA_BITS = (0, 4)
 QUANTIZED_MICROBATCHES_MOST = 1 << 16
 """Maximum microbatches per step with quantized gradients, whose sum has 32 bits, of which each microbatch needs some."""
@@ -222,7 +222,7 @@ class RecipeOptions:
     """The k of the top-k accuracy in evaluations; 0 = the default for the model (:mod:`dcnr.model.metrics`)."""
     gradient_bits: int = option(0, PARALLELISM, "Bits of quantized gradients: 8 or 16, or 0 for a pipeline.", before=0)
     """Bits per usual value of the quantized gradients of a microbatch and of each weight update, which are integers with a common scale; 0
-    = no quantization. Sums of integers do not depend on their order. 6 is that of ``links="home"``."""
+    = no quantization. Sums of integers do not depend on their order. 6 and 7 are those of ``links="home"``."""
     delay: int = option(
         0,
         PARALLELISM,
@@ -322,11 +322,11 @@ class Recipe(RecipeOptions):
         if self.redundancy not in (1, 2) or type(self.redundancy) is not int:
             raise _wrong("redundancy", f"must be 1 or 2, found {_shown(self.redundancy)}")
         if self.gradient_bits not in GRADIENT_BITS or type(self.gradient_bits) is not int:
-            raise _wrong("gradient_bits", f"must be 0, 6, 8 or 16, found {_shown(self.gradient_bits)}")
+            raise _wrong("gradient_bits", f"must be 0, 6, 7, 8 or 16, found {_shown(self.gradient_bits)}")
         if self.delta_bits not in DELTA_BITS or type(self.delta_bits) is not int:
             raise _wrong("delta_bits", f"must be 0 or 4, found {_shown(self.delta_bits)}")
         if self.delta_bits and not self.gradient_bits:
-            raise _wrong("delta_bits", f"{self.delta_bits} needs gradient_bits 6, 8 or 16")
+            raise _wrong("delta_bits", f"{self.delta_bits} needs quantized gradients")
         if self.weight_prediction and not self.delay:
             raise _wrong("weight_prediction", "needs delay 1, which it makes up for")
         if self.gradient_bits and self.weight_gradients != "step":

@@ -24,8 +24,8 @@ from dcnr.training.recipe import Muon
 
 CASES = "laptops", "community", "gpt"
 GOALS = {"laptops": 5.5, "community": 3.5, "gpt": 20.0}
-LORA_STEPS, LORA_STEPS_MODEL = 1.1, "LoRA of SmolLM2-135M-Instruct"
-GPT_STEPS, GPT_STEPS_MODEL = 1.2, "a GPT of 3.7 million parameters with Muon"
+LORA_STEPS, LORA_STEPS_MODEL = 1.06, "LoRA of SmolLM2-135M-Instruct"
+GPT_STEPS, GPT_STEPS_MODEL = 1.23, "a GPT of 3.7 million parameters with Muon"
 """Factors of steps for equal validation loss, from ``dcnr bench convergence --rounds 2``, and the models that were trained there."""
 VARIANTS = {
     "default": (FAST, LoRA(base_precision=INT8)),
@@ -34,11 +34,14 @@ VARIANTS = {
 }
 """The sessions of the laptops. The last is that of an adapter which was begun without ``--links home``."""
 WEEK_LENGTHS = (
-    *(148, 190, 144, 146, 139, 153, 157, 159, 248, 119, 142, 127, 223, 130, 137, 136, 125, 124, 168, 159, 133, 133, 150, 179),
-    *(134, 138, 142, 115, 127, 127, 156, 136, 128, 150, 151, 170, 175, 184, 172, 148, 146, 130, 127, 127, 150, 105, 129, 132),
-    *(127, 134, 138, 250, 125, 68, 74, 535, 87, 71, 70, 77, 75, 71, 73, 71, 68, 72, 72, 71, 75, 71, 70),
+    148, 190, 144, 146, 139, 153, 157, 159, 248, 119, 142, 127, 223, 130, 137, 136, 125, 124, 168, 159, 133, 133, 150,
+    179, 134, 138, 142, 115, 127, 127, 156, 136, 128, 150, 151, 170, 175, 184, 172, 148, 146, 130, 127, 127, 150, 105,
+    129, 132, 127, 134, 138, 250, 125, 68, 74, 535, 87, 71, 70, 77, 75, 71, 73, 71, 68, 72, 72, 71, 75, 71, 70, 531,
+    509, 118, 106, 135, 124, 110, 101, 132, 120, 112, 103, 109, 100, 134, 120, 128, 106, 108, 86, 135, 128, 126, 114,
+    146, 130, 155, 146, 186, 175, 157, 147, 172, 162, 132, 123, 153, 144, 110, 100, 131, 114, 136, 106, 131, 116, 109,
+    99, 118, 109, 122, 107, 141, 132, 116, 106, 180, 162, 130, 88, 135, 127, 116, 109,
 )  # fmt: skip
-"""Tokens of the examples on which ``dcnr bench week`` trains SmolLM2."""
+"""Tokens of the examples on which ``dcnr bench learning examples/week`` trains SmolLM2, those for the gate included."""
 RELAY = Bandwidth(up_bytes_per_s=200e6 / 8, down_bytes_per_s=200e6 / 8)
 RELAYED_LATENCY_US = (20_000, 100_000)
 """Twice that of home connections, because a relay adds a hop."""
