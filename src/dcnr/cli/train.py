@@ -145,9 +145,7 @@ def train(
     warmup: Annotated[
         int | None, typer.Option(min=0, help="Steps of linear warm-up. Default: 0; with LoRA 5 % of the steps.")
     ] = None,
-    min_lr: Annotated[
-        float, typer.Option(help="Learning rate after the last step; not with --schedule constant.")
-    ] = Schedule().min_lr,
+    min_lr: Annotated[float, typer.Option(help="Learning rate after the last step.")] = Schedule().min_lr,
     column: Annotated[
         list[str] | None,
         typer.Option(
