@@ -49,7 +49,7 @@ LoraOption = Annotated[
     bool,
     typer.Option("--lora", help="Train low-rank adapters on frozen weights."),
 ]
-LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Default: 8; with --links home 2.")]
+LoraRankOption = Annotated[int | None, typer.Option("--lora-rank", help="Rank. Default: 8; with --links home 2.")]
 LoraAlphaOption = Annotated[
     float | None,
     typer.Option("--lora-alpha", help="Scale is alpha / rank. Default: twice the rank; with --links home at least 16."),

@@ -55,7 +55,7 @@ WITH_LORA = {
 WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 
 
-@headings({"Models": "model gguf llama_bench lora"})
+@headings({"Models": "model gguf llama_bench lora", "Documents and learning": "split home"})
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
     folder: Annotated[
