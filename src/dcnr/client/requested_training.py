@@ -13,8 +13,8 @@ async def advance(client: AsyncClient) -> None:
     """Creates the request's session, or opens its vote. It may be killed at any point, and may run on two servers at once. Raises the
     errors of those calls."""
     match await client.training_request():
-        case {"phase": "preparing", "number": number, "session_name": name, "base": base, "nonce": nonce} as asked:
-            links = HOME if asked["home_links"] else FAST
+        case {"phase": "preparing", "number": number, "session_name": name, "base": base, "nonce": nonce, **asked}:
+            links = HOME if asked.get("home_links") else FAST
             run = await client.train(
                 base, APPROVED_EXAMPLES, lora=LoRA(), links=links, name=name, nonce=nonce, told=_ignore
             )

@@ -33,7 +33,8 @@ CONFIG: dict[str, Any] = {
     "rms_norm_eps": 1e-5,
 }
 """The shape of SmolLM2-1.7B."""
-LENGTHS, EPOCHS = (320,) * 300, 3
+LENGTHS: tuple[int, ...] = (320,) * 300
+EPOCHS = 3
 """The tokens of each example, and the passes over them."""
 LAPTOPS, CORES, MEMORY_BYTES = 10, 4, 6 << 30
 CORE_GFLOPS = 90.0
