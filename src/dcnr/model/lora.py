@@ -60,7 +60,7 @@ class LoRA:
     base_precision: str | None
     """One of :data:`BASE_PRECISIONS`; ``None`` = it was not chosen, which in a recipe means ``float32``. It is no property of a release."""
     _given: ClassVar[dict[str, Any]]
-    """Those of ``rank``, ``alpha`` and ``targets`` that the constructor got. Each instance has its own, which is no field of the value."""
+    """The constructor's explicit arguments among ``rank``, ``alpha`` and ``targets``. They are per instance, but no dataclass field."""
 
     def __init__(
         self,

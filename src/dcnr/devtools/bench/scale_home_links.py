@@ -79,7 +79,10 @@ def _fine_tuning(case: str, rounds: int, count: int) -> Iterator[Figure]:
             audits.append(world.audits)
         against = f"one laptop, which takes {alone_s / 60:.0f} min; {count} train on {len(lengths)} examples"
         line = _speedup(case, variant, alone_s / fmean(seconds), against, LORA_STEPS, LORA_STEPS_MODEL)
-        minutes, planned = [round(each / 60, 1) for each in seconds], round(scale_laptops.planned_minutes(setting), 1)
+        minutes, planned = (
+            [round(total_s / 60, 1) for total_s in seconds],
+            round(scale_laptops.planned_minutes(setting), 1),
+        )
         yield line | {"minutes": minutes, "planned": planned, "audits": audits}
 
 

@@ -169,9 +169,9 @@ class StepEstimator:
                 self.unused[one.peer] = (
                     f"it lacks the {mb(need)} for the model" if name else "it has another numeric class"
                 )
-        for one in problem.candidates:
-            if one.peer not in here and (reason := usable(replace(problem, candidates=(one,)))[1]):
-                self.unused.setdefault(one.peer, reason)
+        for pnode in problem.candidates:
+            if pnode.peer not in here and (reason := usable(replace(problem, candidates=(pnode,)))[1]):
+                self.unused.setdefault(pnode.peer, reason)
         self._updaters = len(updaters)
         self._thread_bytes = max(problem.contributing_bytes(everything, 2) - need, 1)
         updating = updating_bytes(problem, everything)
