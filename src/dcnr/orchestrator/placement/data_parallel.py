@@ -272,7 +272,8 @@ class StepEstimator:
         costs, microbatches = self._costs, sum(shares)
         up, down = min(one.link_bytes_per_s for one in pnodes), min(map(_download_speed, pnodes))
         groups = math.ceil(len(pnodes) / LIMITS.reducer_fan_in)
-        reducers = min(sum(one.trusted for one in pnodes) / groups, self._shards)
+        trusted = sum(pnode.trusted for pnode in pnodes)
+        reducers = min(trusted / groups, self._shards)
         """Number of reducers per group."""
         # A reducer keeps its own shards.
         sent = [costs.sum_bytes(share) * (1 - groups / len(pnodes)) for share in shares]
@@ -285,7 +286,7 @@ class StepEstimator:
             groups = above
         total, updaters = costs.sum_bytes(microbatches), pnodes[: self._updaters]
         # If the updaters are the only reducers, each keeps its own totals.
-        copies = len(updaters) - 1 if sum(one.trusted for one in pnodes) <= len(updaters) else len(updaters)
+        copies = len(updaters) - 1 if trusted <= len(updaters) else len(updaters)
         seconds += max(total * copies / reducers / up, total / min(map(_download_speed, updaters)))
         return seconds, size + total * min(copies, len(updaters) * (1 - 1 / len(pnodes)))
 
