@@ -23,7 +23,7 @@ PLANTED = {
         VNodeState.state_object,
         "StateObject(self._tensors)",
         "StateObject({key: each * (not key.endswith('.width')) for key, each in self._tensors.items()})",
-        lambda: tests.test_a_state_continues(0),
+        lambda: tests.test_a_state_continues(tests.RECIPE),
     ),
     "a width is taken from the running step": (
         QuantizedGradients._add,
