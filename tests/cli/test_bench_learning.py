@@ -75,6 +75,11 @@ def test_a_home_with_other_content_is_refused(tmp_path, file):
     assert (result.exit_code, os.listdir(tmp_path)) == (2, [file])
 
 
+def test_unknown_links_are_refused_before_the_week_begins(tmp_path):
+    result = command("bench", "learning", str(WEEK), "--model", "a/b", "--home", str(tmp_path), "--links", "slow")
+    assert (result.exit_code, os.listdir(tmp_path)) == (2, [])
+
+
 @pytest.mark.trial
 @pytest.mark.timeout(300)
 def test_a_killed_run_continues_and_asks_about_the_changed_documents(tmp_path):

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from dcnr.client.blocking import Client, Run
 from dcnr.runtime.supervisor import Child, LocalNetwork
+from tests.released import python_path
 from tests.waiting import until
 
 
@@ -28,6 +31,13 @@ class Processes:
         child = self.launch(name, *arguments)
         self._spawner._wait_ready(child)
         return child
+
+    def start_role(self, role: str, *arguments: str, release: str = "") -> Child:
+        """Starts an orchestrator or PNode on loopback without a charter: of this version, or of the commit ``release``."""
+        with pytest.MonkeyPatch.context() as patch:
+            if release:
+                patch.setenv("PYTHONPATH", python_path(release))
+            return self.start(f"{role}-{release}", role, *arguments, "--listen", "127.0.0.1:0", "--insecure")
 
     def end(self) -> None:
         for child in self._running:

@@ -7,23 +7,15 @@ import dcnr
 from dcnr.errors import NoCapacity, NotInThisVersion
 from dcnr.verification.session import collect, recompute
 from tests.e2e.processes import Processes, wait_for_nodes
-from tests.released import python_path
 
 pytestmark = pytest.mark.trial
+LAST_RELEASE = "f53f83f5"
 
 
 @pytest.fixture
-def start(tmp_path, monkeypatch):
-    """Starts a process of this version, or with ``old`` one of version 0.5."""
+def start(tmp_path):
     processes = Processes(tmp_path)
-
-    def start(role, *arguments, old=False):
-        with monkeypatch.context() as patch:
-            if old:
-                patch.setenv("PYTHONPATH", python_path("f53f83f5"))
-            return processes.start(f"{role}-{old}", role, *arguments, "--listen", "127.0.0.1:0", "--insecure")
-
-    yield start
+    yield processes.start_role
     processes.end()
 
 
@@ -35,7 +27,7 @@ def train(net, **options):
 
 def test_an_older_pnode_is_left_out_with_the_reason_and_the_session_verifies(start, tmp_path):
     address = start("orchestrator", "--store", str(tmp_path / "store")).address
-    old, remarks = start("pnode", "--bootstrap", address, old=True), []
+    old, remarks = start("pnode", "--bootstrap", address, release=LAST_RELEASE), []
     with dcnr.connect(address) as net:
         wait_for_nodes(net, 1)
         with pytest.raises(NoCapacity, match=r"1 PNode is too old .*home-links.*, or train with --links fast"):
@@ -54,6 +46,6 @@ def test_an_older_pnode_is_left_out_with_the_reason_and_the_session_verifies(sta
 
 
 def test_an_older_orchestrator_is_named(start, tmp_path):
-    address = start("orchestrator", "--store", str(tmp_path / "store"), old=True).address
+    address = start("orchestrator", "--store", str(tmp_path / "store"), release=LAST_RELEASE).address
     with dcnr.connect(address) as net, pytest.raises(NotInThisVersion, match="orchestrator is too old for links home"):
         train(net, steps=6)

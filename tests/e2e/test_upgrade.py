@@ -110,18 +110,13 @@ def test_a_network_of_earlier_releases_is_upgraded_while_it_trains(
         processes.end()
 
 
+VERSION_0_2 = "20ec03c"
+
+
 @pytest.fixture
-def start(tmp_path, monkeypatch):
-    """Starts a process of this version, or with ``old`` one of version 0.2."""
+def start(tmp_path):
     processes = Processes(tmp_path)
-
-    def start(role, *arguments, old=False):
-        with monkeypatch.context() as patch:
-            if old:
-                patch.setenv("PYTHONPATH", python_path("20ec03c"))
-            return processes.start(f"{role}-{old}", role, *arguments, "--listen", "127.0.0.1:0", "--insecure")
-
-    yield start
+    yield processes.start_role
     processes.end()
 
 
@@ -133,7 +128,7 @@ async def test_a_pnode_of_version_0_2_serves_in_fp16_until_one_offers_int8(tmp_p
         return chunks[-1].peer, chunks[-1].fingerprint.endswith(KNOWN_ANSWERS["int8"])
 
     address = start("orchestrator", "--store", str(tmp_path / "store")).address
-    old = start("pnode", "--bootstrap", address, old=True)
+    old = start("pnode", "--bootstrap", address, release=VERSION_0_2)
     async with dcnr.AsyncClient(address) as net:
         await net.add_release(Half(MODEL.definition(), b""), name="words")
         async with net.answers("words") as answers, net.answers("words", "int8") as explicit:
@@ -150,9 +145,11 @@ async def test_a_pnode_of_version_0_2_serves_in_fp16_until_one_offers_int8(tmp_p
 @pytest.mark.trial
 async def test_a_model_is_split_between_pnodes_of_both_versions_under_an_orchestrator_of_0_2(tmp_path, start):
     model = dcnr.templates.gpt(layers=4, dim=256, heads=2, vocab=300, context=16).definition()
-    address = start("orchestrator", "--store", str(tmp_path / "store"), old=True).address
-    for old in (True, False):
-        start("pnode", "--bootstrap", address, "--memory", str(LIMITS.serving_overhead_bytes + (7 << 20)), old=old)
+    address = start("orchestrator", "--store", str(tmp_path / "store"), release=VERSION_0_2).address
+    for release in (VERSION_0_2, ""):
+        start(
+            "pnode", "--bootstrap", address, "--memory", str(LIMITS.serving_overhead_bytes + (7 << 20)), release=release
+        )
     async with dcnr.AsyncClient(address) as net:
         await net.add_release(Half(model, b""), name="words")
         async with net.answers("words") as answers:

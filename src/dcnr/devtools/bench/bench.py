@@ -55,7 +55,7 @@ WITH_LORA = {
 WITH_GGUF = {"serve": "dcnr.devtools.bench.serve_gguf"}
 
 
-@headings({"Models": "model gguf llama_bench lora", "Documents and learning": "split home"})
+@headings({"Models": "model gguf llama_bench lora", "Documents and learning": "split home links"})
 def bench(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="One of the benchmarks above.")] = "train",
     folder: Annotated[
@@ -140,6 +140,9 @@ def bench(
         Path | None,
         typer.Option(metavar="DIR", help="For learning: keep the community here, and continue an interrupted run."),
     ] = None,
+    links: Annotated[
+        str | None, typer.Option(metavar="fast|home", help="For learning: as in `dcnr train`. Default: fast.")
+    ] = None,
     seed: Annotated[int | None, typer.Option(min=0, help="For finetune --lora: the seed of the first round.")] = None,
     pnodes: Annotated[
         int | None,
@@ -166,6 +169,7 @@ def bench(
         "baseline": (["serve", "documents"], baseline),
         "split": (["documents", "learning"], split),
         "home": (["learning"], home),
+        "links": (["learning"], links),
         "model": (["finetune --lora", "documents", "convergence", "learning"], model),
         "seed": (["finetune --lora"], seed),
         "pnodes": (["scale"], pnodes),

@@ -20,6 +20,7 @@ from dcnr.devtools.bench.learning_week import ADAPTER, BASE, Community, running_
 from dcnr.documents.grounding.own_words import own_words
 from dcnr.errors import UsageError
 from dcnr.platform.durable import replace_whole
+from dcnr.training.hyperparameters import FAST, Hyperparameters
 
 _CLUB_FILE = "club.json"
 _INSTRUCTED = "base with instructions"
@@ -45,18 +46,21 @@ def measure(
     split: str = "test",
     home: Path | None = None,
     steps: int | None = None,
+    links: str = FAST,
 ) -> Iterator[Figure]:
+    """Yields the figures of the base, the adapter and the base with instructions. The week is played once, whatever ``rounds`` is."""
+    Hyperparameters(steps=1, links=links).recipe()  # Refuses an unknown value before the chats.
     sets = question_sets(folder, split) if (folder / _CLUB_FILE).is_file() else []
     if not sets or not model:
         raise UsageError(f"give a --model, and a FOLDER such as examples/week with questions of the split {split}")
     club = json.loads((folder / _CLUB_FILE).read_bytes())
     with Testbed() as bed:
         home = (home or bed.folder).absolute()
-        _claim(home, {"model": model, "steps": steps})
+        _claim(home, {"model": model, "steps": steps, "links": links})
         community = bed.enter_context(running_community(home, club["name"]))
         community.import_base(model)
         community.submit(folder)
-        community.train(steps)
+        community.train(steps, links)
         community.add_documents(folder / "changed")
         answers = {}
         for side, release in (BASE, BASE), (ADAPTER, ADAPTER), (_INSTRUCTED, BASE):
@@ -72,7 +76,9 @@ def _claim(home: Path, options: Mapping[str, Any]) -> None:
     if not any(home.iterdir()):
         replace_whole(file, json.dumps(options).encode())
     if not file.exists() or json.loads(file.read_bytes()) != options:
-        raise UsageError(f"--home {home}: expected a new folder, or that of a run with the same --model and --steps")
+        raise UsageError(
+            f"--home {home}: expected a new folder, or that of a run with the same --model, --steps and --links"
+        )
 
 
 def _answers(community: Community, side: str, release: str, questions: Sequence[Question]) -> list[Answer]:

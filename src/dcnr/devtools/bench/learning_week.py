@@ -79,7 +79,7 @@ class Community:
         member = self.client.add_person(_MEMBER, renew=bool(self.client.people()))
         asyncio.run(_send(self.version.network, m.SubmitExamples(key=member.key, examples=tuple(examples))))
 
-    def train(self, steps: int | None) -> None:
+    def train(self, steps: int | None, links: str) -> None:
         """Trains as ``dcnr train --data community --lora`` does, and releases the adapter."""
         if self.client.named_release(ADAPTER) is not None:
             return
@@ -87,7 +87,7 @@ class Community:
             run = self.client.session(_SESSION)
         else:
             options: dict[str, Any] = {"steps": steps, "checkpoint_every": _CHECKPOINT_EVERY, "told": warn}
-            run = self.client.train(BASE, APPROVED_EXAMPLES, lora=LoRA(), name=_SESSION, **options)
+            run = self.client.train(BASE, APPROVED_EXAMPLES, lora=LoRA(), links=links, name=_SESSION, **options)
         for done, _ in steps_done(run):
             warn(f"step {done.step}, loss {done.loss:.4f}")
         self.client.promote(_SESSION, ADAPTER)
