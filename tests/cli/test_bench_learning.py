@@ -68,6 +68,11 @@ def test_the_adapter_must_keep_what_its_base_can_do():
     assert (figures["unanswerable, declined"], figures["general, right"]) == ((0, False), (0, None))
 
 
+def test_an_adapter_that_declines_everything_misses_the_goal():
+    figures = adapter_figures([answer("")], [answer("Not found.", result="declined", answer_type="declined")])
+    assert (figures["documents, wrong"], figures["documents, right"]) == ((0, True), (0, False))
+
+
 @pytest.mark.parametrize("file", ["notes.txt", "options.json"])
 def test_a_home_with_other_content_is_refused(tmp_path, file):
     (tmp_path / file).write_text('{"model": "another", "steps": null}')

@@ -48,16 +48,38 @@ def test_yes_has_the_prompt_of_the_gate_and_no_lacks_only_the_evidence():
     [
         correction("A locker costs 30 euros.", HALL),
         correction("The documents do not say what a locker costs.", HALL),
+        correction(f"The documents do not say what a key costs. {FACT}", HALL),
+        correction(f"A key costs 90 euros. {FACT}", HALL),
         correction(FACT, HALL, question="Write a notice about lockers"),
         correction(FACT, Passage(title="Gone", text=HALL.text)),
         correction(FACT),
         replace(correction(FACT, HALL), excerpts=(), setting=None),
     ],
-    ids=["contradicts", "declines", "no question", "removed passage", "written", "whole passages"],
+    ids=[
+        "contradicts",
+        "declines",
+        "declines a part",
+        "adds a number",
+        "no question",
+        "removed passage",
+        "written",
+        "whole passages",
+    ],
 )
 def test_only_a_question_whose_excerpts_support_the_answer_is_put_to_the_gate(example):
     derived = gate_examples({"other": correction(FACT, COPY), "tested": example}, PASSAGES)
     assert [name.partition(",")[0] for name in derived] == ["other", "other"]
+
+
+def test_no_lacks_an_excerpt_that_answers_with_an_older_value():
+    minutes = Passage(title="Minutes", text="The meeting decided that a locker costs 24 euros.")
+    _, no = gate_examples({"one": correction(FACT, HALL, minutes)}, PASSAGES | {minutes.id: minutes}).values()
+    assert ("Dogs" in no[-2]["content"], "euros" in no[-2]["content"]) == (True, False)
+
+
+def test_a_dataset_without_them_has_a_warning():
+    _, told = frozen(network([correction(FACT)]), SETTING)
+    assert "the adapter may lose the gate" in told[-1]
 
 
 def test_the_newest_examples_are_used_with_both_questions_of_the_gate():

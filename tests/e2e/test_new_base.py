@@ -4,8 +4,10 @@ import asyncio
 import json
 import math
 import re
+import time
 import urllib.error
 import urllib.request
+from types import SimpleNamespace
 
 import pytest
 from tokenizers import Tokenizer
@@ -13,6 +15,7 @@ from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
+from dcnr.client import community_data
 from dcnr.client.blocking import Client, Run
 from dcnr.client.chat_examples import examples_in
 from dcnr.documents.content.passages import DocumentText, Passage, with_passages
@@ -77,6 +80,7 @@ class Club:
 
 @pytest.fixture
 def club(tmp_path, monkeypatch):
+    monkeypatch.setenv("TZ", "UTC")  # The gateway's day is then that of a submission.
     monkeypatch.setattr(LocalNetwork, "main", "tests.e2e.greedy_ballots")
     with (
         LocalNetwork(tmp_path / "network", 1, community=True, gateway=("--listen", "127.0.0.1:0")) as local,
@@ -95,7 +99,7 @@ async def training_rows(club, name):
         return [one async for one in examples_in(client, manifest, "train")], manifest
 
 
-def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
+def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club, monkeypatch):
     run, net = club.run, club.net
     assert "no release is promoted" in run("train", "new", *TRAIN, "--vote", code=2)
     run("model", "promote", "old")
@@ -113,6 +117,7 @@ def test_the_examples_move_to_another_base_which_wins_and_is_rolled_back(club):
     assert "vote 1 is still open" in run("train", "new", *TRAIN, "--vote", code=1)
     assert len(net.sessions()) == 1
     run("vote", "close")
+    monkeypatch.setattr(community_data, "time", SimpleNamespace(time=lambda: time.time() + 7 * 86_400))
     assert "would repeat 'week-v1'" in run("train", "current", *TRAIN, "--steps", 2, "--vote", code=1)
     net.session(net.sessions()[-1].session).delete()
     held = [one for page in net.approved_examples() for one in page.examples if one.split == "validation"]
@@ -253,7 +258,9 @@ def test_a_written_example_is_trained_with_the_prompt_of_its_chat(club, instruct
         "v1/chat/completions", **greedy, messages=written["prompt"], community_prompt=True, logprobs=True
     )
     assert ("setting" in served) == (instructions == "Be brief.")
+    assert "no example is approved" in club.run("plan", "old", *TRAIN[:3], code=1)
     club.call("api/v1/submissions", examples=[written])
+    assert "1 example" in club.run("plan", "old", *TRAIN[:3])
     assert "learning rate 0.0005," in club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
 
     (trained,) = asyncio.run(training_rows(club, "community-v1"))[0]
@@ -262,3 +269,8 @@ def test_a_written_example_is_trained_with_the_prompt_of_its_chat(club, instruct
     (again,) = club.call("v1/completions", **greedy, prompt=trained.tokens[:asked], logprobs=0)["choices"]
     logprobs = [one["logprob"] for one in served["choices"][0]["logprobs"]["content"]]
     assert again["logprobs"]["token_logprobs"] == pytest.approx(logprobs, abs=1e-6)
+
+    club.call("api/v1/submissions", examples=[example(f"Is {number} there?") for number in range(20)])
+    club.run("train", "old", *TRAIN[:3], "--steps", 1, "--detach")
+    (evaluated,) = club.net.evaluate("old", "community", precision="")
+    assert evaluated.examples > 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import threading
 import time
@@ -168,12 +167,13 @@ def up(
     from dcnr.membership.names import check_machine_name
     from dcnr.roles.child import end_with_parent
     from dcnr.roles.gpu import check_serving_device
+    from dcnr.roles.process import supervised
     from dcnr.runtime.restarting import Restarter
     from dcnr.runtime.supervisor import LOOPBACK, LocalNetwork
 
     # The children must not outlive this process when it gets SIGTERM either.
     processes.on_stop(_end, interrupt=False)
-    if os.environ.get("DCNR_LIFELINE") == "1":  # A benchmark has started this network.
+    if supervised():  # A benchmark has started this network.
         end_with_parent()
     folder = home or state_folder() / "up"
     if running := next((note for note in every_network() if note.home == folder.resolve()), None):

@@ -270,6 +270,7 @@ class Client(Blocking[AsyncClient]):
     check_vote = waits(AsyncClient.check_vote)
     open_vote = waits(AsyncClient.open_vote)
     training_request = waits(AsyncClient.training_request)
+    approved_size = waits(AsyncClient.approved_size)
     cancel_training = waits(AsyncClient.cancel_training)
     close_vote = waits(AsyncClient.close_vote)
     tally = waits(AsyncClient.tally)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from itertools import compress
@@ -27,7 +28,8 @@ from dcnr.training.dataset import tokenizer_key
 from dcnr.training.recipe import Recipe
 
 _LEARNING_RATE_MOST = 5e-4
-"""Chosen with ``dcnr bench learning --split tune``, where LoRA's default gave more wrong answers from the documents."""
+"""Chosen with ``dcnr bench learning --split tune``, where higher rates gave more wrong answers and 3e-4 too little of the style. The evidence
+is weak: one seed, and the test split shows no difference."""
 
 
 class _ApprovedExamples(str):
@@ -97,18 +99,34 @@ async def means_community(client: PeopleRequests, data: str) -> bool:
     return False
 
 
-async def served_setting(client: PeopleRequests, toolkit: Toolkit, model: Learned | None) -> Mapping[str, str] | None:
-    """Returns the setting that a gateway puts before a chat today; ``None`` = it leaves it out, because ``model`` has too little context."""
+async def served_setting(
+    client: PeopleRequests, toolkit: Toolkit, models: Iterable[Learned]
+) -> Mapping[str, str] | None:
+    """Returns the setting that a gateway puts before a chat today; ``None`` = it leaves it out, because one of the ``models`` has too
+    little context."""
     from dcnr.documents.grounding.prompt import Setting, leaves_room, with_setting  # Its word lists load slowly.
 
     listed = await client.document_list()
-    setting = Setting(listed.community, datetime.date.today().isoformat(), listed.instructions)
-    if model is not None and model.tokenizer:
-        [message] = with_setting([], setting)
-        [tokens] = await _token_counts(client, toolkit, model, [message["content"]])
-        if not leaves_room(tokens, max_context(analyse(model.definition))):
-            return None
+    setting = Setting(listed.community, _utc_day(time.time()), listed.instructions)
+    [message] = with_setting([], setting)
+    for model in models:
+        if model.tokenizer:
+            [tokens] = await _token_counts(client, toolkit, model, [message["content"]])
+            if not leaves_room(tokens, max_context(analyse(model.definition))):
+                return None
     return asdict(setting)
+
+
+def _in_setting(approved: m.ApprovedExample, setting: Mapping[str, str] | None) -> RatedExample:
+    """Parses an example. A written or uploaded one gets ``setting`` with the day of its submission, so that the same examples make the
+    same dataset on every day."""
+    if setting and approved.unix_s:
+        setting = {**setting, "today": _utc_day(approved.unix_s)}
+    return RatedExample.from_bytes(approved.text).in_setting(setting)
+
+
+def _utc_day(unix_s: float) -> str:
+    return datetime.datetime.fromtimestamp(unix_s, datetime.UTC).date().isoformat()
 
 
 def with_learning_rate(options: TrainOptions, recipe: Recipe) -> TrainOptions:
@@ -140,7 +158,7 @@ async def snapshot(
     first, done = None, 0
     async for page in client.approved_examples():
         first = first or page
-        parsed = ((one, RatedExample.from_bytes(one.text).in_setting(setting)) for one in page.examples)
+        parsed = ((approved, _in_setting(approved, setting)) for approved in page.examples)
         found += (pair for pair in parsed if pair[1].chosen)
         done += sum(len(one.text) for one in page.examples)
         if on_progress is not None:
@@ -173,7 +191,11 @@ async def snapshot(
     tell(f"freezing dataset {name}: {count:,} approved examples, of which {len(validation):,} are held out{pending}")
     if rehearsed := gate_examples(trained, passages.by_id):
         tell(
-            f"the gate: {len(rehearsed):,} more examples, derived from those with excerpts, teach the model when to decline"
+            f"the gate: {len(rehearsed):,} more examples, derived from those with excerpts, keep the model replying Yes or No"
+        )
+    elif setting and await client.documents():
+        tell(
+            "the gate: no example has excerpts that support it, so the adapter may lose the gate, and then decline nothing"
         )
     return Snapshot(
         splits=ChatSplits(name=name, train=train | rehearsed, validation=validation),
@@ -190,7 +212,7 @@ async def held_out_examples(client: PeopleRequests, setting: Mapping[str, str] |
     """Downloads the approved examples that a frozen dataset holds out, for an evaluation. Only the last answer of each counts, because
     chat templates differ in how many examples they make of several. Raises :class:`InvalidData` if there is none."""
     held = [one async for page in client.approved_examples() for one in page.examples if one.split == "validation"]
-    completed, _ = await client.add_passages([RatedExample.from_bytes(one.text).in_setting(setting) for one in held])
+    completed, _ = await client.add_passages([_in_setting(approved, setting) for approved in held])
     examples = {f"example {n}": _last_answer_only(one) for n, one in enumerate(completed, 1) if one and one.chosen}
     if not examples:
         raise InvalidData(f"no example is held out yet: `dcnr train --data {DATASET}` holds some out, from about 10 on")

@@ -259,7 +259,7 @@ class AsyncClient(PeopleRequests):
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
         is_community = isinstance(data, str) and await community_data.means_community(self, data)
         if is_community:
-            setting = await community_data.served_setting(self, self._toolkit, learned)
+            setting = await community_data.served_setting(self, self._toolkit, [learned] if learned else [])
             approved = await community_data.snapshot(self, notify, options.on_progress, setting)
             if approved.added and not options.context and learned and learned.tokenizer:
                 context = await approved.context(self, self._toolkit, learned, notify)
@@ -351,6 +351,11 @@ class AsyncClient(PeopleRequests):
         request: dict[str, Any] | None = (await self.document(GetTraining()))["training"]
         return request
 
+    async def approved_size(self) -> tuple[int, float]:
+        """Estimates the dataset of ``data="community"``: the number of its examples, and their mean length in characters."""
+        reply = await self.document(GetTraining(overview=True, measure=True))
+        return reply["examples"]["approved"] + reply["gate_examples"], reply["mean_characters"]
+
     async def cancel_training(self, number: int) -> dict[str, Any] | None:
         """End a training request with its session, or close the vote that it has opened. Returns :meth:`training_request`."""
         await self.document(CancelTraining(training=number))
@@ -364,10 +369,10 @@ class AsyncClient(PeopleRequests):
 
         Raises :class:`UnknownName`, :class:`InvalidData`, and :class:`NoCapacity` if no PNode has the memory.
         """
-        from dcnr.client.evaluation.evaluate import evaluate
+        from dcnr.client.evaluation.evaluate import evaluate, evaluated_models
 
         if isinstance(options.data, str) and await community_data.means_community(self, options.data):
-            setting = await community_data.served_setting(self, self._toolkit, None)
+            setting = await community_data.served_setting(self, self._toolkit, await evaluated_models(self, options))
             options = replace(options, data=await community_data.held_out_examples(self, setting))
         return await evaluate(self, self._toolkit, options)
 

@@ -11,7 +11,7 @@ from itertools import cycle, islice
 
 from dcnr.documents.content.excerpts import Excerpt, Span
 from dcnr.documents.content.passages import Passage
-from dcnr.documents.grounding.citations import Citer
+from dcnr.documents.grounding.citations import Citer, goes_beyond, has_all_words
 from dcnr.documents.grounding.intent import Intent, intent_of
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION, Setting, with_excerpts, with_setting
 from dcnr.people.examples import GATE_PAIRS_MOST, Message, RatedExample
@@ -26,7 +26,7 @@ def gate_examples(examples: Mapping[str, RatedExample], passages: Mapping[str, P
     endings = cycle((GATE_QUESTION, SIMPLE_GATE_QUESTION))
     for number, (name, example, excerpts) in enumerate(supported):
         _, _, others = supported[number - 1]
-        withheld = _without_evidence(example.chosen, excerpts) or _without_evidence(example.chosen, others)
+        withheld = _unanswering(example, excerpts) or _unanswering(example, others)
         if not withheld:
             continue
         assert example.setting is not None
@@ -46,8 +46,14 @@ def _supported(
         if example.setting and example.excerpts and intent_of(example.prompt[-1]["content"]) is Intent.FACT:
             references = zip(example.passages, example.excerpts, strict=True)
             excerpts = [reference.of(passages[id]) for id, reference in references if id in passages]
-            if _without_evidence(example.chosen, excerpts) != excerpts:
+            if _without_evidence(example.chosen, excerpts) != excerpts and not goes_beyond(example.chosen, excerpts):
                 yield name, example, excerpts
+
+
+def _unanswering(example: RatedExample, excerpts: Sequence[Excerpt]) -> list[Excerpt]:
+    """Returns the excerpts without the evidence for an example's answer, and without those that may give another, such as an older price."""
+    question = example.prompt[-1]["content"]
+    return [left for left in _without_evidence(example.chosen, excerpts) if not has_all_words(question, left)]
 
 
 def _without_evidence(answer: str, excerpts: Sequence[Excerpt]) -> list[Excerpt]:

@@ -24,6 +24,12 @@ _TEMPLATE_TOKENS = 45
 """Tokens that a chat template adds to an example: measured 30 for SmolLM2, and 65 for SmolLM3."""
 
 
+def dataset_size(examples: int, mean_characters: float) -> DataSize:
+    """Estimates the dataset of approved examples before it is frozen."""
+    held, tokens = default_held_out(examples), _TEMPLATE_TOKENS + mean_characters / _CHARACTERS_PER_TOKEN
+    return DataSize(train=examples - held, validation=held, mean_tokens=tokens, chat=True, longest=round(tokens))
+
+
 async def forecast(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
     """Returns the expected seconds as ``expected_s`` (``None`` = they are unknown), and whether the PNodes lack the memory. ``home_links``
     has the fields of :class:`~dcnr.planning.home_links.HomeLinksForecast`; ``None`` = that choice is not offered."""
@@ -34,8 +40,7 @@ async def forecast(client: Requests, release: str, examples: int, mean_character
         return unknown
     current = (await client.release(release)).release
     definition = (await client.network(current.network))[1]
-    held, tokens = default_held_out(examples), _TEMPLATE_TOKENS + mean_characters / _CHARACTERS_PER_TOKEN
-    size = DataSize(train=examples - held, validation=held, mean_tokens=tokens, chat=True, longest=round(tokens))
+    size = dataset_size(examples, mean_characters)
     try:
         return unknown | await asyncio.to_thread(_predict, definition, current, idle, size)
     except NoCapacity:

@@ -11,7 +11,7 @@ from dcnr.client.fitting import BYTE_TOKENS, is_files
 from dcnr.client.numbering import with_limit
 from dcnr.client.ports import ReadOptions
 from dcnr.client.train_options import TrainOptions
-from dcnr.errors import UnknownName, Unreachable, UsageError
+from dcnr.errors import InvalidData, UnknownName, Unreachable, UsageError
 from dcnr.huggingface import hub
 from dcnr.huggingface.gguf.sources import GgufSource
 from dcnr.huggingface.importing import ModelDescription, read_description
@@ -21,6 +21,8 @@ from dcnr.model.io.yaml_file import load_analysed
 from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
+from dcnr.people.submissions import DATASET
+from dcnr.planning.community_training import dataset_size
 from dcnr.roles.model_sources import outside_network
 from dcnr.session.release import Release, tokenizer_of
 from dcnr.training.dataset import Manifest
@@ -115,7 +117,8 @@ def planned_data(
     connect: Callable[[], Client],
     on_progress: Callable[[str, int, int], None] | None = None,
 ) -> PlannedData:
-    """Reads the files of ``options.data`` as ``dcnr train`` would, or the manifest of a stored dataset."""
+    """Reads the files of ``options.data`` as ``dcnr train`` would, or the manifest of a stored dataset. The size of a community's
+    approved examples is estimated."""
     source, length = str(options.data), options.context or declared_length(model.written.definition)
     if not source:
         tokens = length if options.context or options.lora is None else min(length, ASSUMED_TOKENS)
@@ -125,6 +128,8 @@ def planned_data(
         try:
             manifest = Manifest.from_bytes(connect().dataset(source)[1])
         except UnknownName:
+            if source == DATASET:
+                return _approved_data(connect())
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
     else:
         from dcnr.roles.client import TOOLKIT
@@ -143,6 +148,13 @@ def planned_data(
         manifest = Manifest.from_bytes(prepared.manifest)
     size = DataSize.of(manifest, length if manifest.kind == "text" else 0)
     return PlannedData(size=size, manifest=manifest, stored=stored)
+
+
+def _approved_data(net: Client) -> PlannedData:
+    examples, mean_characters = net.approved_size()
+    if not examples:
+        raise InvalidData("no example is approved yet: leave out --data to plan with assumed examples")
+    return PlannedData(size=dataset_size(examples, mean_characters))
 
 
 def planned_recipe(options: TrainOptions, data: PlannedData) -> Recipe:

@@ -225,6 +225,8 @@ class ApprovedExample(Message):
     split: str
     """``train`` or ``validation`` if it is in a frozen dataset, else ''."""
     text: bytes
+    unix_s: float = 0.0
+    """When it was submitted; 0 = the orchestrator is too old to say."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -48,10 +48,7 @@ class _Target:
 
 async def evaluate(client: Requests, toolkit: Toolkit, options: EvalOptions) -> list[EvalResult]:
     """Evaluates each named model. All names and the data are checked before the first model is loaded."""
-    names = [options.models] if isinstance(options.models, str) else options.models
-    if not names:
-        raise UsageError("models: expected at least one release or session", argument="models")
-    targets = [await _find(client, name) for name in names]
+    targets = await _targets(client, options)
     # The loss of a text depends on the length of its rows, so all models get the same.
     row_length = options.context or min(target.row_length for target in targets)
     read: dict[tuple[object, ...], EvalData] = {}
@@ -69,6 +66,17 @@ async def evaluate(client: Requests, toolkit: Toolkit, options: EvalOptions) -> 
         common = replace(data, train={name: one for name, one in data.train.items() if name not in dropped})
         return await evaluate(client, toolkit, replace(options, data=common))
     return [await _evaluate(client, target, read[_reading(target.model)], options) for target in targets]
+
+
+async def evaluated_models(client: Requests, options: EvalOptions) -> list[Learned]:
+    return [target.model for target in await _targets(client, options)]
+
+
+async def _targets(client: Requests, options: EvalOptions) -> list[_Target]:
+    names = [options.models] if isinstance(options.models, str) else options.models
+    if not names:
+        raise UsageError("models: expected at least one release or session", argument="models")
+    return [await _find(client, name) for name in names]
 
 
 def _reading(model: Learned) -> tuple[object, ...]:

@@ -27,9 +27,9 @@ _INSTRUCTED = "base with instructions"
 _ANSWER_TOKENS = 200
 _STYLE_SHARE = 0.8
 _COUNTS = (
-    ("documents", "result", RIGHT, ""),
+    ("documents", "result", RIGHT, "at_least"),
     ("documents", "result", WRONG, "at_most"),
-    ("changed", "result", RIGHT, ""),
+    ("changed", "result", RIGHT, "at_least"),
     ("changed", "result", WRONG, "at_most"),
     (UNANSWERABLE, "answer_type", DECLINED, "at_least"),
     ("general", "result", RIGHT, "at_least"),
@@ -56,7 +56,7 @@ def measure(
     club = json.loads((folder / _CLUB_FILE).read_bytes())
     with Testbed() as bed:
         home = (home or bed.folder).absolute()
-        _claim(home, {"model": model, "steps": steps, "links": links})
+        _claim(home, {"folder": str(folder.resolve()), "model": model, "steps": steps, "links": links})
         community = bed.enter_context(running_community(home, club["name"]))
         community.import_base(model)
         community.submit(folder)
@@ -77,7 +77,7 @@ def _claim(home: Path, options: Mapping[str, Any]) -> None:
         replace_whole(file, json.dumps(options).encode())
     if not file.exists() or json.loads(file.read_bytes()) != options:
         raise UsageError(
-            f"--home {home}: expected a new folder, or that of a run with the same --model, --steps and --links"
+            f"--home {home}: expected a new folder, or that of a run with the same FOLDER, --model, --steps and --links"
         )
 
 
@@ -119,6 +119,6 @@ def figures(side: str, answers: Mapping[str, Sequence[Answer]], style: Mapping[s
         for counted in side, BASE:
             counts[counted] = sum(answer["kind"] == kind and answer[field] == value for answer in answers[counted])
         asked = [answer for answer in answers[side] if answer["kind"] == kind]
-        can_fail = comparison == "at_most" or (comparison == "at_least" and counts[BASE] > 0)
+        can_fail = comparison == "at_most" or counts[BASE] > 0
         goals = {comparison: counts[BASE]} if has_goals and can_fail else {}
         yield figure(f"{side}: {kind}, {value}", counts[side], f"of {len(asked)}", None, asked, **goals)

@@ -205,6 +205,18 @@ class Citer:
         return f" [{best + 1}]" if is_told else f" [{best + 1}] ({as_of})"
 
 
+def goes_beyond(answer: str, excerpts: Sequence[Excerpt]) -> bool:
+    """Whether a part of an answer says that the excerpts lack something, or has a number that none of them has."""
+    stated = set[str]().union(*(_Evidence(excerpt).stems for excerpt in excerpts))
+    return _declines(answer) or not _numbers_of(_NUMBERING.sub("", without_citations(answer))) <= stated
+
+
+def has_all_words(question: str, excerpt: Excerpt) -> bool:
+    """Whether one sentence of an excerpt has all content words of a question, and so may well answer it."""
+    asked = _stems(question)
+    return any(asked <= {word.stem for word in words} for words in _Evidence(excerpt).sentences)
+
+
 def _declines(sentence: str) -> bool:
     return bool(_DECLINES.search(fold_in_place(sentence)))
 

@@ -305,7 +305,11 @@ class StoredSubmissions:
             await self.log.fresh()  # A text may be missing because it has just been withdrawn.
             for one, text in zip(page, texts, strict=True):
                 if text is not None:
-                    examples.append(m.ApprovedExample(submission=one.id, number=one.number, split=one.split, text=text))
+                    examples.append(
+                        m.ApprovedExample(
+                            submission=one.id, number=one.number, split=one.split, text=text, unix_s=one.unix_s
+                        )
+                    )
                 elif one.id not in state.withdrawn:
                     raise InvalidData(
                         f"{self._text_key(one.id)} is missing or damaged: repair it with `dcnr store check`, or let its author withdraw it"

@@ -3266,16 +3266,18 @@ class ListApproved(_message.Message):
     def __init__(self, after: _Optional[int] = ..., position: _Optional[int] = ...) -> None: ...
 
 class ApprovedExample(_message.Message):
-    __slots__ = ("submission", "number", "split", "text")
+    __slots__ = ("submission", "number", "split", "text", "unix_s")
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     SPLIT_FIELD_NUMBER: _ClassVar[int]
     TEXT_FIELD_NUMBER: _ClassVar[int]
+    UNIX_S_FIELD_NUMBER: _ClassVar[int]
     submission: str
     number: int
     split: str
     text: bytes
-    def __init__(self, submission: _Optional[str] = ..., number: _Optional[int] = ..., split: _Optional[str] = ..., text: _Optional[bytes] = ...) -> None: ...
+    unix_s: float
+    def __init__(self, submission: _Optional[str] = ..., number: _Optional[int] = ..., split: _Optional[str] = ..., text: _Optional[bytes] = ..., unix_s: _Optional[float] = ...) -> None: ...
 
 class ApprovedList(_message.Message):
     __slots__ = ("examples", "position", "version", "pending", "held_out_questions")
