@@ -15,19 +15,6 @@ from dcnr.model.lora import INT8, LoRA, implied_lora
 from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.planning.candidates import idle_candidates
 from dcnr.session.release import Release
-from dcnr.training.chat import default_held_out
-from dcnr.training.defaults import DataSize
-
-_CHARACTERS_PER_TOKEN = 3.5
-"""Between English and German prose, with the tokenizers of the recommended models."""
-_TEMPLATE_TOKENS = 45
-"""Tokens that a chat template adds to an example: measured 30 for SmolLM2, and 65 for SmolLM3."""
-
-
-def dataset_size(examples: int, mean_characters: float) -> DataSize:
-    """Estimates the dataset of approved examples before it is frozen."""
-    held, tokens = default_held_out(examples), _TEMPLATE_TOKENS + mean_characters / _CHARACTERS_PER_TOKEN
-    return DataSize(train=examples - held, validation=held, mean_tokens=tokens, chat=True, longest=round(tokens))
 
 
 async def forecast(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
@@ -40,25 +27,26 @@ async def forecast(client: Requests, release: str, examples: int, mean_character
         return unknown
     current = (await client.release(release)).release
     definition = (await client.network(current.network))[1]
-    size = dataset_size(examples, mean_characters)
     try:
-        return unknown | await asyncio.to_thread(_predict, definition, current, idle, size)
+        return unknown | await asyncio.to_thread(_predict, definition, current, idle, examples, mean_characters)
     except NoCapacity:
         return unknown | {"lacks_memory": True}
     except (UsageError, NotInThisVersion):  # The model has no int8 base.
         return unknown
 
 
-def _predict(definition: Definition, current: Release, pnodes: list[Candidate], size: DataSize) -> dict[str, Any]:
+def _predict(
+    definition: Definition, current: Release, pnodes: list[Candidate], examples: int, mean_characters: float
+) -> dict[str, Any]:
     # These load the importers of models.
     from dcnr.planning.home_links import home_links_forecast
-    from dcnr.planning.inputs import PlannedData, PlannedModel
+    from dcnr.planning.inputs import PlannedModel, approved_data
     from dcnr.planning.session import session_forecast
     from dcnr.planning.training import plan_training
 
     # No download of the base counts: the PNodes that serve the model have it, and no step waits for the others.
     model = PlannedModel(written=analyse(definition), release=current)
     options = TrainOptions("", "", lora=implied_lora(LoRA(base_precision=INT8), current.rewrites))
-    plan = plan_training(model, PlannedData(size=size), options, pnodes)
+    plan = plan_training(model, approved_data(examples, mean_characters), options, pnodes)
     home = home_links_forecast(plan, from_scratch=False)
     return {"expected_s": session_forecast(plan)["total_s"], "home_links": home and asdict(home)}

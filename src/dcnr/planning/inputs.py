@@ -22,9 +22,9 @@ from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.people.submissions import DATASET
-from dcnr.planning.community_training import dataset_size
 from dcnr.roles.model_sources import outside_network
 from dcnr.session.release import Release, tokenizer_of
+from dcnr.training.chat import default_held_out
 from dcnr.training.dataset import Manifest
 from dcnr.training.defaults import DataSize
 from dcnr.training.fit import fitted
@@ -32,6 +32,10 @@ from dcnr.training.recipe import Recipe
 
 ASSUMED_EXAMPLES, ASSUMED_TOKENS = 1000, 512
 """The dataset that is assumed without ``--data``."""
+_CHARACTERS_PER_TOKEN = 3.5
+"""Between English and German prose, with the tokenizers of the recommended models."""
+_TEMPLATE_TOKENS = 45
+"""Tokens that a chat template adds to an example: measured 30 for SmolLM2, and 65 for SmolLM3."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,7 +133,7 @@ def planned_data(
             manifest = Manifest.from_bytes(connect().dataset(source)[1])
         except UnknownName:
             if source == DATASET:
-                return _approved_data(connect())
+                return approved_data(*connect().approved_size())
             raise UnknownName(f"{source!r} is neither a file, nor a glob that matches files, nor a dataset") from None
     else:
         from dcnr.roles.client import TOOLKIT
@@ -150,11 +154,13 @@ def planned_data(
     return PlannedData(size=size, manifest=manifest, stored=stored)
 
 
-def _approved_data(net: Client) -> PlannedData:
-    examples, mean_characters = net.approved_size()
+def approved_data(examples: int, mean_characters: float) -> PlannedData:
+    """Estimates the dataset of a community's approved examples before it is frozen. Raises :class:`InvalidData` if there is none."""
     if not examples:
         raise InvalidData("no example is approved yet: leave out --data to plan with assumed examples")
-    return PlannedData(size=dataset_size(examples, mean_characters))
+    held, tokens = default_held_out(examples), _TEMPLATE_TOKENS + mean_characters / _CHARACTERS_PER_TOKEN
+    size = DataSize(train=examples - held, validation=held, mean_tokens=tokens, chat=True, longest=round(tokens))
+    return PlannedData(size=size)
 
 
 def planned_recipe(options: TrainOptions, data: PlannedData) -> Recipe:
