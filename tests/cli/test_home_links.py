@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import re
 from dataclasses import asdict, replace
 from unittest.mock import AsyncMock, MagicMock
 
@@ -109,6 +110,8 @@ def test_a_plan_advises_it_on_slow_links_only(hub):
     assert "--links" not in dcnr(*slow, "--gradient-bits", "16").stdout
     assert "--links" not in dcnr(*command("memory: 4GiB, gflops: 5", 8)).stdout
     assert "--links" not in dcnr(*command("memory: 4GiB, gflops: 5, link: 50K", 1)).stdout
+    assert "only pays with" in dcnr(*command("memory: 4GiB, gflops: 5", 8), "--links", "home").stdout
+    assert "stay idle" not in dcnr(*command("memory: 4GiB, gflops: 500, link: 50K", 20)).stdout
 
 
 @pytest.mark.trial
@@ -173,10 +176,13 @@ def test_a_new_session_gets_the_advice_or_hears_who_is_left_out():
         return links_remark(net, replace(info(), record=record.to_bytes(), init_release="base"), chosen)
 
     at_home = [laptop(number) for number in range(8)]
-    assert remark(at_home).endswith("times as fast with --links home, which gives the adapter a lower rank for good")
-    assert remark([*at_home, laptop(8, older=True)]).endswith(", without 1 older PNode")
+    assert remark(at_home).startswith("steps would be about")
+    assert re.search("with --links home, .* a lower rank, .* `dcnr session stop ", remark(at_home))
+    assert ", without 1 older PNode" in remark([*at_home, laptop(8, older=True)])
     assert "leaves out 1 older PNode" in remark([*at_home, laptop(8, older=True)], "home")
-    assert remark(at_home, "home") == remark([laptop(number, f"10.0.0.{number}:1") for number in range(8)]) == ""
+    in_lan = [laptop(number, f"10.0.0.{number}:1") for number in range(8)]
+    assert remark(at_home, "home") == remark(in_lan) == ""
+    assert "only pays with several PNodes on slow uplinks" in remark(in_lan, "home")
 
 
 def test_organizers_get_both_times_unless_the_only_trusted_pnode_is_too_old():

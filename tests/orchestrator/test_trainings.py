@@ -147,7 +147,7 @@ def test_the_same_examples_are_not_trained_twice_on_the_same_model():
     assert not server.overview["retracted"]
     server.ask(m.WithdrawExamples(key="Ana", submissions=(page.examples[0].submission,)))
     assert (server.obstacle, server.overview["retracted"]) == (None, True)
-    assert server.organize(m.GetTraining(measure=True))["mean_characters"] == 250 + len("Where?answer")  # The setting.
+    assert server.organize(m.GetTraining(measure=True))["mean_characters"] == 125 + len("Where?answer")  # The setting.
 
 
 @pytest.mark.parametrize(("chats", "derived"), [(0, 0), (3, 6), (100, 2 * GATE_PAIRS_MOST)])

@@ -251,7 +251,7 @@ class Story:
         screen = train.finish().screen
         self._journal.say(screen)
         count = int(re.search(rf"community-v{week}: (\d+) approved examples", screen)[1])
-        assert re.search(rf"passages and setting: they add \S+ tokens to {count} examples", screen)
+        assert re.search(rf"passages, date and instructions: they add \S+ tokens to {count} examples", screen)
         gate_examples = int(re.search(r"the gate: (\d+) more examples", screen)[1])
         splits = f"{count - held_out + gate_examples} for training, {held_out} for validation"
         assert f"{splits}; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen

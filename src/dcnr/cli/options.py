@@ -31,7 +31,7 @@ PnodesOption = Annotated[
     typer.Option(
         metavar="FILE",
         help="Plan for the PNodes in a YAML or JSON file: `- {name: laptop, memory: 4GiB, gflops: 50, threads: 4, link: "
-        "100M}`, one per line. link is in bytes per second; numeric_class can replace threads; gpu_gflops and gpu_memory "
+        "100M}`, one per line. link is the uplink in bytes per second: 1.25M for a home's 10 Mbit/s, by default a LAN's; numeric_class can replace threads; gpu_gflops and gpu_memory "
         "describe a GPU. Default: the PNodes of the running network.",
     ),
 ]

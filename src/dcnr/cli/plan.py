@@ -101,7 +101,7 @@ def plan(
     from dcnr.membership.names import Names
     from dcnr.planning.candidates import read_pnodes, unfit_reason, usable
     from dcnr.planning.forecast import data_parallel_forecast
-    from dcnr.planning.home_links import home_links_forecast
+    from dcnr.planning.home_links import NEEDLESS, has_slow_links, home_links_forecast
     from dcnr.planning.inputs import planned_data, planned_model, planned_recipe
     from dcnr.planning.memory import inference_fit
     from dcnr.planning.remarks import mixed_advice
@@ -165,6 +165,8 @@ def plan(
         remarks["links"] = DELAY_FROM_SCRATCH
     elif home is not None and home.pays:
         remarks["links"] = home.advice
+    elif recipe.needs_home_links and not has_slow_links(candidates):
+        remarks["links"] = NEEDLESS
     if recipe.lora is not None or recipe.gradient_bits or chosen.steps or chosen.epochs:
         if json:
             print_json(session_forecast(planned) | more | {"base_precision": recipe.base_precision or None})

@@ -64,7 +64,7 @@ class Snapshot:
         tokens = await _token_counts(client, toolkit, model, self.added)
         context = min(declared + max(tokens), max_context(analyse(model.definition)))
         tell(
-            f"passages and setting: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
+            f"passages, date and instructions: they add {sum(tokens):,} tokens to {len(tokens):,} examples, so the length limit is {context:,} tokens "
             f"(without them {declared:,}). Time and memory grow with the length: --context N leaves out longer examples"
         )
         return context
@@ -195,7 +195,8 @@ async def snapshot(
         )
     elif setting and await client.documents():
         tell(
-            "the gate: no example has excerpts that support it, so the adapter may lose the gate, and then decline nothing"
+            "the gate: no example has excerpts that support its answer, so the adapter may lose the gate and decline nothing. "
+            "Corrections of answers from the documents are such examples"
         )
     return Snapshot(
         splits=ChatSplits(name=name, train=train | rehearsed, validation=validation),

@@ -16,6 +16,7 @@ from dcnr.training.recipe import HOME_LINKS
 
 SPEEDUP_LEAST = 1.25
 """Smallest speedup that pays: the same loss may take up to that many more steps."""
+NEEDLESS = "--links home learns slightly less per step, and only pays with several PNodes on slow uplinks"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,9 +38,9 @@ class HomeLinksForecast:
     @property
     def advice(self) -> str:
         options = "--links home --optimizer muon" if self.needs_muon else "--links home"
-        rank = ", which gives the adapter a lower rank for good" if self.lowers_rank else ""
+        rank = "; the adapter gets a lower rank, which later trainings keep" if self.lowers_rank else ""
         without = f", without {older_pnodes(self.left_out)}" if self.left_out else ""
-        return f"about {self.speedup:.1f} times as fast with {options}{rank}{without}"
+        return f"steps would be about {self.speedup:.1f} times as fast with {options}{without}, and learn slightly less{rank}"
 
 
 def home_links_forecast(plan: Plan, *, from_scratch: bool) -> HomeLinksForecast | None:

@@ -16,7 +16,7 @@ from dcnr.orchestrator.placement.occupancy import idle_cores
 from dcnr.orchestrator.placement.search import solve
 from dcnr.planning.candidates import idle_candidates
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
-from dcnr.planning.home_links import count_too_old, has_slow_links, home_links_forecast, older_pnodes
+from dcnr.planning.home_links import NEEDLESS, count_too_old, has_slow_links, home_links_forecast, older_pnodes
 from dcnr.planning.inputs import PlannedData, PlannedModel
 from dcnr.planning.training import plan_recipe
 from dcnr.protocol.messages import SessionInfo
@@ -68,20 +68,21 @@ def mixed_advice(speedup: float) -> str:
 
 
 def links_remark(net: Client, info: SessionInfo, asked: Hyperparameters) -> str:
-    """Says how much faster a new session would be with ``--links home``, or which PNodes that option leaves out; '' = neither applies.
+    """Says how much faster a new session would be with ``--links home``, or which PNodes that option leaves out, or that it is
+    needless; '' = nothing applies.
     ``asked``: the options that the user has given."""
     record, candidates = Record.from_bytes(info.record), idle_candidates(net.nodes())
     recipe, session = record.recipe, f"session {info.session[:8]}"
     if recipe.needs_home_links:
-        too_old = count_too_old(candidates)
-        return f"{session} leaves out {older_pnodes(too_old)}: --links home needs an upgrade there" if too_old else ""
+        if too_old := count_too_old(candidates):
+            return f"{session} leaves out {older_pnodes(too_old)}: --links home needs an upgrade there"
+        return "" if has_slow_links(candidates) else NEEDLESS
     if asked.against_home_links or not has_slow_links(candidates) or HOME_LINKS not in net.status().features:
         return ""
     base = net.named_release(info.init_release) if info.init_release else None
     if base is not None and (lora := implied_lora(asked.lora, base.release.rewrites)) is not None:
-        recipe = replace(
-            recipe, lora=lora.on_base(recipe.base_precision)
-        )  # The record does not say whether the rank was chosen.
+        # The record does not say whether the rank was chosen.
+        recipe = replace(recipe, lora=lora.on_base(recipe.base_precision))
     manifest = Manifest.from_bytes(net.dataset(info.dataset)[1])
     model = PlannedModel(written=session_models(net, info)[0])
     data = PlannedData(size=DataSize.of(manifest, record.context), manifest=manifest)
@@ -89,4 +90,6 @@ def links_remark(net: Client, info: SessionInfo, asked: Hyperparameters) -> str:
         home = home_links_forecast(plan_recipe(model, data, recipe, candidates), from_scratch=record.init is None)
     except NoCapacity:
         return ""
-    return f"{session} would be {home.advice}" if home is not None and home.pays else ""
+    if home is None or not home.pays:
+        return ""
+    return f"{home.advice}. To switch, run `dcnr session stop {info.session[:8]}` and train again"

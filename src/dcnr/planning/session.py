@@ -35,7 +35,9 @@ def session_forecast(plan: Plan) -> dict[str, Any]:
         step, threads, gpus = estimator.step(recipe.microbatches, recipe.delay), estimator.threads, estimator.gpus
         step_s, microbatches, sent_bytes = step.seconds(recipe.delay), step.microbatches, step.sent_bytes
         unused = estimator.unused
-        idle = idle_cores(recipe, threads.values())
+        # Otherwise further PNodes stay idle because they or their uplinks are too slow, and more microbatches do not help.
+        if sum(threads[peer] for peer in microbatches) >= recipe.microbatches:
+            idle = idle_cores(recipe, threads.values())
         needs = {peer: estimator.memory_bytes(peer) for peer in threads}
     pnodes = [here[peer] for peer in threads]
     evaluated = min(recipe.eval_batches * recipe.batch_size, data.size.validation)

@@ -109,7 +109,7 @@ class Hyperparameters(RecipeOptions):
         if self.links == HOME and (name := self.against_home_links):
             raise UsageError(
                 f"{name} {getattr(self, name)} contradicts links home, which is data-parallel and chooses the bits and the delay: "
-                "leave out one of them",
+                "give only one of the two options",
                 argument=name,
             )
         if self.gradient_bits not in (None, *_OFFERED_BITS):

@@ -99,8 +99,9 @@ def print_session(found: dict[str, Any], recipe: Recipe, data: PlannedData, name
     if data.size.mean_tokens:
         examples += f" of {data.size.mean_tokens:,.0f} tokens"
     if data.size.chat:
-        examples += f" on average, the longest has {recipe.context:,}"
-    if data.manifest is None:
+        examples += " on average"
+        examples += " (estimated)" if data.manifest is None else f", the longest has {recipe.context:,}"
+    elif data.manifest is None:
         examples += " (assumed: --data measures yours)"
     parts = {"for the weights to reach the PNodes": found["base_s"], "for evaluations": found["evaluation_s"]}
     step_s, count = found["step_s"], recipe.microbatches

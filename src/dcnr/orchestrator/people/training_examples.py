@@ -14,8 +14,8 @@ from dcnr.people.votes import Votes
 
 _SAMPLE = 32
 """Examples that are read to estimate the length of all."""
-_SETTING_CHARACTERS, _PASSAGE_CHARACTERS = 250, 800
-"""Typical lengths of the instructions of an answer from documents, and of a whole passage."""
+_SETTING_CHARACTERS, _TASK_CHARACTERS, _PASSAGE_CHARACTERS = 125, 125, 800
+"""Typical lengths of the setting, of the instruction that follows excerpts, and of a whole passage."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,4 +66,9 @@ def _characters(example: RatedExample) -> int:
     passages = sum(end - start for excerpt in example.excerpts for start, end in excerpt.spans)
     passages = passages or _PASSAGE_CHARACTERS * len(example.passages)
     setting = _SETTING_CHARACTERS if example.setting or not example.passages else 0
-    return setting + passages + sum(len(message["content"]) for message in example.messages)
+    return (
+        setting
+        + _TASK_CHARACTERS * bool(example.excerpts)
+        + passages
+        + sum(len(message["content"]) for message in example.messages)
+    )
