@@ -24,9 +24,12 @@ from dcnr.training.recipe import Muon
 
 CASES = "laptops", "community", "gpt"
 GOALS = {"laptops": 5.5, "community": 3.5, "gpt": 20.0}
-LORA_STEPS, LORA_STEPS_MODEL = 1.06, "LoRA of SmolLM2-135M-Instruct"
-GPT_STEPS, GPT_STEPS_MODEL = 1.23, "a GPT of 3.7 million parameters with Muon"
-"""Factors of steps for equal validation loss, from ``dcnr bench convergence --rounds 2``, and the models that were trained there."""
+LORA_STEPS = {
+    "home": (1.07, "LoRA of SmolLM2-135M-Instruct"),
+    "home_rank_8": (1.14, "LoRA of SmolLM2-135M-Instruct with rank 8"),
+}
+GPT_STEPS = {"home": (1.23, "a GPT of 3.7 million parameters with Muon")}
+"""By variant: the largest factor of steps for equal validation loss in ``dcnr bench convergence --rounds 2``, and the model of those runs."""
 VARIANTS = {
     "default": (FAST, LoRA(base_precision=INT8)),
     "home": (HOME, LoRA(base_precision=INT8)),
@@ -78,11 +81,9 @@ def _fine_tuning(case: str, rounds: int, count: int) -> Iterator[Figure]:
             seconds.append(world.finish(scenario.PATIENCE_S))
             audits.append(world.audits)
         against = f"one laptop, which takes {alone_s / 60:.0f} min; {count} train on {len(lengths)} examples"
-        line = _speedup(case, variant, alone_s / fmean(seconds), against, LORA_STEPS, LORA_STEPS_MODEL)
-        minutes, planned = (
-            [round(total_s / 60, 1) for total_s in seconds],
-            round(scale_laptops.planned_minutes(setting), 1),
-        )
+        line = _speedup(case, variant, alone_s / fmean(seconds), against)
+        minutes = [round(total_s / 60, 1) for total_s in seconds]
+        planned = round(scale_laptops.planned_minutes(setting), 1)
         yield line | {"minutes": minutes, "planned": planned, "audits": audits}
 
 
@@ -104,15 +105,16 @@ def _pretraining(rounds: int, count: int) -> Iterator[Figure]:
     for variant, links in (("default", FAST), ("home", HOME)):
         together = tokens_per_s(count, links, scenario.STEPS[scenario.GROWN[1]], rounds)
         against = f"the fastest of {count} PNodes alone, with {alone:.0f} tokens/s"
-        line = _speedup("gpt", variant, together / alone, against, GPT_STEPS, GPT_STEPS_MODEL)
+        line = _speedup("gpt", variant, together / alone, against)
         yield line | {"tokens_per_s": round(together)}
 
 
-def _speedup(case: str, variant: str, per_step: float, against: str, steps: float, steps_model: str) -> Figure:
-    """Returns the figure of a simulated speedup ``per_step``, which for home links is divided by the factor of ``steps``."""
+def _speedup(case: str, variant: str, per_step: float, against: str) -> Figure:
+    """Returns the figure of a simulated speedup ``per_step``, which for home links is divided by the factor of extra steps."""
     name = f"{case}_{variant}"
     if variant == "default":
         return scenario.figure_of(name, per_step, "ratio", against)
+    steps, steps_model = (GPT_STEPS if case == "gpt" else LORA_STEPS)[variant]
     against += f"; divided by the {steps:g} times as many steps of {steps_model}"
     goal = GOALS[case] if variant == "home" else None
     return scenario.figure_of(name, per_step / steps, "ratio", against, per_step=round(per_step, 2), at_least=goal)
