@@ -17,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from statistics import fmean
 
+from dcnr.devtools.bench.scale_home_links import LORA_STEPS
 from dcnr.devtools.sim.bandwidth import Bandwidth
 from dcnr.devtools.sim.scale import ScaleSetting, ScaleWorld
 from dcnr.huggingface import hub, read_definition
@@ -32,7 +33,7 @@ DROPPED, MEASURED = 8, 12
 EXCHANGE_FACTOR, DOWN_FACTOR = 2.0, 5
 UNLIMITED = 1e9
 """Bytes per second of the first session."""
-SESSIONS = {"default": ("fast", None), "home": ("home", None), "home, rank 8": ("home", 8)}
+SESSIONS = {"default": ("fast", None), "home": ("home", None), "home_rank_8": ("home", 8)}
 """The option --links of each session, and the rank that is given."""
 DCNR = sys.executable, "-m", "dcnr.cli.main"
 ADDRESS = "198.51.100.1:50050"
@@ -130,8 +131,16 @@ def main() -> None:
         for number, session in enumerate(SESSIONS):
             real_s[session] = network.step_s(session, f"limited-{number}")
             expected_s = simulated_s(definition, session, gflops, bytes_per_s)
-            line = {"session": session, "step_s": real_s[session], "simulated_s": expected_s}
-            print(json.dumps(line | {"speedup": real_s["default"] / real_s[session]}), flush=True)  # noqa: T201
+            speedup = real_s["default"] / real_s[session]
+            steps, _ = LORA_STEPS.get(session, (1, ""))
+            line = {
+                "session": session,
+                "step_s": real_s[session],
+                "of_simulated": real_s[session] / expected_s,
+                "speedup_per_step": speedup,
+                "speedup_at_equal_loss": speedup / steps,
+            }
+            print(json.dumps(line), flush=True)  # noqa: T201
 
 
 if __name__ == "__main__":

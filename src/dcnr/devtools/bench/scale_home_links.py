@@ -45,6 +45,8 @@ WEEK_LENGTHS = (
     99, 118, 109, 122, 107, 141, 132, 116, 106, 180, 162, 130, 88, 135, 127, 116, 109,
 )  # fmt: skip
 """Tokens of the examples on which ``dcnr bench learning examples/week`` trains SmolLM2, those for the gate included."""
+PRETRAINING_STEPS = 20
+"""Steps that are timed. Fewer would flatter home links, whose first steps are their fastest."""
 RELAY = Bandwidth(up_bytes_per_s=200e6 / 8, down_bytes_per_s=200e6 / 8)
 RELAYED_LATENCY_US = (20_000, 100_000)
 """Twice that of home connections, because a relay adds a hop."""
@@ -103,7 +105,7 @@ def _pretraining(rounds: int, count: int) -> Iterator[Figure]:
 
     alone = tokens_per_s(1, FAST, 1, 1)
     for variant, links in (("default", FAST), ("home", HOME)):
-        together = tokens_per_s(count, links, scenario.STEPS[scenario.GROWN[1]], rounds)
+        together = tokens_per_s(count, links, PRETRAINING_STEPS, rounds)
         against = f"the fastest of {count} PNodes alone, with {alone:.0f} tokens/s"
         line = _speedup("gpt", variant, together / alone, against)
         yield line | {"tokens_per_s": round(together)}
