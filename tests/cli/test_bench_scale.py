@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.devtools.bench import scale, scale_laptops, scale_lora, scale_simulated
+from dcnr.devtools.bench import scale, scale_home_links, scale_laptops, scale_lora, scale_simulated
 from dcnr.runtime.supervisor import PROCESSES
 from tests.cli.test_usage import dcnr
 
@@ -60,3 +60,23 @@ def test_lora_is_simulated_without_and_with_audits(monkeypatch: pytest.MonkeyPat
     ]
     assert (figures["lora_5_4096"]["holds"], figures["founder_upload_5"]["holds"]) == (False, True)
     assert figures["lora_5_4096_audited"]["audits_per_step"] > 0
+
+
+def test_the_speedups_of_home_links_are_divided_by_their_extra_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    tiny = {"hidden_size": 64, "intermediate_size": 128, "num_hidden_layers": 1, "vocab_size": 512}
+    monkeypatch.setattr(
+        scale_laptops, "CONFIG", scale_laptops.CONFIG | tiny | {"num_attention_heads": 2, "num_key_value_heads": 2}
+    )
+    monkeypatch.setattr(scale_laptops, "LENGTHS", (128,) * 8)
+    monkeypatch.setattr(scale_simulated, "MODEL", {"layers": 1, "dim": 64, "heads": 2, "vocab": 512, "context": 64})
+    monkeypatch.setattr(scale_simulated, "BATCH", 16)
+    monkeypatch.setattr(scale_home_links, "PRETRAINING_STEPS", 2)
+    lines = dcnr("bench", "scale", "--only", "community,gpt", "--rounds", "1", "--pnodes", "5").stdout.splitlines()
+    figures = {figure["figure"]: figure for figure in map(json.loads, lines)}
+    assert list(figures) == ["community_default", "community_home", "community_home_rank_8", "gpt_default", "gpt_home"]
+    home = figures["community_home"]
+    steps, model = scale_home_links.LORA_STEPS["home"]
+    assert home["value"] == pytest.approx(home["per_step"] / steps, abs=0.006)
+    assert model in home["against"]
+    assert min(home["audits"]) > 0
+    assert "found 'laptop', expected some of" in dcnr("bench", "scale", "--only", "laptop").stderr
