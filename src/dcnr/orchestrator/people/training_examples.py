@@ -66,9 +66,5 @@ def _characters(example: RatedExample) -> int:
     passages = sum(end - start for excerpt in example.excerpts for start, end in excerpt.spans)
     passages = passages or _PASSAGE_CHARACTERS * len(example.passages)
     setting = _SETTING_CHARACTERS if example.setting or not example.passages else 0
-    return (
-        setting
-        + _TASK_CHARACTERS * bool(example.excerpts)
-        + passages
-        + sum(len(message["content"]) for message in example.messages)
-    )
+    task = _TASK_CHARACTERS if example.excerpts else 0
+    return setting + task + passages + sum(len(message["content"]) for message in example.messages)
