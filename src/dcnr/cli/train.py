@@ -240,9 +240,8 @@ def train(
             )
         info = run.info()
         mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
-        for remark in filter(
-            None, (idle_remark(net, info), mixed, links_remark(net, info, TrainOptions(model, data, **options)))
-        ):
+        links = links_remark(net, info, TrainOptions(model, data, **options))
+        for remark in filter(None, (idle_remark(net, info), mixed, links)):
             warn(remark)
         if turns := net.memory_fit(session=run.id).turns:
             warn(f"warning: {turns}")

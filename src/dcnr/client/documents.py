@@ -31,18 +31,18 @@ class ReferencedPassages:
         self, examples: Sequence[RatedExample], tell: Callable[[str], None]
     ) -> tuple[list[RatedExample | None], tuple[str, ...]]:
         """Returns the result of :meth:`DocumentRequests.add_passages`."""
-        completed = [one.with_passages(self.by_id) for one in examples]
+        completed = [example.with_passages(self.by_id) for example in examples]
         if gone := completed.count(None):
             tell(f"examples that are left out because their passages were removed or changed: {gone:,}")
-        used = {id for one in completed if one for id in one.passages}
+        used = {id for example in completed if example for id in example.passages}
         return completed, tuple(sorted({document for id in used for document in self.holders[id]}))
 
 
 async def referenced_passages(client: DocumentRequests, examples: Sequence[RatedExample]) -> ReferencedPassages:
-    wanted = {id for one in examples for id in one.passages}
+    wanted = {id for example in examples for id in example.passages}
     passages = {}
     holders: dict[str, list[str]] = defaultdict(list)
-    ids = [one.id for one in await client.documents()] if wanted else []
+    ids = [document.id for document in await client.documents()] if wanted else []
     async for document, text in document_calls.document_texts(client, ids):
         if not text:  # The document has been removed or lost.
             continue
