@@ -22,6 +22,7 @@ from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import Directory
 from dcnr.roles.joining import open_community, stored_charters
 from dcnr.roles.state import client_key, copy_home, joined_home, state_folder
+from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session import release, standby
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror import markers
@@ -33,7 +34,7 @@ from tests.answers import tiny_encoder
 from tests.cli.test_usage import dcnr
 from tests.e2e.processes import Processes
 from tests.huggingface.gguf_files import exported
-from tests.store.mirror.stores import add_release, sha256
+from tests.store.mirror.stores import Session, add_release, copied, sha256
 from tests.waiting import until
 
 RESTORE = "init", "--restore", "club.tar", "--yes"
@@ -165,6 +166,28 @@ def test_a_copy_without_its_weights_is_still_saved(on):
     assert "lacks objects" in run("backup", "club.tar", code=1)
     with on("server"):
         assert "is restored" in run(*RESTORE)
+
+
+def test_a_copy_that_has_missed_the_newest_checkpoints_gives_a_sound_backup_with_an_older_one(on, tmp_path):
+    async def train_faster_than_the_copy(mirror):
+        store = await open_store(str(tmp_path / "lost"), {})
+        session = await Session(store).begin()
+        await session.commit(1, 2)
+        await copied(store, mirror)
+        await session.commit(3, 4)
+
+        class Overtaking(ForwardingStore):
+            async def size(self, key):
+                if key == session.state(4):
+                    await session.commit(5, 6)
+                return await super().size(key)
+
+        assert "dropped before it was copied" in str(await copied(Overtaking(store), mirror))
+
+    asyncio.run(train_faster_than_the_copy(keep_copy()))
+    assert "warning" not in run("backup", "club.tar")
+    with on("server"):
+        assert "running, with its checkpoint of step 2" in run(*RESTORE)
 
 
 @pytest.mark.parametrize(("stopped_unix_s", "chosen"), [(999, "copy"), (1001, "orchestrator")])

@@ -36,7 +36,7 @@ from dcnr.runtime.ports import Store
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.session.release import WEIGHTS
 from dcnr.store.backup.archive import Archive, Description, Progress
-from dcnr.store.backup.copying import WithLocalFiles, fill
+from dcnr.store.backup.copying import WithLocalFiles, add_running_sessions, fill
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror import checking, markers
 from dcnr.store.mirror.objects import exists, read
@@ -192,6 +192,8 @@ async def write(
         archive = Archive(file, str(path), progress)
         await archive.begin()
         revision = "" if hub_weights else await _omit(source.store, archive, tell, progress)
+        is_copy = source.folder is not None and await markers.is_mirror(source.store)
+        running = await add_running_sessions(source.store, archive) if is_copy else []
         for problem in await _copy(source, archive):
             tell(f"warning: {problem}")
         if archive.omitted:
@@ -206,7 +208,7 @@ async def write(
             )
         )
         description = await archive.verify()
-        findings = await checking.check(archive, None, hashes=False)
+        findings = await checking.check(archive, None, hashes=False, skip=running)
         return Written(description=description, charters=await stored_charters(archive), findings=findings)
 
 

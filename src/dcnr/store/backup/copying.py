@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from dcnr.errors import CorruptObject, NoCapacity
+from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
+from dcnr.ids import SessionId
 from dcnr.model.memory import mb
 from dcnr.people.log import TOMBSTONES
 from dcnr.platform import files
@@ -19,7 +20,8 @@ from dcnr.session.release import WEIGHTS
 from dcnr.store.backup.archive import PREFIXES, Archive, Description, Progress
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
-from dcnr.store.mirror.objects import listed
+from dcnr.store.mirror.logs import ReplayedLog
+from dcnr.store.mirror.objects import copy, listed
 from dcnr.store.opening import open_store
 
 _DEPENDENT_LOGS = ("people/votes/", "people/submissions/", "people/directory/")
@@ -46,6 +48,21 @@ async def fill(source: Store, archive: Archive) -> list[str]:
     for key in sorted(layout.withdrawn_texts(await source.list(TOMBSTONES))):
         await archive.delete(key)
     return problems
+
+
+async def add_running_sessions(mirror: Store, archive: Archive) -> list[SessionId]:
+    """Adds the running sessions of a mirror to a backup as they are, and returns their ids. Their newest checkpoints may have been dropped
+    before the mirror got them. That is no damage: a restore continues from an older one, which :func:`fill` would leave out."""
+    running = []
+    for session, keys in layout.sessions_in(await mirror.list("sessions/")).items():
+        log = ReplayedLog(session)
+        with suppress(ProtocolError, NotFound, CorruptObject):  # The damage is then reported like any other.
+            await log.read(mirror)
+            if log.state.status == "running":
+                for key in sorted(keys):
+                    await copy(mirror, key, archive)
+                running.append(session)
+    return running
 
 
 async def _keys(source: Store) -> set[str]:

@@ -65,8 +65,7 @@ class _Walk:
 
     async def run(self, skip: Collection[SessionId]) -> dict[str, Finding]:
         keys = await listed(self._store)
-        is_mirror = await exists(self._store, markers.SOURCE) and not await exists(self._store, markers.BEGUN)
-        if self._other is not None and not is_mirror:
+        if self._other is not None and not await markers.is_mirror(self._store):
             deleted = layout.deleted_datasets(keys)
             keys |= {key for key in await listed(self._other) - deleted if not key.startswith(layout.TRIMMED)}
         keys -= layout.withdrawn_texts(keys)

@@ -92,6 +92,11 @@ async def is_copy(mirror: Store, stores: tuple[str, ...]) -> bool:
     return True
 
 
+async def is_mirror(store: Store) -> bool:
+    """Whether a store is the mirror of another, and has not been promoted."""
+    return await exists(store, SOURCE) and not await exists(store, BEGUN)
+
+
 async def still_a_mirror(mirror: Store) -> None:
     """Raise :class:`ContinuedElsewhere` if the mirror has been promoted to a store, or is being promoted."""
     if await exists(mirror, BEGUN):
