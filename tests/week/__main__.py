@@ -57,7 +57,7 @@ def main():
     hub.describe(encoder)
     hub.download(encoder)
     with ExitStack() as stack:
-        club = Club(World(folder, stack, patch=None), folder, tiny=False)
+        club = Club(World(folder, stack, patch=None), folder, tiny=False, requested=size.requested)
         club.server.variables |= FROM_CACHE
         if options.model != sizes.PROPOSED:
             club.server.variables["DCNR_INIT_MODEL"] = options.model

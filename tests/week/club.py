@@ -1,5 +1,7 @@
 """The machines of the founders' tutorials, and the commands of the first: a server of 1 GiB, homes whose routers forward nothing, a phone."""
 
+import json
+import os
 import re
 import shutil
 from contextlib import asynccontextmanager
@@ -17,24 +19,29 @@ from tests.e2e.pebble import Pebble
 from tests.e2e.small_server import SmallServer
 from tests.e2e.test_tutorials import TUTORIALS
 from tests.llama_cpp import program
-from tests.week import ballot_sides
+from tests.week import ballot_sides, short_training
 from tests.week.installation import HomeMachine, install
 from tests.week.phone import PHONE
 from tests.week.sizes import PROPOSED, PROPOSED_MEMORY_MIB
-from tests.week.texts import DOCUMENTS, first_sentences
+from tests.week.texts import DOCUMENTS, FURTHER_DOCUMENTS, first_sentences
 
 DOMAIN = "chat.example.org"
 REMOTE = f"ana@{DOMAIN}"
 LOST_SERVER = "## If the server is lost"
 """The heading from which ``disaster.py`` has the page's commands."""
+BALLOT_SIDE = "ballot-side"
 FROM_CACHE = {"HF_HUB_CACHE": constants.HF_HUB_CACHE, "HF_HUB_OFFLINE": "1"}
 
 
 class Club:
-    """``behind_nat``: the server has a private address, as in some clouds. ``tiny``: commands are forked, and documents are short."""
+    """``behind_nat``: the server has a private address, as in some clouds. ``tiny``: commands are forked, and documents are short.
 
-    def __init__(self, world, folder, *, behind_nat=False, tiny=True):
+    ``requested``: options of a session that an organizer starts (``short_training.py``).
+    """
+
+    def __init__(self, world, folder, *, behind_nat=False, tiny=True, requested=None):
         self._world, self._folder, self._behind_nat = world, folder, behind_nat
+        self._requested = requested
         if behind_nat:
             self.public, [host] = world.internet.home("cloud", "server")
             for port in (80, 443, 50050):
@@ -46,14 +53,15 @@ class Club:
         authority = world.internet.host("authority")
         world.internet.resolve({DOMAIN: [self.public.ipv4]})
         self._pebble = pebble = Pebble(authority, folder / "pebble")
-        self.server = server = self._rent(host)
-        self.root_certificate, self.ballot_side = folder / "root.pem", server.folder / "ballot-side"
-        if not self.root_certificate.exists():  # In a continued run, the gateway has the first authority's certificate.
-            shutil.copy(pebble.issuing_root, self.root_certificate)
-        server.variables[ballot_sides.VARIABLE] = str(self.ballot_side)
+        self.server = self._rent(host)
+        # In a continued run, the gateway has the certificate of an earlier authority.
+        self.roots = folder / "roots"
+        self.roots.mkdir(exist_ok=True)
+        shutil.copy(pebble.issuing_root, self.roots / f"{len(os.listdir(self.roots))}.pem")
         for name in ("club", "stick"):
             (self.ana.folder / name).mkdir(exist_ok=True)
-        for name, text in DOCUMENTS.items():
+        self._documents = DOCUMENTS if tiny else DOCUMENTS | FURTHER_DOCUMENTS
+        for name, text in self._documents.items():
             (self.ana.folder / "club" / name).write_text(first_sentences(text) if tiny else text)
         self.page = Page(TUTORIALS["a-community-on-the-internet"], {"/media/stick": "stick"}, end=LOST_SERVER)
 
@@ -62,8 +70,16 @@ class Club:
         server.variables |= self._pebble.variables | {
             "DCNR_INIT_ACME_DIRECTORY": self._pebble.directory,
             "XDG_STATE_HOME": str(server.folder / ".local" / "state"),
+            ballot_sides.VARIABLE: str(server.folder / BALLOT_SIDE),
         }
+        if self._requested:
+            server.variables[short_training.VARIABLE] = json.dumps(self._requested)
         return server
+
+    @property
+    def ballot_side(self):
+        """The file in which the server notes the candidate's side of the newest pair."""
+        return self.server.folder / BALLOT_SIDE
 
     def replace_server(self):
         """Rents an empty server with another address, and moves the DNS record to it."""
@@ -123,7 +139,7 @@ class Club:
             assert re.search(r"Cem .* no ", page.run(ana, "dcnr people list").output)
             assert "Version 3 of the charter applies" in page.run(ana, "dcnr charter propose").output
             self.remotely("ssh", page)
-            assert f"{len(DOCUMENTS)} unchanged" in page.run(ana, "dcnr documents add").screen
+            assert f"{len(self._documents)} unchanged" in page.run(ana, "dcnr documents add").screen
         assert (DOMAIN if self._behind_nat else self.server.host.ipv4) in ana.run("dcnr invite").output
 
     def remotely(self, beginning, page):
@@ -133,11 +149,11 @@ class Club:
 
     @asynccontextmanager
     async def browser(self, hosts=DOMAIN):
-        """A tab on the phone, with the authority's root in its certificate database."""
+        """A tab on the phone, with the authorities' roots in its certificate database."""
         database = self.phone.folder / ".pki" / "nssdb"
         database.mkdir(parents=True, exist_ok=True)
-        root = str(self.root_certificate)
-        run(program("certutil"), "-d", f"sql:{database}", "-A", "-n", "pebble", "-t", "C,,", "-i", root)
+        for root in self.roots.iterdir():
+            run(program("certutil"), "-d", f"sql:{database}", "-A", "-n", root.name, "-t", "C,,", "-i", str(root))
 
         def launcher(chromium):
             return self.phone.launcher(chromium, HOME=self.phone.folder)

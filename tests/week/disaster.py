@@ -1,4 +1,4 @@
-"""After the two weeks, the server is lost with its disk, and the commands of the tutorial's last section bring the club back."""
+"""The server is lost with its disk, and the commands of the tutorial's last section bring the club back."""
 
 import base64
 import json
@@ -20,7 +20,6 @@ from tests.week.writers import BALLOT, JOIN, PEOPLE, SUBMISSION, Writers, submit
 
 ACKNOWLEDGED_LEAST = 3
 """Writes of each kind before the server is killed."""
-PATIENCE_S = 120
 OUTAGE = "This page keeps trying."
 EARLIER_QUESTION = "May guests come?"
 SYN_RETRIES = 1
@@ -42,23 +41,28 @@ def files_with(key, folder):
 
 
 class Disaster:
-    """``journal``: that of a finished :class:`~tests.week.story.Story`, whose services still run."""
+    """``journal``: that of a :class:`~tests.week.story.Story` in its second week. ``tab``: Cem's page, which stays open."""
 
-    def __init__(self, club, journal):
+    def __init__(self, club, journal, tab, patience_s):
         self._club, self._ana, self._journal, self._notes = club, club.ana, journal, journal.notes
         self._page = Page(TUTORIALS["a-community-on-the-internet"], begin=LOST_SERVER)
+        self._tab, self._patience_s, self._writers = tab, patience_s, None
 
-    async def play(self, tab):
-        """``tab``: Cem's page, which stays open."""
-        club, journal = self._club, self._journal
-        journal.phase = "lost server"
-        journal.say("begins")
-        club.phone.host.run("sysctl", "-w", f"net.ipv4.tcp_syn_retries={SYN_RETRIES}")
-        await tab.evaluate("window.wasOpenBefore = true")
-        await phone.ask(tab, EARLIER_QUESTION)
-        machines = self._machines()
+    async def prepare(self):
+        """Does all that needs the model: a conversation, and the pairs of a vote, which stays open until the end of :meth:`play`."""
+        self._club.phone.host.run("sysctl", "-w", f"net.ipv4.tcp_syn_retries={SYN_RETRIES}")
+        await self._tab.evaluate("window.wasOpenBefore = true")
+        await phone.ask(self._tab, EARLIER_QUESTION)
+        self._ana.run(f"dcnr vote open {self._notes['base']}")  # The only release that has not had its vote.
+        [link] = self._rows("dcnr people link --uses 1000")
+        self._writers = Writers(self._club, self._notes["keys"], link["link"].partition("#join=")[2])
+        self._writers.prepare(self._patience_s)
+
+    async def play(self):
+        club, journal, tab, writers = self._club, self._journal, self._tab, self._writers
+        machines, contents = self._machines(), self._contents()
         assert machines == {"ana": True, "ben": False}
-        writers = self._lose_server()
+        self._lose_server()
         journal.say("the server is killed")
 
         club.replace_server()  # Chromium goes on with the old address for up to a minute.
@@ -69,7 +73,8 @@ class Disaster:
             begun = time.monotonic()
             self._restore()
         restored_s = time.monotonic() - begun
-        old_invite = club.home("dora").start(self._notes["volunteer"])
+        dora = club.home("dora")
+        old_invite = dora.start(self._notes["volunteer"])
         await self._ask_on_the_phone(tab)
         journal.say(
             f"after the restore command: it ends in {restored_s:.1f} s, the phone has an answer in {time.monotonic() - begun:.1f} s"
@@ -78,25 +83,22 @@ class Disaster:
         old_invite.finish()
         writers.finish()
         self._check_writes(writers.writes)
+        assert (restored := self._contents()) == contents, (restored, contents)
         self._check_two_disks()
         until(lambda: self._machines() == machines | {"dora": False})
+        dora.run("dcnr service uninstall join")
         for machine in (club.ana, club.ben):
             assert "not a member" not in (machine.state / "dcnr" / "services" / "join" / "output.log").read_text()
         self._check_keys()
-        club.server.check_memory()
-        journal.say("ends")
+        self._ana.run("dcnr vote close")
 
     def _lose_server(self):
-        """Kills the server while people write, and deletes its disk. Returns the writers, whose last requests are still open."""
-        ana, server = self._ana, self._club.server
-        ana.run(f"dcnr vote open {self._notes['base']}")  # The only release that has not had its vote.
-        link = json.loads(ana.run("dcnr people link --uses 1000 --json").output)["link"]
-        writers = Writers(self._club, self._notes["keys"], link.partition("#join=")[2])
-        writers.start(PATIENCE_S)
-        writers.await_acknowledged(ACKNOWLEDGED_LEAST)
+        """Kills the server while people write, and deletes its disk. Their last requests stay open."""
+        server = self._club.server
+        self._writers.start()
+        self._writers.await_acknowledged(ACKNOWLEDGED_LEAST)
         server.kill()
         shutil.rmtree(server.folder.parent)
-        return writers
 
     def _restore(self):
         init = self._page.start(self._club.server, "dcnr init")
@@ -158,6 +160,17 @@ class Disaster:
         governor = self._ana.state / "dcnr" / "client" / "key"
         assert files_with(governor.read_bytes(), server.folder.parent) == []
 
+    def _contents(self):
+        """Returns what the community had before the writers began."""
+        model = self._person(self._notes["keys"]["Ana"]).call("organize/model")
+        return {
+            "releases": {row["release"] for row in self._rows("dcnr model list") if "release" in row},
+            "documents": {row["id"] for row in self._rows("dcnr documents list")},
+            "datasets": {row["dataset"] for row in self._rows("dcnr data list")},
+            "current": model["current"],
+            "approved examples": model["examples"]["approved"],
+        }
+
     def _machines(self):
         """Returns for each connected PNode's name whether it is trusted."""
         return {node["name"]: node["trusted"] for node in self._rows("dcnr nodes") if node["colour"] == "green"}
@@ -166,4 +179,4 @@ class Disaster:
         return [json.loads(line) for line in self._ana.run(f"{command} --json").output.splitlines()]
 
     def _person(self, key):
-        return Person(self._club, key, PATIENCE_S)
+        return Person(self._club, key, self._patience_s)

@@ -15,5 +15,8 @@ class Events:
             self._events.append(event)
             self._journal.say(f"event {event['kind']}: {event['text'] or event['data']}"[:300])
 
+    def close(self):
+        self._command.process.kill()
+
     def since(self, unix_s, kind):
         return [event for event in self._events if event["kind"] == kind and event["unix_s"] >= unix_s]

@@ -1,11 +1,12 @@
 """DCNR as its installer leaves it: without torch."""
 
+import inspect
 import shlex
 from pathlib import Path
 
 from tests.e2e.machines import Machine
 from tests.sources import ROOT
-from tests.week import ballot_sides
+from tests.week import ballot_sides, short_training
 from tests.without_torch import light_python
 
 
@@ -16,8 +17,10 @@ def install(folder):
     command.write_text(f'#!/bin/sh\nexec {shlex.quote(str(python))} -P -m dcnr.cli.main "$@"\n')
     command.chmod(0o755)
     [packages] = folder.glob("lib/*/site-packages")
-    (packages / "ballot_sides.py").write_text(Path(ballot_sides.__file__).read_text())
-    (packages / "ballot_sides.pth").write_text("import ballot_sides; ballot_sides.observe()\n")
+    for hook in (ballot_sides.observe, short_training.apply):
+        source = Path(inspect.getfile(hook))
+        (packages / source.name).write_text(source.read_text())
+        (packages / f"{source.stem}.pth").write_text(f"import {source.stem}; {source.stem}.{hook.__name__}()\n")
     return python.parent
 
 

@@ -18,6 +18,7 @@ class Member:
     def __init__(self, person, size, journal):
         self._person, self._size, self._journal = person, size, journal
         self._stopped, self._asking = threading.Event(), None
+        self._turn = threading.Lock()
         self.silent = False
         """While this is set, the questions that are due are left out."""
 
@@ -33,6 +34,12 @@ class Member:
             pool.shutdown(wait=False)
         self._asking.result()
 
+    @contextmanager
+    def absent(self):
+        """Waits for the open question, and asks none during the block."""
+        with self._turn:
+            yield
+
     def check(self):
         """Raises the error with which the member has given up, if there is one."""
         if self._asking and self._asking.done():
@@ -44,7 +51,8 @@ class Member:
             if self.silent:
                 pause_s = 1
                 continue
-            question = self.ask()
+            with self._turn:
+                question = self.ask()
             failures = failures + 1 if question.error else 0
             assert failures < FAILURES_MOST, f"{failures} questions in a row were not answered: {question.error}"
             pause_s = max(question.begun + self._size.question_every_s - time.time(), self._size.least_gap_s)

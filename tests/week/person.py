@@ -19,7 +19,7 @@ class Person:
         """``server``: the domain name and the address of another server than the club's."""
         self._server = server
         self._club, self._key, self._patience_s = club, key, patience_s
-        self._tls = ssl.create_default_context(cafile=club.root_certificate)
+        self._tls = ssl.create_default_context(cadata="".join(root.read_text() for root in club.roots.iterdir()))
 
     def call(self, route, **body):
         """Returns the reply of a route of the pages. With a body, the request is a POST."""

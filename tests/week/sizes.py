@@ -23,10 +23,10 @@ class Size:
     question_every_s: float
     least_gap_s: float
     """Time after a slow answer in which the member does not ask, so that training advances."""
-    trains_until_audited: bool = False
-    """Whether the second session is suspended after its first audit. Two tiny steps take less time than the start of a contributor."""
+    requested: dict
+    """Options of the second session (``short_training.py``), which must last until the volunteer was audited and the server is lost."""
     patience_s: float
-    """Longest wait for an answer or a pair of them."""
+    """Longest wait for an answer, a pair of them, or the rest of the second session."""
 
 
 def real(name):
@@ -38,7 +38,8 @@ def real(name):
         # A smaller model's step would end between two questions.
         question_every_s=60 if name == PROPOSED else 10,
         least_gap_s=20 if name == PROPOSED else 5,
-        patience_s=1800,
+        requested={"steps": 8},
+        patience_s=3600,
     )
 
 
@@ -53,6 +54,6 @@ def tiny(folder):
         threads=1,
         question_every_s=2,
         least_gap_s=1,
-        trains_until_audited=True,
+        requested={"steps": 120, "lr": 1e-5},  # At a usual rate, the model would stop reciting.
         patience_s=120,
     )

@@ -7,6 +7,7 @@ import os
 import re
 import threading
 import time
+from contextlib import asynccontextmanager
 from functools import partial
 from itertools import pairwise, product
 from pathlib import Path
@@ -15,13 +16,13 @@ from dcnr.roles.state import copy_home
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror.checking import check
-from dcnr.training.chat import HELD_OUT_LEAST
 from tests.dashboard.browser import overflowing_fonts
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import TUTORIALS, all_reach_all
 from tests.waiting import until
 from tests.week import figures, phone, texts
 from tests.week.club import DOMAIN
+from tests.week.disaster import Disaster
 from tests.week.events import Events
 from tests.week.journal import Phase
 from tests.week.member import Member
@@ -31,7 +32,11 @@ from tests.week.sizes import LONGEST_EXAMPLE_TOKENS, STEPS
 
 IDLE_QUESTIONS = 3
 POLL_S = 1.0
-LONG_SESSION = "--steps 1000 --lr 0.00001"
+LOST_SERVER = "lost server"
+"""The phase after which the club has another server."""
+REQUESTED = "training-1"
+"""The name of the candidate that the organizer's button trains."""
+EXPECTED_TIME = re.compile(r"about \d+ (minute|hour)|less than a minute")
 BALLOTS = list(product(texts.BALLOT_QUESTIONS, ("Ana", "Ben")))
 """The fewest with which a candidate wins."""
 COPIED = "charter", "community/members", "people", "releases"
@@ -45,11 +50,8 @@ class Story:
         self._continued = bool(journal.phases)
         self._tab = self._events = self._member = None
 
-    async def play(self, sequel=None):
-        """Plays the phases that the journal lacks, and prints the figures, also after a failure.
-
-        ``sequel`` is then awaited with the phone's open tab. It is no phase, and does not count in the figures.
-        """
+    async def play(self):
+        """Plays the phases that the journal lacks, and prints the figures, also after a failure."""
         journal = self._journal
         try:
             async with self._club.browser() as self._tab:
@@ -58,8 +60,6 @@ class Story:
                     if self._continued:
                         await self._restart()
                     await self._play_phases()
-                if sequel:
-                    await sequel(self._tab)
         finally:
             journal.say(
                 f"figures:\n\n{figures.report(journal, self._size.memory_mib, enforced=bool(self._club.server.cgroup))}\n"
@@ -92,10 +92,11 @@ class Story:
             await phase("volunteer loads", self._ask_both_pnodes)
             await phase("corrections 2", self._correct, 2)
             await phase("review 2", self._review)
-            await phase("training 2", self._train_with_volunteer)
-            await phase("opening vote 2", self._run, "dcnr vote open")
+            await phase("button", self._press_button)
+            await phase(LOST_SERVER, self._lose_server)
+            await phase("training 2", self._await_vote)
             await phase("ballots 2", self._vote)
-            await phase("promotion 2", self._switch, "dcnr model promote", "club-v2")
+            await phase("promotion 2", self._switch_on_the_phone)
             await phase("copy at home", self._check_copy)
 
     async def _phase(self, name, action, *arguments):
@@ -109,7 +110,9 @@ class Story:
                 await result
             self._watch()
         finally:
-            peaks = {"pnode": self._meter.take_peak(), "server": server.take_peak()}
+            servers = {server, self._club.server}
+            server_peak = max((machine.take_peak() for machine in servers), key=lambda peak: sum(peak.values()))
+            peaks = {"pnode": self._meter.take_peak(), "server": server_peak}
             journal.phases.append(Phase(name=name, duration_s=time.monotonic() - begun, **peaks))
             journal.say(figures.describe(journal.phases[-1]))
             server.check_no_kill()
@@ -122,12 +125,13 @@ class Story:
         journal.say(f"continuing after the phase {journal.phases[-1].name!r}")
         for page, left in zip((club.page, self._page), self._notes["commands left"], strict=True):
             page.skip_to_last(left)
+        if journal.has(LOST_SERVER):
+            club.replace_server()
         for service in ("orchestrator", "gateway"):
             club.server.run(f"dcnr service restart {service}")
-        for week in texts.CORRECTIONS:
-            if journal.phases[-1].name == f"review {week}":
-                for action in ("stop", "delete"):  # Both fail if the session was never created.
-                    self._ana.start(f"dcnr session {action} week{week}").process.wait()
+        if journal.phases[-1].name == "review 1":
+            for action in ("stop", "delete"):  # Both fail if the session was never created.
+                self._ana.start(f"dcnr session {action} week1").process.wait()
         for phase, machine in (("joining", club.ana), ("volunteer", club.ben)):
             if journal.has(phase):
                 machine.run("dcnr service restart join")
@@ -201,12 +205,14 @@ class Story:
     def _train_alone(self):
         """Both steps compute the same examples. The member asks during the first, and the second is the undisturbed one."""
         events = partial(self._events.since, time.time())
-        train = self._start_training(events)
+        train = self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} --steps {STEPS}")
+        self._wait(lambda: events("placed") or train.process.poll())
+        self._print_budget()
         self._await_steps(train, events, 1)
         self._member.silent = True
         self._await_steps(train, events, STEPS)
         self._member.silent = False
-        count = self._finish_training(train, events, week=1, held_out=0)
+        count = self._finish_training(train, events)
         assert {event["data"]["rows"] for event in events("step_done")} == {count}
         steps = [event["unix_s"] for event in (events("states_loaded")[0], *events("step_done"))]
         speed = partial(figures.speed_between_answers, questions=self._journal.questions, training=self._meter.training)
@@ -218,44 +224,76 @@ class Story:
         """Has the volunteer download the model, which would take longer than the second session."""
         all_reach_all("current", 2, self._ana)
 
-    def _train_with_volunteer(self):
-        events = partial(self._events.since, time.time())
-        if self._size.trains_until_audited:
-            train = self._start_training(events, LONG_SESSION)
-            self._wait(lambda: events("audited") or train.process.poll() is not None)
-            self._ana.run("dcnr session suspend week2")
-        else:
-            train = self._start_training(events)
-        self._finish_training(train, events, week=2, held_out=HELD_OUT_LEAST)
-        assert self._size.trains_until_audited or events("evaluated"), "the held-out examples were not evaluated"
-        nodes = map(json.loads, self._run("dcnr nodes", "--json").output.splitlines())
-        [ben] = [node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]]
+    async def _press_button(self):
+        """Ana starts the second training on her phone, and puts it away."""
+        self._notes["requested"] = time.time()
+        async with self._organizer() as tab:
+            await tab.get_by_text(EXPECTED_TIME).first.wait_for()
+            self._journal.say(await tab.get_by_role("main").inner_text())
+            await phone.press(tab, "Train and open the vote")
+            await tab.get_by_role("progressbar").wait_for()
+
+    async def _lose_server(self):
+        """The server is lost when the volunteer was audited, and the copy at home has a checkpoint."""
+        events = partial(self._events.since, self._notes["requested"])
+        disaster = Disaster(self._club, self._journal, self._tab, self._size.patience_s)
+        await disaster.prepare()
+        self._wait(lambda: events("audited") and events("checkpoint_committed"))
+        with self._member.absent():
+            self._check_volunteer(events)
+            server, copy = self._stores()
+            logged = [file.relative_to(server) for file in server.glob("sessions/*/log/*") if file.name.isdigit()]
+            self._wait(lambda: all((copy / file).exists() for file in logged))
+            self._events.close()
+            await disaster.play()
+        self._events = Events(self._ana, self._journal)
+
+    def _await_vote(self):
+        """The session continues from the copied checkpoint, and its vote opens by itself."""
+        events = partial(self._events.since, self._notes["requested"])
+        self._print_budget()
+        request = self._poll("organize/model", lambda model: not model["training"]["active"])["training"]
+        assert request["outcome"] == "opened", request
+        self._watch()
+        steps = [event["data"]["step"] for event in events("step_done")]
+        assert steps, "the session had ended before the server was lost"
+        assert steps[0] > 1, "the session has begun again"
+        assert events("evaluated"), "the held-out examples were not evaluated"
+        self._check_volunteer(events)
+        self._run("dcnr session show")
+        self._journal.say(self._ana.run(f"dcnr session show {request['session_name']}").screen)
+
+    def _check_volunteer(self, events):
+        """Checks that the volunteer's gradients have passed all audits, and that no work had to take turns."""
+        nodes = map(json.loads, self._ana.run("dcnr nodes --json").output.splitlines())
+        [ben] = {node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]}
         verdicts = [event["data"]["result"] for event in events("audited") if event["data"]["peer"] == ben]
         assert set(verdicts) == {"passed"}, f"the audits of the volunteer's gradients: {verdicts}"
-        self._journal.say(self._run("dcnr session show").screen)
+        assert not events("turn_over")
 
-    def _start_training(self, events, options=f"--steps {STEPS}"):
-        train = self._ana.start(f"{self._page.take(self._ana, 'dcnr train')} {options}")
-        self._wait(lambda: events("placed") or train.process.poll())
-        self._print_budget()
-        return train
+    async def _switch_on_the_phone(self):
+        if not (self._continued and self._current() == REQUESTED):
+            async with self._organizer() as tab:
+                await phone.press(tab, "Switch to the winner")
+                await phone.press(tab.get_by_role("dialog"), "Switch to the winner")
+                await tab.get_by_role("region", name="Current model").get_by_text(REQUESTED, exact=True).wait_for()
+        self._await_answer_of(REQUESTED)
 
     def _await_steps(self, command, events, count):
         self._wait(lambda: len(events("step_done")) >= count or command.process.poll())
         assert not command.process.poll(), command.screen
 
-    def _finish_training(self, train, events, week, held_out):
+    def _finish_training(self, train, events):
         """Checks that the corrections had their excerpts, and that no work had to take turns. Returns the number of examples."""
-        self._await_steps(train, events, 1)
         self._wait(lambda: train.process.poll() is not None)
         screen = train.finish().screen
         self._journal.say(screen)
-        count = int(re.search(rf"community-v{week}: (\d+) approved examples", screen)[1])
+        count = int(re.search(r"community-v1: (\d+) approved examples", screen)[1])
         assert re.search(rf"passages, date and instructions: they add \S+ tokens to {count} examples", screen)
         gate_examples = int(re.search(r"the gate: (\d+) more examples", screen)[1])
-        splits = f"{count - held_out + gate_examples} for training, {held_out} for validation"
+        splits = f"{count + gate_examples} for training, 0 for validation"
         assert f"{splits}; the longest has {LONGEST_EXAMPLE_TOKENS:,} tokens" in screen
-        assert self._size.trains_until_audited or not events("turn_over")
+        assert not events("turn_over")
         return count + gate_examples
 
     def _vote(self):
@@ -281,6 +319,9 @@ class Story:
             screen = self._ana.run(line).screen
             assert "is the current release" in screen, screen
             assert "warning" not in screen, screen
+        self._await_answer_of(release)
+
+    def _await_answer_of(self, release):
         self._await_serving(lambda serving: serving["ready"] and serving["name"] == release)
         switched = time.time()
         self._wait(lambda: self._journal.questions[-1].begun > switched)
@@ -288,8 +329,8 @@ class Story:
     async def _check_copy(self):
         """The laptop has what the server has, and one file of each of the weights that its PNode uses."""
         laptop = self._ana.state / "dcnr" / "joined"
-        copy = FolderStore(copy_home(laptop) / "store")
-        store = self._club.server.folder / ".local" / "state" / "dcnr" / "orchestrator" / "store"
+        store, copy_folder = self._stores()
+        copy = FolderStore(copy_folder)
 
         def keys(root):
             return {file.relative_to(root) for prefix in COPIED for file in (root / prefix).rglob("*")}
@@ -314,6 +355,21 @@ class Story:
     def _person(self, name):
         return Person(self._club, self._notes["keys"][name], self._size.patience_s)
 
+    @asynccontextmanager
+    async def _organizer(self):
+        """Ana's phone, with the organizers' section for the model."""
+        tab = await self._tab.context.browser.new_page(viewport=phone.PHONE)
+        tab.set_default_timeout(1000 * self._size.patience_s)
+        await phone.visit(tab, self._notes["founder"], "Organize")
+        await tab.get_by_role("link", name="Model").first.click()
+        yield tab
+        await tab.close()
+
+    def _stores(self):
+        """Returns the folders of the server's store, and of its copy at home."""
+        server = self._club.server.folder / ".local" / "state" / "dcnr" / "orchestrator"
+        return server / "store", copy_home(self._ana.state / "dcnr" / "joined") / "store"
+
     def _print_budget(self):
         self._journal.say(self._ana.run("dcnr explain ana").screen)
 
@@ -321,12 +377,16 @@ class Story:
         return self._person("Ana").call("serving")["name"]
 
     def _await_serving(self, condition):
-        """Polls the state of ``current``, within a person's rate limit."""
+        self._poll("serving", condition)
+
+    def _poll(self, route, condition):
+        """Polls a route of the pages, within a person's rate limit. Returns the reply that meets the condition."""
         ana, deadline = self._person("Ana"), time.monotonic() + self._size.patience_s
-        while not condition(serving := ana.call("serving")):
-            assert time.monotonic() < deadline, serving
+        while not condition(reply := ana.call(route)):
+            assert time.monotonic() < deadline, reply
             self._watch()
             threading.Event().wait(POLL_S)
+        return reply
 
     def _wait(self, condition):
         until(lambda: self._watch() or condition())

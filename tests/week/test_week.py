@@ -10,7 +10,6 @@ from tests import reciting_model
 from tests.e2e import test_tutorials
 from tests.week import figures, sizes
 from tests.week.club import Club
-from tests.week.disaster import Disaster
 from tests.week.journal import Journal, Phase, Question
 from tests.week.pnode_meter import proportional_bytes
 from tests.week.sizes import MIB
@@ -24,12 +23,13 @@ world = test_tutorials.world
     "behind_nat", [pytest.param(False, marks=pytest.mark.trial), pytest.param(True, marks=pytest.mark.trial(long=True))]
 )
 async def test_a_founding_and_two_weeks_in_tight_memory(world, tmp_path, behind_nat):
-    """The club then loses its server, and restores it from the laptop."""
+    """In the second week's training, the club loses its server, and restores it from the laptop."""
     model = reciting_model.write(tmp_path / "reciting", 2048)
-    club = Club(world, tmp_path, behind_nat=behind_nat)
+    size = sizes.tiny(model)
+    club = Club(world, tmp_path, behind_nat=behind_nat, requested=size.requested)
     club.offer_tiny_models(model)
     journal = Journal(tmp_path)
-    await Story(club, sizes.tiny(model), journal).play(Disaster(club, journal).play)
+    await Story(club, size, journal).play()
     [vote] = [phase for phase in journal.phases if phase.name == "ballots 1"]
     assert sorted(name.split()[1] for name in vote.pnode) == ["copy", "pnode", "serving", "watchdog"]
 

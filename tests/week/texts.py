@@ -38,6 +38,45 @@ Tomas teaches the beginners. His lessons begin an hour before the club meets, in
 Beginners need no board of their own. After ten lessons, beginners play their first tournament.
 """,
 }
+FURTHER_DOCUMENTS = {
+    "groups.md": """# Groups
+
+## Juniors
+
+The juniors of the club meet in the school library, and a parent must bring children under ten. Their trainer sets a puzzle each week, and
+whoever solves five in a row may choose a book. When the club meets for its summer party, the juniors play against their parents.
+
+## Teams
+
+Both teams of the club meet an hour before a league match, to agree on the order of the boards. For an away match, they meet at the
+station. The captain pays the tickets, and the treasurer returns the money from the fees. Whoever cannot play tells the captain three days before.
+
+## Seniors
+
+The seniors of the club meet over coffee, whenever at least four of them have signed the list at the door. They play without clocks, and
+pay no extra fee. Many of them help at the Heron Cup, and some sit with the beginners during their first tournament.
+""",
+    "committee.md": """# The committee
+
+## Its meetings
+
+The committee of the club meets four times a year, when the chair calls it. It decides on purchases of up to 300 euros, and may waive the
+fee of a member in need. Its minutes hang on the notice board for a month.
+
+## The general meeting
+
+All members of the club meet once a year to elect the committee, and to set the fee. The invitation goes out three weeks before, and says
+when and where they meet. A motion must reach the chair a week before the meeting.
+
+## Duties
+
+- The chair represents the club, and opens the Heron Cup.
+- The treasurer collects the fees, and pays the rent of the mill.
+- The secretary keeps the list of members, and says when the club meets elsewhere.
+- The youth officer looks after the juniors, and finds helpers for the beginners' lessons.
+""",
+}
+"""Documents of the real week. They share words with the questions, so that no passage clearly leads, and the excerpts get their full length."""
 INSTRUCTIONS = "Be brief."
 """The charter's instructions, which the tutorial sets."""
 QUESTION = "When does the club meet?"

@@ -36,26 +36,27 @@ class Writers:
 
     def __init__(self, club, keys, secret):
         self._club, self._keys, self._secret = club, keys, secret
-        self._threads = []
+        self._jobs, self._threads = [], []
         self.writes = {kind: Writes() for kind in KINDS}
 
-    def start(self, patience_s):
-        """Draws the pairs of answers, which takes much longer than a ballot, and then starts all threads at once."""
-        jobs = []
+    def prepare(self, patience_s):
+        """Draws the pairs of answers, which takes much longer than a ballot."""
         for name in PEOPLE:
             voter, receipts = Person(self._club, self._keys[name], patience_s), []
             for question in BALLOT_QUESTIONS:
                 [pair] = voter.stream("/api/v1/vote/pair", question=question)
                 receipts.append(pair["receipt"])
             person = Person(self._club, self._keys[name], PATIENCE_S)
-            jobs += [
+            self._jobs += [
                 (SUBMISSION, partial(submit, person), map(f"Question {{}} of {name}?".format, count())),
                 (JOIN, self._join, map(f"Guest {{}} of {name}".format, count())),
                 # After the last pair, the ballots are repeated, as a page does when a reply is lost.
                 (BALLOT, partial(self._cast, person), cycle(receipts)),
             ]
-        pool = ThreadPoolExecutor(len(jobs))
-        self._threads = [pool.submit(self._keep_writing, *job) for job in jobs]
+
+    def start(self):
+        pool = ThreadPoolExecutor(len(self._jobs))
+        self._threads = [pool.submit(self._keep_writing, *job) for job in self._jobs]
         pool.shutdown(wait=False)
 
     def await_acknowledged(self, least):
