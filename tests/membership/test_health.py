@@ -139,6 +139,7 @@ def test_the_status_knows_the_people_after_a_restart_and_does_not_wait_for_a_sta
     other = club(objects)
     status = (restarted := Orchestrator(objects)).ask(request)
     assert (status.lacks_organizer, status.unconfirmed_people) == (True, 2)
+    assert "--audited-training" in str(status.training_warnings), "although no untrusted PNode is connected"
     other.ask(m.SetOrganizer(name="Ana", organizer=True))
     assert not restarted.ask(request).lacks_organizer
     restarted.store.settle = lambda: None

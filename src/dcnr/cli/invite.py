@@ -116,11 +116,11 @@ def invite(
             "For other machines, start the orchestrator with --listen 0.0.0.0:50050."
         )
     elif copy:
-        warn(f"On the machine that is to keep the copy, install DCNR and type:  dcnr service install join '{shown}'")
+        warn(f"The machine that is to keep the copy uses this invite with:  dcnr service install join '{shown}'")
     else:
         warn("\n".join(volunteer_lines(shown, Path(sys.prefix))))
     if shown != text or given or not all(map(is_local, issued.addresses)):
-        warn("INVITE stands for the invite above, which begins with dcnr://.")
+        warn("INVITE stands for the invite, which begins with dcnr://.")
     if copy:
         warn(f"Whoever uses it first can read {CONTENTS}. A machine that has joined already can use it too.")
     if person:

@@ -550,6 +550,10 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"not a request about the community: {type(message).__name__}")
 
+    def _training_warnings(self) -> tuple[str, ...]:
+        advice = training_warnings(self._effects, has_people=self._clients.people.has_people)
+        return *advice, *self._clients.releases.unchecked.warnings()
+
     def _status(self, peer: PeerId) -> m.Status:
         effects = self._effects
         return m.Status(
@@ -576,7 +580,5 @@ class OrchestratorMachine:
             set_aside=0 if self._set_aside is None else self._set_aside.waiting,
             # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
             expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),
-            training_warnings=()
-            if peer
-            else (*training_warnings(effects), *self._clients.releases.unchecked.warnings()),
+            training_warnings=() if peer else self._training_warnings(),
         )

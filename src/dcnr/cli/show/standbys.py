@@ -36,7 +36,8 @@ def described(state: StandbyState) -> str:
 
     if state.silent_s < 0:
         if state.copy_only:
-            return "a copy, which has not reported since the orchestrator started"
+            removal = f"dcnr charter propose --remove-standby {state.peer[:12]}"
+            return f"a copy, which has not reported since the orchestrator started. If it is not needed:  {removal}"
         return "has not reported since the orchestrator started" if state.addresses else "has not reported yet"
     silence = f"silent for {duration(state.silent_s)}" if state.silent_s > SILENT_S else ""
     lag = "mirror incomplete" if state.behind_s < 0 else f"at most {duration(max(state.behind_s, 1))} behind"
@@ -119,7 +120,7 @@ def _how_to_copy(status: Status) -> str:
     is_member = joined is not None and joined.community == status.community
     if is_member and not running_networks() and not copy_home(joined_home()).exists():
         return 'To keep a copy on this machine, a governor types:  dcnr service install join "$(dcnr invite --copy)"'
-    return "For a copy on another machine, a governor types:  dcnr invite --copy"
+    return "For a copy on another machine, type this where a governor's key is:  dcnr invite --copy"
 
 
 def advise_on_replaced(orchestrators: Iterable[str]) -> None:

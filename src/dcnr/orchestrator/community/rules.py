@@ -43,10 +43,11 @@ def demands_auditor(effects: Effects) -> bool:
     return effects.community is not None and effects.community.charter.audited_training
 
 
-def training_warnings(effects: Effects) -> tuple[str, ...]:
-    """The advice for a community that has untrusted PNodes, and lets them train without a trusted auditor."""
+def training_warnings(effects: Effects, *, has_people: bool) -> tuple[str, ...]:
+    """The advice for a community that lets untrusted PNodes train without a trusted auditor. With people, it does not wait until such a
+    PNode is connected: their machines come and go while no governor is looking."""
     untrusted = any(node.usable and node.operator_known and not node.operator for node in effects.nodes.values())
-    if demands_auditor(effects) or not untrusted:
+    if demands_auditor(effects) or not (untrusted or has_people):
         return ()
     return (
         "untrusted PNodes may train while no trusted one can check them. `dcnr charter propose --audited-training` makes them wait",

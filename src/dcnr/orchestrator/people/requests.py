@@ -92,10 +92,14 @@ class People:
         return sum(person.unconfirmed for person in self.directory.state.people.values())
 
     @property
+    def has_people(self) -> bool:
+        """Whether this is a community with people, as far as the directory has been read."""
+        return self._effects.community is not None and bool(self.directory.state.people)
+
+    @property
     def lacks_organizer(self) -> bool:
         """Whether a community has people but no organizer, as far as the directory has been read."""
-        people = self.directory.state.people.values()
-        return self._effects.community is not None and bool(people) and not any(person.organizer for person in people)
+        return self.has_people and not any(person.organizer for person in self.directory.state.people.values())
 
     async def read_directory(self) -> None:
         with suppress(Unavailable):
