@@ -36,5 +36,5 @@ class HomeMachine(Machine):
         if python and not self._forks:
             line, python = f"PYTHONPATH={shlex.quote(str(ROOT))} python -c {shlex.quote(line)}", False
         elif line.startswith("dcnr service" if self._forks else "dcnr"):
-            line = f"exec env PATH={shlex.quote(str(self._programs))} {line}"
+            line = f"export PATH={shlex.quote(str(self._programs))}; exec {line}"
         return super().start(line, python=python)

@@ -48,3 +48,10 @@ async def correct(tab, question, better):
     async with tab.expect_response(lambda reply: reply.url.endswith("/submissions") and reply.request.method == "POST"):
         await press(tab, "Submit")
     await shows(tab, "Submitted for review.")
+
+
+async def switch_to_winner(tab, name):
+    """Promotes a release in the organizers' section for the model."""
+    await press(tab, "Switch to the winner")
+    await press(tab.get_by_role("dialog"), "Switch to the winner")
+    await tab.get_by_role("region", name="Current model").get_by_text(name, exact=True).wait_for()

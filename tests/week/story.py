@@ -274,9 +274,7 @@ class Story:
     async def _switch_on_the_phone(self):
         if not (self._continued and self._current() == REQUESTED):
             async with self._organizer() as tab:
-                await phone.press(tab, "Switch to the winner")
-                await phone.press(tab.get_by_role("dialog"), "Switch to the winner")
-                await tab.get_by_role("region", name="Current model").get_by_text(REQUESTED, exact=True).wait_for()
+                await phone.switch_to_winner(tab, REQUESTED)
         self._await_answer_of(REQUESTED)
 
     def _await_steps(self, command, events, count):

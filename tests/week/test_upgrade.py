@@ -1,0 +1,141 @@
+"""A community that version 0.5 has founded and used is upgraded, while a member's page and a vote are open."""
+
+import json
+import os
+import re
+
+import pytest
+
+from tests import reciting_model
+from tests.dashboard.browser import PATIENCE_MS
+from tests.e2e import test_tutorials
+from tests.released import python_path
+from tests.waiting import until
+from tests.week import phone, texts
+from tests.week.club import DOMAIN, Club
+from tests.week.person import Person
+from tests.week.story import BALLOTS
+
+world = test_tutorials.world
+
+PATIENCE_S = 120
+FEE, BETTER = next(iter(texts.CORRECTIONS[1].items()))
+ADVICE = (
+    'dcnr service install join "$(dcnr invite --copy)"',
+    "dcnr charter propose --audited-training",
+    "dcnr people organizer NAME",
+)
+
+
+class OldClub:
+    """A club whose installation runs version 0.5 until :meth:`upgrade`."""
+
+    def __init__(self, world, folder):
+        self.club = club = Club(world, folder, tiny=False)
+        self.laptop, self.people = club.ana, {}
+        club.offer_tiny_models(reciting_model.write(folder / "reciting", 2048))
+        [packages] = folder.glob("installation/lib/*/site-packages")
+        old_source = python_path("f53f83f5").split(os.pathsep)[0]
+        self._old_version = packages / "old_version.pth"
+        self._old_version.write_text(f"import sys; sys.path.insert(0, {old_source!r})\n")
+
+    def found(self):
+        """Returns the founder's link, and that for members."""
+        club, server = self.club, self.club.server
+        assert "No such command" in self.laptop.start("dcnr backup --help").finish(2).screen
+        options = f"--documents {self.laptop.folder / 'club'} --domain {DOMAIN} --accept-terms --yes"
+        printed = server.run(f"dcnr init --name 'Chess club' --founder Ana {options}").output
+        _, own = re.findall(r"dcnr service install join '.*'", printed)
+        self.laptop.run(f"{own} --threads 1")
+        self.laptop.run(f"dcnr identity new --from {server.folder}/.local/state/dcnr/client/key --replace")
+        founder, members = re.findall(rf"https://{DOMAIN}/#\S+", printed)
+        ben = Person(club, "", PATIENCE_S).call("join", secret=members.partition("#join=")[2], name="Ben")
+        for name, key in (("Ana", founder.partition("#key=")[2]), ("Ben", ben["key"])):
+            self.people[name] = Person(club, key, PATIENCE_S)
+        self.laptop.run("dcnr people confirm Ben")
+        return founder, members
+
+    def approve(self):
+        ben = self.people["Ben"]
+        ben.call("review", submission=ben.call("review", after=0)["next"]["id"], approve=True)
+
+    def train(self, name):
+        self.laptop.run(f"dcnr train current --data community --lora --steps 2 --name {name}-session")
+        self.laptop.run(f"dcnr vote open {name}-session --name {name}")
+
+    def vote(self, ballots):
+        """Casts ballots for the candidate, and returns the vote's outcome."""
+        for question, name in ballots:
+            [pair] = self.people[name].stream("/api/v1/vote/pair", question=question)
+            pick = self.club.ballot_side.read_text()
+            tally = self.people[name].call("vote/ballot", receipt=pair["receipt"], pick=pick)
+        return tally["outcome"]
+
+    def upgrade(self):
+        """Does what the installer does, in the manual's order."""
+        self._old_version.unlink()
+        for service in ("orchestrator", "gateway"):
+            self.club.server.run(f"dcnr service restart {service}")
+        self.laptop.run("dcnr service restart join")
+        self.laptop.run("dcnr documents add club")
+
+    def seen_by_members(self):
+        ben = self.people["Ben"]
+        tally = ben.call("vote")
+        return {
+            "model": ben.call("serving")["name"],
+            "answer": self._answer("Hello", search_documents=False),
+            "correction": self._answer(FEE, search_documents=True),
+            "documents": sorted(document["name"] for document in ben.call("documents")["documents"]),
+            "vote": (tally["candidate"], tally["outcome"], tally["for_candidate"]),
+        }
+
+    def _answer(self, question, **options):
+        messages = [{"role": "user", "content": question}]
+        chat = {"model": "current", "messages": messages, "temperature": 0, "stream": True}
+        events = self.people["Ben"].stream("/v1/chat/completions", **chat, **options)
+        return "".join(choice["delta"].get("content") or "" for event in events for choice in event["choices"])
+
+    def advice(self):
+        """Returns those of the commands that `dcnr status` advises on the laptop."""
+        warnings = json.loads(self.laptop.run("dcnr status --json").output)["warnings"]
+        return tuple(command for command in ADVICE if any(command in warning for warning in warnings))
+
+
+@pytest.mark.trial
+@pytest.mark.timeout(900)
+async def test_members_keep_everything_and_the_status_leads_the_founder_to_the_new_features(world, tmp_path):
+    old = OldClub(world, tmp_path)
+    founder, members = old.found()
+    async with old.club.browser() as anas_tab:
+        # The first tab lacks the functions that older iPhones lack, and that the pages of version 0.5 need.
+        tab = await anas_tab.context.browser.new_page(viewport=phone.PHONE)
+        tab.set_default_timeout(PATIENCE_MS)
+        await phone.join(tab, members, "Cem")
+        old.laptop.run("dcnr people confirm Cem")
+        await phone.correct(tab, FEE, BETTER)
+        old.approve()
+        old.train("club-v1")
+        assert old.vote(BALLOTS) == "won"
+        old.laptop.run("dcnr model promote club-v1")
+        await phone.correct(tab, *next(iter(texts.CORRECTIONS[2].items())))
+        old.approve()
+        old.train("club-v2")
+        assert old.vote(BALLOTS[:3]) == "open"
+        before = old.seen_by_members()
+        assert (before["model"], BETTER in before["correction"]) == ("club-v1", True), before
+
+        old.upgrade()
+        assert old.seen_by_members() == before
+        assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
+        await tab.reload()
+        assert BETTER in await phone.ask(tab, FEE)
+
+        assert old.advice() == ADVICE
+        for command in ADVICE:
+            old.laptop.run(command.replace("NAME", "Ana"))
+        until(lambda: old.advice() == ())
+        assert old.vote(BALLOTS[3:]) == "won"
+        await phone.visit(anas_tab, founder, "Organize")
+        await anas_tab.get_by_role("link", name="club-v2 has won its vote").click()
+        await phone.switch_to_winner(anas_tab, "club-v2")
