@@ -285,8 +285,8 @@ export default {
     de: "Sollen alle die gute Antwort bekommen, und soll das Modell sie lernen?",
   },
   "review.good": {
-    en: "Should the model learn the good answer, and any earlier ones?",
-    de: "Soll das Modell die gute Antwort lernen, und auch frühere, falls es welche gibt?",
+    en: "Should the model learn the good answer, and any earlier answers in this conversation?",
+    de: "Soll das Modell die gute Antwort lernen, und auch frühere Antworten in diesem Gespräch?",
   },
   "review.bad": {
     en: "Do you agree that this answer is bad?",

@@ -51,8 +51,12 @@ export default {
   },
   "training.start": { en: "Train and open the vote", de: "Trainieren und abstimmen lassen" },
   "training.start_help": {
-    en: "Members keep getting answers from the current model, perhaps more slowly.",
-    de: "Mitglieder bekommen weiter Antworten vom aktuellen Modell, vielleicht etwas langsamer.",
+    en:
+      "Members keep getting answers from the current model, perhaps more slowly. Training can make answers to " +
+      "other questions worse, so ask those in the vote too.",
+    de:
+      "Mitglieder bekommen weiter Antworten vom aktuellen Modell, vielleicht etwas langsamer. Ein Training kann " +
+      "Antworten auf andere Fragen verschlechtern. Stellt deshalb in der Abstimmung auch solche.",
   },
   "training.enough": {
     en: "{count} new examples are ready for a training.",
