@@ -203,6 +203,17 @@ async def test_a_new_start_replaces_the_old_one_and_an_old_one_is_refused() -> N
         assert len(b.events.told) == 3
 
 
+async def test_only_the_newest_of_the_peers_that_have_left_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(links, "_PEERS_KEPT", 3)
+    async with Peer("a") as a, Peer("b") as staying:
+        await staying.linked(a)
+        for left, name in enumerate("cdce", 1):
+            async with Peer(name) as visitor:
+                await visitor.linked(a)
+            await a.events.count("down", left)
+        assert {peer[0] for peer in (*a.hub._incarnations, *a.hub._previous)} == {"b", "c", "e"}
+
+
 async def test_two_processes_of_one_home_are_noticed() -> None:
     async with Peer("b") as b, Peer("a") as a, Peer("a") as copy:
         descriptor = copy.hub.descriptor

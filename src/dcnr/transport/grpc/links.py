@@ -42,6 +42,8 @@ logger = logging.getLogger(__name__)
 METHOD = "/dcnr.v1.PNode/Link"
 _SPEEDS_EVERY = 20
 """Every so many heartbeats, one carries the measured connection speeds, which hardly change."""
+_PEERS_KEPT = 10_000
+"""Most peers whose newest incarnation and link are remembered, unless more are linked. Each takes some hundred bytes."""
 
 
 class Stoppable(Protocol):
@@ -109,6 +111,7 @@ class LinkHub:
         self._links: dict[PeerId, Link] = {}
         self._dials: dict[PeerId, _DialAttempt] = {}
         self._incarnations: dict[PeerId, Incarnation] = {}
+        """Newest incarnation of each peer, in the order of their last handshakes."""
         self._previous: dict[PeerId, str] = {}
         """Nonce of the newest link with each peer. The next handshake names it, to show that it replaces that link."""
         self._begun: dict[PeerId, PartialTensor] = {}
@@ -390,10 +393,20 @@ class LinkHub:
             )
         if known is not None and remote.incarnation.boot == known.boot and remote.incarnation.nonce != known.nonce:
             raise Refused(f"two processes run with the home of {remote.role} {remote.peer}")
-        self._incarnations[remote.peer] = remote.incarnation
+        self._remember(remote)
         link = self._links.get(remote.peer)
         if link is not None and link.remote.incarnation != remote.incarnation:
             link.end(f"the peer was started again (start {remote.incarnation.boot})", bye=False)
+
+    def _remember(self, remote: Descriptor) -> None:
+        """Records a peer's incarnation. To make room, it forgets the unlinked peer whose last handshake is the oldest."""
+        self._incarnations.pop(remote.peer, None)
+        unlinked = (peer for peer in self._incarnations if peer not in self._links)
+        if len(self._incarnations) >= _PEERS_KEPT and (oldest := next(unlinked, None)) is not None:
+            del self._incarnations[oldest]
+            self._previous.pop(oldest, None)
+            self._flooders.pop(oldest, None)
+        self._incarnations[remote.peer] = remote.incarnation
 
     def _make(
         self,
