@@ -10,9 +10,11 @@ from dcnr.config import LIMITS
 from dcnr.devtools.sim.process import Process
 from dcnr.ids import SessionId, Sha256
 from dcnr.machine import Received
+from dcnr.orchestrator.ownership import sessions
 from dcnr.protocol import messages as m
 from dcnr.training.dataset import Shard, Split
 from dcnr.training.recipe import Recipe
+from tests.orchestrator.test_succession import machine
 from tests.scenarios.stage import Stage
 
 ROUND_S = LIMITS.home_report_s + LIMITS.home_scan_s + 2
@@ -47,6 +49,26 @@ def test_a_pnode_that_was_off_at_the_end_of_a_session_hears_of_it_from_a_later_o
     left = [pnode.name for pnode in stage.pnodes if pnode.snapshots or pnode.guarded]
     assert left == (["pnode-1", "pnode-2"] if end == "suspend" else [])
     assert not any("session_unreadable" in line for line in stage.lines)
+
+
+def test_a_pnode_that_connects_hears_of_few_deleted_sessions_and_still_removes_the_files_of_older_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sessions, "_DELETED_KEPT", 2)
+    stage, lost = with_a_lost_host(1000)
+    known = machine(stage.orchestrator)._sessions
+    owner, later = known.owners[stage.session], [SessionId(digit * 32) for digit in "123"]
+    for action in ("stop", "delete"):
+        stage.ask(m.ControlSession(session=stage.session, action=action), for_s=3.0)
+    for session in later:
+        known._forget(session, owner.state)
+    monkeypatch.setattr(stage.world.checker, "effect", lambda process, effect: None)  # It knows only one session.
+    stage.sent.clear()
+    stage.start(lost)
+    stage.run_for(ROUND_S)
+    assert [message.session for _, _, message in stage.sent if isinstance(message, m.Withdraw)] == later[1:]
+    assert not lost.snapshots
+    assert len(known.deleted) == 2
 
 
 def test_files_of_running_and_of_foreign_sessions_stay() -> None:

@@ -185,6 +185,19 @@ def test_a_deleted_session_is_freed_although_its_timers_were_pending(gradient_bi
     assert owner() is None
 
 
+def test_the_planner_forgets_a_dataset_with_its_last_session() -> None:
+    stage = finished()
+    sessions = machine(stage.orchestrator)._sessions
+    (first,), planner = sessions.owners.values(), sessions.planner
+    second = sessions.add(SessionId("f" * 32), first.record, first.written, first.state, first.batches.targets)
+    trimming = replace(first.record, recipe=replace(RECIPE, trim_padding=True))
+    first.effects.flows.start(planner.read_dataset(trimming))
+    delete(stage)
+    assert (len(planner._servers), len(planner._fills)) == (1, 1)
+    sessions._forget(second.id, second.state)
+    assert (len(planner._servers), len(planner._fills)) == (0, 0)
+
+
 def test_an_orchestrator_that_has_not_read_on_does_not_continue_a_deleted_session() -> None:
     stage = a_stage(12)
     owner, other = stage.orchestrators

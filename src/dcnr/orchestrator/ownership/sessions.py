@@ -35,6 +35,9 @@ NOBODY = PeerId("")
 ID_CHARACTERS = 32
 _UNREADABLE_KEPT = 1000
 """Bound on the number of remembered unreadable sessions, because PNodes may name any session."""
+_DELETED_KEPT = 100
+"""Bound on the number of remembered deleted sessions, because every PNode that connects gets a message for each. The log of an older one is
+read again if a PNode reports it, as after a restart. The bound is above ``Limits.inventory_sessions``, so that one answer covers an inventory."""
 _NETWORK_CHARACTERS = 64
 T = TypeVar("T")
 
@@ -55,7 +58,7 @@ class Sessions:
         self.networks: dict[NetworkId, Network] = {}
         self.owners: dict[SessionId, Owner] = {}
         self.deleted: dict[SessionId, m.Withdraw] = {}
-        """Deleted sessions, with the message for a PNode that still hosts one or has states of it."""
+        """Recently deleted sessions, and those of lost stores, with the message for a PNode that still hosts one or has states of it."""
         self.reading = 0
         """Number of pending startup reads. Until they are done, it is unknown which sessions exist."""
         self.planner = planner
@@ -224,6 +227,7 @@ class Sessions:
         self.owners.pop(session, None)
         self._effects.nodes.computed_for.pop(session, None)
         self._effects.cancel_timers(session)
+        self.planner.keep_datasets({owner.record.dataset for owner in self.owners.values()})
         self.deleted[session] = m.Withdraw(
             session=session,
             epoch=state.epoch,
@@ -231,6 +235,9 @@ class Sessions:
             forget_snapshots=True,
             authority=state.authority,
         )
+        logged = [id for id in self.deleted if id not in self.succession.lineage.former]
+        for id in logged[:-_DELETED_KEPT]:
+            del self.deleted[id]
 
     def hosted(self, peer: PeerId, session: SessionId) -> None:
         """Handles a PNode that hosts an unknown session: reads the session, or withdraws it if it was deleted."""

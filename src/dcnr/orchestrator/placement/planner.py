@@ -175,3 +175,8 @@ class Planner:
         self._servers[dataset] = () if manifest is None or manifest.origin is None else manifest.origin.servers
         if recipe.trim_padding:
             self._fills[_fill_key(record)] = fill_of(manifest, recipe)
+
+    def keep_datasets(self, datasets: Collection[DatasetId]) -> None:
+        """Forgets what :meth:`read_dataset` has looked up about all other datasets."""
+        self._servers = {dataset: servers for dataset, servers in self._servers.items() if dataset in datasets}
+        self._fills = {key: fill for key, fill in self._fills.items() if key[0] in datasets}
