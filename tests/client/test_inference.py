@@ -394,6 +394,24 @@ async def test_simultaneous_first_requests_load_the_tokenizer_once(tmp_path: Pat
     assert len(downloads) == 1
 
 
+async def test_a_gateway_forgets_the_models_that_nobody_asks_any_more(tmp_path: Path) -> None:
+    data = (small_qwen3.write(tmp_path / "model") / "tokenizer.json").read_bytes()
+
+    class WithTokenizer(Network):
+        async def get_dataset_object(self, key: str) -> bytes:
+            return data
+
+    network = WithTokenizer()
+    network.tell(replica("a"), tokenizer=hashlib.sha256(data).hexdigest())
+    async with network.client(replace(QUICK, serving_ttl_s=0.0)) as client, TextModels(client, None) as models:
+        await models.keep_loaded("kept")
+        for name in ("v1", "v2", "v3"):
+            await models.model(name)
+            for _ in range(10):
+                await news()
+        assert list(models._answers) == ["kept", "v3"]
+
+
 async def test_running_answers_finish_with_the_old_weights() -> None:
     network = Network(replica("a"))
     async with network.client() as client, client.answers("it") as answers:

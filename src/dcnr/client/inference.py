@@ -91,6 +91,11 @@ class Answers:
         """Whether a replica has an open request of this client."""
         return self._chooser.router.busy
 
+    @property
+    def idle(self) -> bool:
+        """Whether this client has neither a subscription nor a report under way, so that there is nothing to close."""
+        return not (self._replicas.in_use or self._streams.reporting)
+
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
         return await choose_generator(self, tokens=tokens) is not None

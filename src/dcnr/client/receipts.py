@@ -79,6 +79,11 @@ class ReceiptReports:
         self._deliveries: set[asyncio.Task[m.AnswerReported]] = set()
         self._polls: dict[asyncio.Task[None], Check] = {}
 
+    @property
+    def pending(self) -> bool:
+        """Whether a receipt is being delivered, or a verdict is awaited."""
+        return bool(self._deliveries or self._polls)
+
     async def close(self) -> None:
         """Waits briefly until the receipts are delivered, but for no verdict."""
         if self._deliveries:

@@ -28,6 +28,11 @@ class ReplicaStreams:
         self._pretexts = Pretexts(client.limits)
         self._reports = ReceiptReports(client, replicas)
 
+    @property
+    def reporting(self) -> bool:
+        """Whether the report of a response is still under way."""
+        return self._reports.pending
+
     async def close(self) -> None:
         await self._reports.close()
 

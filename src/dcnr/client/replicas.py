@@ -154,6 +154,11 @@ class ReplicaTracker:
             await asyncio.wait({task})
 
     @property
+    def in_use(self) -> bool:
+        """Whether a block of :meth:`used` runs, or has ended within ``serving_ttl_s``."""
+        return self._task is not None
+
+    @property
     def context(self) -> int:
         """The longest context of the ready and loading replicas, in tokens; 0 = none is known."""
         return max((replica.context for replica in (*self.ready, *self.loading)), default=0)

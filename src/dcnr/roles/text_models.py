@@ -282,6 +282,8 @@ class TextModels:
 
     async def _model(self, name: str) -> TextModel:
         if name not in self._answers:
+            # Every vote brings new names, and each one's client has its last prompts, for routing.
+            self._answers = {known: answers for known, answers in self._answers.items() if not answers.idle}
             self._answers[name] = self._client.answers(name, self._precision)
         answers = self._answers[name]
         try:
