@@ -190,6 +190,19 @@ def test_a_copy_that_has_missed_the_newest_checkpoints_gives_a_sound_backup_with
         assert "running, with its checkpoint of step 2" in run(*RESTORE)
 
 
+@pytest.mark.parametrize("lost", ["record.json", "objects/"])
+def test_a_running_session_that_cannot_continue_from_the_copy_is_named(lost):
+    async def damage(mirror):
+        session = await Session(mirror).begin()
+        await session.commit(1, 2)
+        for key in await mirror.list(f"sessions/{session.id}/"):
+            if lost in key:
+                await mirror.delete(key)
+
+    asyncio.run(damage(keep_copy()))
+    assert "is missing in the store" in dcnr("backup", "club.tar").output
+
+
 @pytest.mark.parametrize(("stopped_unix_s", "chosen"), [(999, "copy"), (1001, "orchestrator")])
 def test_the_fresher_of_a_copy_and_a_stopped_server_is_taken(stopped_unix_s, chosen):
     shutil.copytree(keep_copy().root, state_folder() / "orchestrator" / "store")

@@ -405,11 +405,13 @@ async def test_a_gateway_forgets_the_models_that_nobody_asks_any_more(tmp_path: 
     network.tell(replica("a"), tokenizer=hashlib.sha256(data).hexdigest())
     async with network.client(replace(QUICK, serving_ttl_s=0.0)) as client, TextModels(client, None) as models:
         await models.keep_loaded("kept")
-        for name in ("v1", "v2", "v3"):
+        for name in ("v1", "lied", "v2", "v3"):
             await models.model(name)
+            if name == "lied":
+                models._answers[name]._replicas.reject(replica("b"))
             for _ in range(10):
                 await news()
-        assert list(models._answers) == ["kept", "v3"]
+        assert list(models._answers) == ["kept", "lied", "v3"]
 
 
 async def test_running_answers_finish_with_the_old_weights() -> None:

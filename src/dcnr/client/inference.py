@@ -93,8 +93,8 @@ class Answers:
 
     @property
     def idle(self) -> bool:
-        """Whether this client has neither a subscription nor a report under way, so that there is nothing to close."""
-        return not (self._replicas.in_use or self._streams.reporting)
+        """Whether this client can be dropped: it has no subscription, no report under way, and no rejected replica to remember."""
+        return not (self._replicas.in_use or self._streams.reporting or self._replicas.has_rejected)
 
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""

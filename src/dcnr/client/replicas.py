@@ -159,6 +159,11 @@ class ReplicaTracker:
         return self._task is not None
 
     @property
+    def has_rejected(self) -> bool:
+        """Whether a replica was rejected, which only this tracker knows."""
+        return bool(self._rejected)
+
+    @property
     def context(self) -> int:
         """The longest context of the ready and loading replicas, in tokens; 0 = none is known."""
         return max((replica.context for replica in (*self.ready, *self.loading)), default=0)

@@ -37,7 +37,7 @@ _UNREADABLE_KEPT = 1000
 """Bound on the number of remembered unreadable sessions, because PNodes may name any session."""
 _DELETED_KEPT = 100
 """Bound on the number of remembered deleted sessions, because every PNode that connects gets a message for each. The log of an older one is
-read again if a PNode reports it, as after a restart. The bound is above ``Limits.inventory_sessions``, so that one answer covers an inventory."""
+read again if a PNode reports it, as after a restart."""
 _NETWORK_CHARACTERS = 64
 T = TypeVar("T")
 

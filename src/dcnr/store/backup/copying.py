@@ -9,19 +9,21 @@ from contextlib import suppress
 from pathlib import Path
 
 from dcnr.errors import CorruptObject, NoCapacity, NotFound, ProtocolError
-from dcnr.ids import SessionId
+from dcnr.ids import SessionId, Sha256
 from dcnr.model.memory import mb
 from dcnr.people.log import TOMBSTONES
 from dcnr.platform import files
 from dcnr.platform.durable import PIECE_BYTES, open_file, sync_tree
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import Store
-from dcnr.session.release import WEIGHTS
+from dcnr.session.log import record_key
+from dcnr.session.record import Record
+from dcnr.session.release import WEIGHTS, shared_key
 from dcnr.store.backup.archive import PREFIXES, Archive, Description, Progress
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
-from dcnr.store.mirror.logs import ReplayedLog
-from dcnr.store.mirror.objects import copy, listed
+from dcnr.store.mirror.logs import ReplayedLog, states
+from dcnr.store.mirror.objects import copy, exists, listed
 from dcnr.store.opening import open_store
 
 _DEPENDENT_LOGS = ("people/votes/", "people/submissions/", "people/directory/")
@@ -56,13 +58,35 @@ async def add_running_sessions(mirror: Store, archive: Archive) -> list[SessionI
     running = []
     for session, keys in layout.sessions_in(await mirror.list("sessions/")).items():
         log = ReplayedLog(session)
-        with suppress(ProtocolError, NotFound, CorruptObject):  # The damage is then reported like any other.
+        with suppress(
+            ProtocolError, NotFound, CorruptObject
+        ):  # A damaged session is left to ``fill``, which reports it.
             await log.read(mirror)
-            if log.state.status == "running":
+            if log.state.status == "running" and await _can_continue(mirror, log):
                 for key in sorted(keys):
                     await copy(mirror, key, archive)
                 running.append(session)
     return running
+
+
+async def _can_continue(mirror: Store, log: ReplayedLog) -> bool:
+    """Whether a mirror has a session's initial weights and, if any was committed, a checkpoint. Raises :class:`NotFound` for its record."""
+    init = Record.from_bytes(await mirror.get(record_key(log.session))).init
+    if init is not None and not await _has_checkpoint(mirror, log.session, init.manifest):
+        return False
+    for commit in reversed(log.valid):
+        if await _has_checkpoint(mirror, log.session, commit.manifest):
+            return True
+    return not log.valid
+
+
+async def _has_checkpoint(mirror: Store, session: SessionId, manifest: Sha256 | None) -> bool:
+    with suppress(NotFound):
+        for key in await states(mirror, session, manifest):
+            if not await exists(mirror, key):
+                await mirror.size(shared_key(key))
+        return True
+    return False
 
 
 async def _keys(source: Store) -> set[str]:
