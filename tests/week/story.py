@@ -238,15 +238,22 @@ class Story:
         events = partial(self._events.since, self._notes["requested"])
         disaster = Disaster(self._club, self._journal, self._tab, self._size.patience_s)
         await disaster.prepare()
-        self._wait(lambda: events("audited") and events("checkpoint_committed"))
+        self._await_in_training(lambda: events("audited") and events("checkpoint_committed"))
         with self._member.absent():
             self._check_volunteer(events)
             server, copy = self._stores()
             logged = [file.relative_to(server) for file in server.glob("sessions/*/log/*") if file.name.isdigit()]
-            self._wait(lambda: all((copy / file).exists() for file in logged))
+            self._await_in_training(lambda: all((copy / file).exists() for file in logged))
             self._events.close()
             await disaster.play()
         self._events = Events(self._ana, self._journal)
+
+    def _await_in_training(self, condition):
+        def is_met(model):
+            assert model["training"].get("phase") in ("preparing", "training"), f"it has ended too early: {model}"
+            return condition()
+
+        self._poll("organize/model", is_met)
 
     def _await_vote(self):
         """The session continues from the copied checkpoint, and its vote opens by itself."""
