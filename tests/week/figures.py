@@ -58,7 +58,7 @@ def report(journal, memory_mib, *, enforced):
     """All figures so far. ``enforced``: the server has run in a cgroup."""
     questions = journal.questions
     answered = [question for question in questions if not question.error]
-    tokens = [question.computed_tokens for question in answered]
+    tokens = [question.prompt_tokens for question in answered]
     intervals = [later.begun - earlier.begun for earlier, later in pairwise(questions)]
     rate = f", one every {median(intervals):.0f} s (median)" if intervals else ""
     server = f"{peak_bytes(journal, 'server') >> 20} MiB, {'in a' if enforced else 'without a'} cgroup"
@@ -68,7 +68,7 @@ def report(journal, memory_mib, *, enforced):
         ("figure", "goal", "measured"),
         ("questions that are answered", "all", f"{len(answered)} of {len(questions)}{rate}"),
         (
-            "their prompt tokens that were not cached",
+            "their prompts' tokens",
             "",
             f"{median(tokens):.0f} (median)" if tokens else "not measured",
         ),

@@ -11,8 +11,9 @@ class Question:
     begun: float
     ended: float = 0.0
     first_token_s: float = 0.0
+    prompt_tokens: int = 0
     computed_tokens: int = 0
-    """Tokens of the prompt that were not in the prefix cache."""
+    """Tokens of the prompt that were not in the prefix cache. The gate's request puts the excerpts there."""
     error: str = ""
 
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from tests.week.journal import Question
 from tests.week.person import RequestFailed
-from tests.week.texts import QUESTION
+from tests.week.texts import BROAD_QUESTION
 
 FAILURES_MOST = 3
 """Unanswered questions in a row after which a run is given up. After fewer, it goes on, and fails at its end."""
@@ -64,8 +64,8 @@ class Member:
         try:
             text = self._read_answer(question)
             journal.say(
-                f"answer: first token after {question.first_token_s:.1f} s, {question.computed_tokens} prompt tokens "
-                f"not cached, complete after {time.time() - question.begun:.1f} s: {text[:80]!r}"
+                f"answer: first token after {question.first_token_s:.1f} s, {question.computed_tokens} of "
+                f"{question.prompt_tokens} prompt tokens not cached, complete after {time.time() - question.begun:.1f} s: {text[:80]!r}"
             )
         except (RequestFailed, OSError, http.client.HTTPException) as error:
             question.error = repr(error)
@@ -75,10 +75,10 @@ class Member:
         return question
 
     def _read_answer(self, question):
-        # All prompts are alike, but differ before their excerpts, which therefore never come from the prefix cache.
+        # All prompts are alike, but differ before their excerpts, which therefore never come from an earlier question's prefix cache.
         messages = [
             {"role": "system", "content": f"This is chat {len(self._journal.questions):03}."},
-            {"role": "user", "content": QUESTION},
+            {"role": "user", "content": BROAD_QUESTION},
         ]
         options = {"search_documents": True, "corrections": False, "stream_options": {"include_usage": True}}
         text, finished, has_sources = "", False, False
@@ -87,6 +87,7 @@ class Member:
         ):
             has_sources |= bool(event.get("sources"))
             if usage := event.get("usage"):
+                question.prompt_tokens = usage["prompt_tokens"]
                 question.computed_tokens = usage["prompt_tokens"] - usage["prompt_tokens_details"]["cached_tokens"]
             for choice in event["choices"]:
                 if not text:

@@ -76,14 +76,16 @@ when and where they meet. A motion must reach the chair a week before the meetin
 - The youth officer looks after the juniors, and finds helpers for the beginners' lessons.
 """,
 }
-"""Documents of the real week. They share words with the questions, so that no passage clearly leads, and the excerpts get their full length."""
+"""Documents of the real week. For ``BROAD_QUESTION``, none of their passages clearly leads, so its excerpts are long."""
 INSTRUCTIONS = "Be brief."
 """The charter's instructions, which the tutorial sets."""
 QUESTION = "When does the club meet?"
+BROAD_QUESTION = "Where do the groups of the club meet?"
+"""The member's question, which gets long excerpts from ``FURTHER_DOCUMENTS``."""
 CORRECTIONS = {
     1: {
         "How much is the fee?": "It is 60 euros a year, and half of that for children and students.",
-        "When is the Heron Cup?": "On the first Saturday in May. Entries close a week earlier.",
+        BROAD_QUESTION: "The juniors meet in the school library.",
     },
     2: {"Who teaches the beginners?": "Tomas does, in the small room upstairs."},
 }
