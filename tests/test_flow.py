@@ -149,3 +149,16 @@ def test_what_a_stopped_flow_has_started_elsewhere_goes_on() -> None:
     session.stop()
     questions.open["shared"]("answer")
     assert (notes, flows.everywhere) == ([("shared", "answer")], {})
+
+
+def test_an_answer_is_ignored_if_the_garbage_collector_has_closed_its_flow():
+    waiting, results = [], []
+
+    async def wait():
+        return await Asked(waiting.append)
+
+    flow = wait()
+    Flows().start(flow, results.append)
+    flow.close()
+    waiting.pop()("late")
+    assert not results

@@ -101,11 +101,16 @@ class Flows:
             if flow not in self._running:
                 flow.close()
                 return
-            reply = _FirstAnswer(lambda later: self._resume(flow, later, then))
+            reply = _FirstAnswer(lambda later: self._wake(flow, later, then))
             asked.ask(reply)
             if reply.wait():
                 return
             answer = reply.answers[0]
+
+    def _wake(self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
+        # The garbage collector closes the flows of a discarded state machine in any order, and one's ``finally`` may wake another.
+        if flow.cr_frame is not None:  # type: ignore[attr-defined]
+            self._resume(flow, answer, then)
 
     def _forget(self, flow: Flow[Any]) -> bool:
         """Unregisters a flow. Returns whether it has ended by itself, not by :meth:`stop`."""
