@@ -26,7 +26,7 @@ class Size:
     requested: dict
     """Options of the second session (``short_training.py``), which must last until the volunteer was audited and the server is lost."""
     patience_s: float
-    """Longest wait for an answer, a pair of them, or the rest of the second session."""
+    """Longest wait for an answer or a pair of them."""
 
 
 def real(name):
@@ -39,7 +39,7 @@ def real(name):
         question_every_s=60 if name == PROPOSED else 10,
         least_gap_s=20 if name == PROPOSED else 5,
         requested={"steps": 8},
-        patience_s=3600,
+        patience_s=1800,
     )
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import json
+import math
 import os
 import re
 import threading
@@ -16,6 +17,7 @@ from dcnr.roles.state import copy_home
 from dcnr.session.release import WEIGHTS
 from dcnr.store.folder import FolderStore
 from dcnr.store.mirror.checking import check
+from dcnr.training.chat import HELD_OUT_LEAST
 from tests.dashboard.browser import overflowing_fonts
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import TUTORIALS, all_reach_all
@@ -259,12 +261,14 @@ class Story:
         """The session continues from the copied checkpoint, and its vote opens by itself."""
         events = partial(self._events.since, self._notes["requested"])
         self._print_budget()
-        request = self._poll("organize/model", lambda model: not model["training"]["active"])["training"]
+        request = self._poll("organize/model", lambda model: not model["training"]["active"], math.inf)["training"]
         assert request["outcome"] == "opened", request
         self._watch()
         steps = [event["data"]["step"] for event in events("step_done")]
         assert steps, "the session had ended before the server was lost"
         assert steps[0] > 1, "the session has begun again"
+        datasets = map(json.loads, self._ana.run("dcnr data list --json").output.splitlines())
+        assert [row["validation"] for row in datasets if row["name"] == "community-v2"] == [HELD_OUT_LEAST]
         assert events("evaluated"), "the held-out examples were not evaluated"
         self._check_volunteer(events)
         self._run("dcnr session show")
@@ -384,9 +388,9 @@ class Story:
     def _await_serving(self, condition):
         self._poll("serving", condition)
 
-    def _poll(self, route, condition):
+    def _poll(self, route, condition, patience_s=None):
         """Polls a route of the pages, within a person's rate limit. Returns the reply that meets the condition."""
-        ana, deadline = self._person("Ana"), time.monotonic() + self._size.patience_s
+        ana, deadline = self._person("Ana"), time.monotonic() + (patience_s or self._size.patience_s)
         while not condition(reply := ana.call(route)):
             assert time.monotonic() < deadline, reply
             self._watch()

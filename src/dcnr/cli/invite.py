@@ -116,7 +116,7 @@ def invite(
             "For other machines, start the orchestrator with --listen 0.0.0.0:50050."
         )
     elif copy:
-        warn(f"The machine that is to keep the copy uses this invite with:  dcnr service install join '{shown}'")
+        warn(f"The machine that is to keep the copy needs DCNR, and runs:  dcnr service install join '{shown}'")
     else:
         warn("\n".join(volunteer_lines(shown, Path(sys.prefix))))
     if shown != text or given or not all(map(is_local, issued.addresses)):

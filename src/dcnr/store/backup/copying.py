@@ -58,9 +58,8 @@ async def add_running_sessions(mirror: Store, archive: Archive) -> list[SessionI
     running = []
     for session, keys in layout.sessions_in(await mirror.list("sessions/")).items():
         log = ReplayedLog(session)
-        with suppress(
-            ProtocolError, NotFound, CorruptObject
-        ):  # A damaged session is left to ``fill``, which reports it.
+        # A damaged session is left to ``fill``, which reports it.
+        with suppress(ProtocolError, NotFound, CorruptObject):
             await log.read(mirror)
             if log.state.status == "running" and await _can_continue(mirror, log):
                 for key in sorted(keys):
@@ -81,12 +80,14 @@ async def _can_continue(mirror: Store, log: ReplayedLog) -> bool:
 
 
 async def _has_checkpoint(mirror: Store, session: SessionId, manifest: Sha256 | None) -> bool:
-    with suppress(NotFound):
-        for key in await states(mirror, session, manifest):
-            if not await exists(mirror, key):
-                await mirror.size(shared_key(key))
-        return True
-    return False
+    try:
+        keys = await states(mirror, session, manifest)
+    except NotFound:
+        return False
+    for key in keys:
+        if not (await exists(mirror, key) or await exists(mirror, shared_key(key))):
+            return False
+    return True
 
 
 async def _keys(source: Store) -> set[str]:
