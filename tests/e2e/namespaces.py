@@ -28,6 +28,8 @@ from dcnr.runtime.forks import FORK_SERVERS
 from tests.e2e.inside import SETTINGS, enter
 
 PREFIX = "dcnr"
+DEFAULT_PORTS = "50050-50150"
+"""Linux draws the source ports of connections from a range that includes these, and an ended connection blocks its port for a minute."""
 
 FIREWALL = """
 table inet home {
@@ -256,6 +258,7 @@ class Internet:
         run("ip", "netns", "add", full)
         self._names.append(full)
         run("ip", "-n", full, "link", "set", "lo", "up")
+        run("ip", "netns", "exec", full, "sysctl", "-qw", f"net.ipv4.ip_local_reserved_ports={DEFAULT_PORTS}")
         return full
 
     def _full(self, name: str) -> str:
