@@ -98,11 +98,23 @@ async def test_a_standby_streams_when_the_founder_is_dead_or_frozen(proxy, langu
                 assert [await answer(session), await answer(session)] == ["first", "first"]
                 await first.aclose()
                 assert await answer(session) == "second"
-                oversized = io.BytesIO(bytes(LIMITS.http_body_bytes + 1))
-                async with session.post(CHAT, data=oversized, headers=ADA) as response:
-                    assert response.status == 413
         finally:
             founder.kill()
+
+
+@PROXIES
+@pytest.mark.trial
+async def test_the_proxy_has_the_body_limits_of_the_gateway(proxy, language, tmp_path):
+    """The gateways answer 401 to a request without a key, so a 413 comes from the proxy."""
+    limits = {CHAT: LIMITS.http_body_bytes, "/api/v1/documents/upload": LIMITS.document_upload_bytes}
+    async with one_name(proxy, language, tmp_path, f"127.0.0.1:{free_port()}") as (session, _, _):
+        async with session.get("/v1/models") as response:  # It has no Content-Length.
+            assert response.status == 401
+        for path, limit in limits.items():
+            async with session.post(path, data=io.BytesIO(bytes(limit)), headers=ADA) as response:
+                assert response.status in (400, 404)
+            async with session.post(path, data=io.BytesIO(bytes(limit + 1))) as response:
+                assert response.status == 413
 
 
 @PROXIES
