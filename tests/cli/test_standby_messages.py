@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dcnr.cli.show.health import warnings
-from dcnr.cli.show.standbys import advise_founder
+from dcnr.cli.show.standbys import advise_founder, described
 from dcnr.client.people import PersonalKey
 from dcnr.config import VERSION
 from dcnr.errors import Unavailable
@@ -135,6 +135,11 @@ def test_the_status_says_what_the_first_copy_waits_for(net, copies, phrases):
     status = replace(net.status(), standbys=copies, single_copy=m.SingleCopy(since_unix_s=0.0, everything=True))
     [warning] = warnings(status)
     assert [phrase in warning for phrase in ("is making its first", "was invited", "dcnr invite --copy")] == phrases
+
+
+def test_a_copy_that_never_reports_names_the_command_that_removes_it():
+    line = described(m.StandbyState(peer="a" * 40, copy_only=True))
+    assert line.endswith(f"dcnr charter propose --remove-standby {'a' * 12}")
 
 
 def test_a_founder_is_advised_once(tmp_path, capsys):
