@@ -11,6 +11,7 @@ import psutil
 import pytest
 
 from dcnr.platform.process_start import is_start_of, start_of
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -35,6 +36,14 @@ def test_a_corrected_clock_changes_nothing(
     child.wait()
     with pytest.raises(psutil.NoSuchProcess):
         is_start_of(child.pid, recorded)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no zombies")
+def test_a_process_that_nobody_has_reaped_does_not_run(child: subprocess.Popen[bytes]) -> None:
+    recorded = start_of(child.pid)
+    child.kill()
+    until(lambda: psutil.Process(child.pid).status() == psutil.STATUS_ZOMBIE)
+    assert not is_start_of(child.pid, recorded)
 
 
 def test_a_time_of_day_may_be_off_by_less_than_a_second() -> None:

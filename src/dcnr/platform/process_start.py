@@ -15,7 +15,11 @@ start_of = processes.start_of
 
 
 def is_start_of(pid: int, recorded: object) -> bool:
-    """Whether ``recorded`` (a wall-clock number in other versions) is the start of the process ``pid``. Raises :class:`psutil.Error`."""
+    """Whether ``recorded`` (a wall-clock number in other versions) is the start of the running process ``pid``. Raises
+    :class:`psutil.Error`."""
+    process = psutil.Process(pid)
+    if process.status() == psutil.STATUS_ZOMBIE:  # In a container, nothing may ever reap an orphan.
+        return False
     if isinstance(recorded, int | float):
-        return abs(psutil.Process(pid).create_time() - recorded) < _TOLERANCE_S
+        return abs(process.create_time() - recorded) < _TOLERANCE_S
     return start_of(pid) == recorded
