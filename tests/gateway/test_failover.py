@@ -105,7 +105,6 @@ async def test_a_standby_streams_when_the_founder_is_dead_or_frozen(proxy, langu
 @PROXIES
 @pytest.mark.trial
 async def test_the_proxy_has_the_body_limits_of_the_gateway(proxy, language, tmp_path):
-    """The gateways answer 401 to a request without a key, so a 413 comes from the proxy."""
     limits = {CHAT: LIMITS.http_body_bytes, "/api/v1/documents/upload": LIMITS.document_upload_bytes}
     async with one_name(proxy, language, tmp_path, f"127.0.0.1:{free_port()}") as (session, _, _):
         async with session.get("/v1/models") as response:  # It has no Content-Length.
@@ -113,7 +112,10 @@ async def test_the_proxy_has_the_body_limits_of_the_gateway(proxy, language, tmp
         for path, limit in limits.items():
             async with session.post(path, data=io.BytesIO(bytes(limit)), headers=ADA) as response:
                 assert response.status in (400, 404)
+            # Without a key, a gateway would answer 401.
             async with session.post(path, data=io.BytesIO(bytes(limit + 1))) as response:
+                assert response.status == 413
+            async with session.post(path, data=io.BytesIO(bytes(limit + 100)), chunked=True, headers=ADA) as response:
                 assert response.status == 413
 
 
