@@ -14,11 +14,14 @@ from dcnr.client.blocking import Client, Run
 from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import assert_bits_of_the_oracle
-from tests.e2e.test_int8_base import ROOM, start_pnode, train
+from tests.e2e.test_int8_base import start_pnode, train
 from tests.e2e.test_misbehaving import found_community, processes
 from tests.waiting import until
 
 __all__ = ["processes"]
+
+ROOM = "650000"
+"""Memory of a machine that holds a part of the model, but not all of it, with one example per microbatch."""
 
 
 def community(processes: Processes) -> tuple[str, str, str]:
@@ -68,5 +71,6 @@ def test_lora_with_a_noisy_stage_has_the_honest_bits(processes: Processes, tmp_p
         client.drain(auditor.peer)
         run = train(client, tmp_path, batch_size=9, microbatches=9, checkpoint_every=ENDLESS)
         until(lambda: run.info().placement)
+        assert liar.peer in {place.peer for place in run.info().placement}
         client.drain(auditor.peer, on=False)
         assert_caught_without_a_wrong_bit(client, run, liar.peer)

@@ -34,8 +34,8 @@ from tests.waiting import until
 
 __all__ = ["processes"]
 
-ROOM = "1100000"
-"""Memory of a machine that holds a part of the model, but not all of it."""
+ROOM = "900000"
+"""Memory of a machine that holds a part of the model, but not all of it, with the microbatches of :func:`train`."""
 
 
 def train(client: Client, folder: Path, **options: Any) -> Run:

@@ -65,6 +65,8 @@ def test_version_0_3_leaves_the_session_and_its_evidence_alone(
         evidence = audits(client, liar.peer, "failed")[0]["evidence"]
         Following(client.session(session)).until_further_step()
         (tmp_path / "evidence").write_bytes(client.evidence(evidence))
+        # The old version cannot read the session's log, so it only learns of the failure from the ledger.
+        until(lambda: any(credit.quarantines for credit in client.credit().credits))
 
     check = [sys.executable, "-m", "dcnr.cli.main", "trust", "check", str(tmp_path / "evidence"), "--json"]
     checked = subprocess.run(check, env=os.environ | {"PYTHONPATH": old_sources}, capture_output=True, text=True)

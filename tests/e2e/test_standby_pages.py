@@ -104,6 +104,7 @@ async def test_people_and_operators_are_told_what_waits(local, run, metrics, tmp
             session = train(net, tmp_path, 3, name="tiny")
             await asyncio.to_thread(session.wait)
             await asyncio.to_thread(until, lambda: all(one.confirmed for one in net.status("work").standbys))
+            await asyncio.to_thread(until, lambda: net.status().single_copy is None)
         status = await run("status", "--json")
         assert (status["warnings"], [one["url"] for one in status["standbys"]]) == (
             [],

@@ -118,6 +118,7 @@ async def test_members_keep_everything_and_the_status_leads_the_founder_to_the_n
         old.train("club-v1")
         assert old.vote(BALLOTS) == "won"
         old.laptop.run("dcnr model promote club-v1")
+        until(lambda: old.people["Ana"].call("serving")["name"] == "club-v1")
         await phone.correct(tab, *next(iter(texts.CORRECTIONS[2].items())))
         old.approve()
         old.train("club-v2")
