@@ -13,7 +13,7 @@ from dcnr.people.log import text_key, tombstone_key
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import weights_key
 from dcnr.store.backup.archive import Archive, Description
-from dcnr.store.backup.copying import WithLocalFiles, fill, unpack
+from dcnr.store.backup.copying import WithLocalFiles, add_running_sessions, fill, unpack
 from dcnr.store.mirror import checking
 from dcnr.store.mirror.continuing import lineage_of
 from dcnr.store.opening import open_store
@@ -185,6 +185,14 @@ async def test_other_files_and_later_formats_are_told_apart(store):
             await verified(other)
     with pytest.raises(CorruptObject, match=r"of format 2, .* upgrade"):
         await verified(data[:512] + b"2" + data[513:])
+
+
+async def test_a_running_session_of_a_mirror_needs_the_release_that_it_began_with(store):
+    sound = await Session(store, "sound").start_from(WEIGHTS)
+    await Session(store, "damaged").start_from(b"weights that the mirror lacks")
+    archive = Archive(io.BytesIO(), "club.tar")
+    await archive.begin()
+    assert await add_running_sessions(store, archive) == [sound.id]
 
 
 async def test_a_disk_that_is_too_small_is_named_before_anything_is_written(store, tmp_path, monkeypatch):

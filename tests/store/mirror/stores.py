@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -22,7 +23,7 @@ from dcnr.session.log import (
     object_key,
     record_key,
 )
-from dcnr.session.record import Record
+from dcnr.session.record import InitialCheckpoint, Record
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
 from dcnr.store.opening import open_other, open_store
@@ -94,6 +95,15 @@ class Session:
         await self._store.create(record_key(self.id), self.record.to_bytes())
         await self.append(Kind.ACQUIRE, folded=SessionState(status="running").to_json())
         return self
+
+    async def start_from(self, weights: bytes) -> Session:
+        """Begins with the weights of a release, which the session does not store itself."""
+        states = {"v": StoredState(sha256=sha256(weights), size_bytes=len(weights), version=0, instance=1)}
+        manifest = CheckpointManifest(step=0, states=states, losses=(), previous=None)
+        self.record = replace(self.record, init=InitialCheckpoint(session="r" * 64, step=0, manifest=manifest.sha256))
+        self.id = self.record.id
+        await self._store.create(manifest_key(self.id, manifest.sha256), manifest.to_bytes())
+        return await self.begin()
 
     async def append(self, kind: Kind, **body: object) -> None:
         entry = Entry(index=self.session_state.last + 1, kind=kind, author=AUTHOR, epoch=1, nonce="e", body=body)
