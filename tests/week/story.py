@@ -3,7 +3,6 @@
 import asyncio
 import inspect
 import json
-import math
 import os
 import re
 import threading
@@ -34,6 +33,8 @@ from tests.week.sizes import LONGEST_EXAMPLE_TOKENS, STEPS
 
 IDLE_QUESTIONS = 3
 POLL_S = 1.0
+TRAINING_PATIENCE = 4
+"""How many times as long as any other wait the rest of the second training may take."""
 LOST_SERVER = "lost server"
 """The phase after which the club has another server."""
 REQUESTED = "training-1"
@@ -261,7 +262,8 @@ class Story:
         """The session continues from the copied checkpoint, and its vote opens by itself."""
         events = partial(self._events.since, self._notes["requested"])
         self._print_budget()
-        request = self._poll("organize/model", lambda model: not model["training"]["active"], math.inf)["training"]
+        patience_s = TRAINING_PATIENCE * self._size.patience_s
+        request = self._poll("organize/model", lambda model: not model["training"]["active"], patience_s)["training"]
         assert request["outcome"] == "opened", request
         self._watch()
         steps = [event["data"]["step"] for event in events("step_done")]
