@@ -58,7 +58,8 @@ def report(journal, memory_mib, *, enforced):
     """All figures so far. ``enforced``: the server has run in a cgroup."""
     questions = journal.questions
     answered = [question for question in questions if not question.error]
-    tokens = [question.prompt_tokens for question in answered]
+    # A reply of the gate has no usage.
+    tokens = [question.prompt_tokens for question in answered if question.prompt_tokens]
     intervals = [later.begun - earlier.begun for earlier, later in pairwise(questions)]
     rate = f", one every {median(intervals):.0f} s (median)" if intervals else ""
     server = f"{peak_bytes(journal, 'server') >> 20} MiB, {'in a' if enforced else 'without a'} cgroup"
@@ -67,8 +68,9 @@ def report(journal, memory_mib, *, enforced):
     rows = [
         ("figure", "goal", "measured"),
         ("questions that are answered", "all", f"{len(answered)} of {len(questions)}{rate}"),
+        ("of these, declined by the gate", "", str(len(answered) - len(tokens))),
         (
-            "their prompts' tokens",
+            "prompt tokens of the others",
             "",
             f"{median(tokens):.0f} (median)" if tokens else "not measured",
         ),

@@ -80,12 +80,12 @@ when and where they meet. A motion must reach the chair a week before the meetin
 INSTRUCTIONS = "Be brief."
 """The charter's instructions, which the tutorial sets."""
 QUESTION = "When does the club meet?"
-BROAD_QUESTION = "Where do the groups of the club meet?"
+BROAD_QUESTION = "Who sets the fee?"
 """The member's question, which gets long excerpts from ``FURTHER_DOCUMENTS``."""
 CORRECTIONS = {
     1: {
         "How much is the fee?": "It is 60 euros a year, and half of that for children and students.",
-        BROAD_QUESTION: "The juniors meet in the school library.",
+        "Where do the groups of the club meet?": "The juniors meet in the school library.",
     },
     2: {"Who teaches the beginners?": "Tomas does, in the small room upstairs."},
 }
