@@ -8,7 +8,6 @@ from contextlib import contextmanager
 
 from tests.week.journal import Question
 from tests.week.person import RequestFailed
-from tests.week.texts import BROAD_QUESTION
 
 FAILURES_MOST = 3
 """Unanswered questions in a row after which a run is given up. After fewer, it goes on, and fails at its end."""
@@ -78,7 +77,7 @@ class Member:
         # All prompts are alike, but differ before their excerpts, which therefore never come from an earlier question's prefix cache.
         messages = [
             {"role": "system", "content": f"This is chat {len(self._journal.questions):03}."},
-            {"role": "user", "content": BROAD_QUESTION},
+            {"role": "user", "content": self._size.question},
         ]
         options = {"search_documents": True, "corrections": False, "stream_options": {"include_usage": True}}
         text, finished, has_sources = "", False, False

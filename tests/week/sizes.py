@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from dcnr.config import LIMITS
 from dcnr.llm.model_files import ModelFiles, open_model
 from dcnr.planning.proposal import week_bytes
+from tests.week.texts import BROAD_QUESTION, QUESTION
 
 PROPOSED, PROPOSED_MEMORY_MIB = "HuggingFaceTB/SmolLM3-3B", 5120
 """What `dcnr init` proposes for the tutorial's laptop."""
@@ -20,6 +21,8 @@ class Size:
     memory_mib: int
     """The limit of the founder's PNode."""
     threads: int
+    question: str
+    """What the member keeps asking. The documents of this size must have excerpts for it."""
     question_every_s: float
     least_gap_s: float
     """Time after a slow answer in which the member does not ask, so that training advances."""
@@ -35,6 +38,7 @@ def real(name):
         model=model,
         memory_mib=PROPOSED_MEMORY_MIB if name == PROPOSED else math.ceil(week_bytes(model.network) / MIB),
         threads=2,
+        question=BROAD_QUESTION,
         # A smaller model's step would end between two questions.
         question_every_s=60 if name == PROPOSED else 10,
         least_gap_s=20 if name == PROPOSED else 5,
@@ -52,6 +56,7 @@ def tiny(folder):
         model=model,
         memory_mib=math.ceil(memory_bytes / MIB),
         threads=1,
+        question=QUESTION,
         question_every_s=2,
         least_gap_s=1,
         requested={"steps": 120, "lr": 1e-5},  # At a usual rate, the model would stop reciting.

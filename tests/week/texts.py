@@ -81,7 +81,7 @@ INSTRUCTIONS = "Be brief."
 """The charter's instructions, which the tutorial sets."""
 QUESTION = "When does the club meet?"
 BROAD_QUESTION = "Who sets the fee?"
-"""The member's question, which gets long excerpts from ``FURTHER_DOCUMENTS``."""
+"""The member's question in the real week, which gets long excerpts from ``FURTHER_DOCUMENTS``."""
 CORRECTIONS = {
     1: {
         "How much is the fee?": "It is 60 euros a year, and half of that for children and students.",
