@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Self
 
+from tests.tcp_server import start_tcp_server
+
 PIECE_BYTES = 1 << 16
 
 
@@ -46,7 +48,7 @@ class Proxy:
         self._ended = asyncio.Event()
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._connected, "127.0.0.1", self.port)
+        self._server = await start_tcp_server(self._connected, port=self.port)
         self.port = self._server.sockets[0].getsockname()[1]
         return self
 
@@ -61,20 +63,25 @@ class Proxy:
     async def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.connections += 1
         fault = next(self._faults, Fault())
-        port = self._target or await self._connect(reader, writer)
-        other_reader, other_writer = await asyncio.open_connection("127.0.0.1", port)
+        try:
+            port = self._target or await self._connect(reader, writer)
+            other_reader, other_writer = await asyncio.open_connection("127.0.0.1", port)
+        except (OSError, asyncio.IncompleteReadError):  # The client or the target has left.
+            return
         ends = {writer, other_writer}
         self._open |= ends
         directions = [
             asyncio.create_task(self._pump(reader, other_writer, fault.up, fault.hold)),
             asyncio.create_task(self._pump(other_reader, writer, fault.down, fault.hold)),
         ]
-        await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
-        for task in directions:
-            task.cancel()
-        for end in ends:
-            end.transport.abort()
-        self._open -= ends
+        try:
+            await asyncio.wait(directions, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in directions:
+                task.cancel()
+            for end in ends:
+                end.transport.abort()
+            self._open -= ends
 
     async def _connect(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> int:
         """The port on this machine that an HTTP client asks for."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from urllib.parse import urlsplit
 
 import pytest
@@ -16,6 +16,7 @@ from tests.gateway.serving import Model, served
 from tests.gateway.test_joining import Calls
 from tests.gateway.test_siblings import EXPOSED, TWO_SERVERS, announce
 from tests.orchestrator.test_join_links import SECRET, club, confirm, names
+from tests.tcp_server import start_tcp_server
 
 pytestmark = pytest.mark.trial
 
@@ -57,10 +58,11 @@ class Server(Calls):
 
         async def connected(reader, writer):
             inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", urlsplit(inner).port)
-            await asyncio.gather(forward(reader, inner_writer), forward(inner_reader, writer))
+            with closing(inner_writer):
+                await asyncio.gather(forward(reader, inner_writer), forward(inner_reader, writer))
 
         async with served(self.model, EXPOSED, Watched(), self) as inner:
-            line = await asyncio.start_server(connected, "127.0.0.1", 0)
+            line = await start_tcp_server(connected)
             self.url = f"http://127.0.0.1:{line.sockets[0].getsockname()[1]}"
             try:
                 yield

@@ -13,6 +13,7 @@ from dcnr.errors import DCNRError, NoCapacity, Refused, UsageError
 from dcnr.ids import PeerId
 from dcnr.transport.grpc.dial_back import ask
 from dcnr.transport.grpc.generated import reachability_pb2
+from tests.tcp_server import start_tcp_server
 from tests.transport.peers import Peer
 
 SEEN = "198.51.100.9"
@@ -29,7 +30,7 @@ async def test_each_obstacle_has_a_reason() -> None:
         writer.close()
 
     async with Peer("a") as a, Peer("b") as b:
-        other = await asyncio.start_server(silent, "127.0.0.1", 0)
+        other = await start_tcp_server(silent)
         port = other.sockets[0].getsockname()[1]
         dial_back = a.hub.dial_back
         assert await dial_back.connect("127.0.0.1", port_of(b), b.id) == ""

@@ -160,18 +160,12 @@ async def test_crossing_dials_make_one_link(round_: int) -> None:
 
 async def test_the_lower_peer_answers_a_crossing_dial_when_its_own_fails() -> None:
     async with Peer("a") as a, Peer("b") as b:
-        connections: list[asyncio.StreamWriter] = []
-        silent = await asyncio.start_server(lambda _, writer: connections.append(writer), "127.0.0.1", 0)
-        port = silent.sockets[0].getsockname()[1]
-        a.hub.dial(b.id, (f"127.0.0.1:{port}",))
-        b.dial(a)
-        await a.events.count("up", 1)
-        await b.events.count("up", 1)
-        assert [kind for kind, *_ in a.events.told] == ["up"]
-        for connection in connections:
-            connection.close()
-        silent.close()
-        await silent.wait_closed()
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            a.hub.dial(b.id, (f"127.0.0.1:{silent.getsockname()[1]}",))
+            b.dial(a)
+            await a.events.count("up", 1)
+            await b.events.count("up", 1)
+            assert [kind for kind, *_ in a.events.told] == ["up"]
 
 
 async def test_addresses_are_tried_in_turn_and_a_failed_dial_is_told() -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import re
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from urllib.parse import urlsplit
 
@@ -13,6 +13,7 @@ from obstore.store import S3Store
 from tests.e2e.pages import Page
 from tests.e2e.small_server import SmallServer
 from tests.s3_server import keys
+from tests.tcp_server import start_tcp_server
 from tests.week.club import DOMAIN, Club
 
 SECOND = "chat2.example.org"
@@ -32,17 +33,13 @@ def forwarding(host, port):
         writer.close()
 
     async def connected(reader, writer):
-        with suppress(asyncio.CancelledError):
-            inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", port)
-            try:
-                await asyncio.gather(copy(reader, inner_writer), copy(inner_reader, writer))
-            finally:
-                writer.close()
-                inner_writer.close()
+        inner_reader, inner_writer = await asyncio.open_connection("127.0.0.1", port)
+        with closing(inner_writer):
+            await asyncio.gather(copy(reader, inner_writer), copy(inner_reader, writer))
 
     async def serve():
         with host.entered():
-            server = await asyncio.start_server(connected, host.ipv4, S3_PORT)
+            server = await start_tcp_server(connected, host.ipv4, S3_PORT)
         listening.set()
         await asyncio.to_thread(ended.wait)
         server.close()

@@ -103,6 +103,7 @@ class Switch:
         task = self._loop.create_task(self._serve(reader, writer))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: writer.close())  # Also if the task is canceled before it starts.
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -116,8 +117,6 @@ class Switch:
                     writer.write(_REFUSED)
         except (OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             pass  # The peer has disconnected or sent an invalid request: there is nothing to answer.
-        finally:
-            writer.close()
 
     async def _connect(
         self, name: str, target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
