@@ -158,3 +158,21 @@ def test_a_forked_process_is_told_why_no_client_works() -> None:
     for line in (inherited, new):
         assert "forked while a client of DCNR was open" in line, done.stderr
     assert after == "after the end: worked"
+
+
+@pytest.mark.timeout(20)
+def test_a_call_ends_although_its_loop_has_missed_a_wake_up(monkeypatch):
+    monkeypatch.setattr("dcnr.platform.processes.WAIT_SLICE_S", 0.05)  # As on Windows.
+
+    async def miss_a_wake_up():
+        loop = asyncio.get_running_loop()
+        result = loop.create_future()
+        # Unlike call_soon_threadsafe, call_soon does not wake the loop.
+        threading.Timer(0.1, loop.call_soon, (result.set_result, "done")).start()
+        return await result
+
+    thread = LoopThread()
+    try:
+        assert thread.run(miss_a_wake_up()) == "done"
+    finally:
+        thread.stop()

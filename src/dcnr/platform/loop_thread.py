@@ -10,6 +10,7 @@ import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -66,12 +67,15 @@ class _Call(Generic[T]):
             outcome.set_result(task.result())
         self._outcome.put(outcome)
 
-    def result(self) -> T:
+    def result(self, loop: asyncio.AbstractEventLoop) -> T:
         """Waits for the coroutine's result. It is called outside of the loop."""
         while True:
             try:
                 outcome = self._outcome.get(timeout=processes.WAIT_SLICE_S)
             except queue.Empty:
+                # Under Wine, the Proactor loop can miss a wake-up from another thread. Without a timer it would then sleep for ever.
+                with suppress(RuntimeError):  # The loop is closed.
+                    loop.call_soon_threadsafe(lambda: None)
                 continue
             return outcome.result()
 
@@ -122,7 +126,7 @@ class LoopThread:
     def _wait_for(self, call: _Call[T], start: Callable[[], None]) -> T:
         try:
             self._loop.call_soon_threadsafe(start)
-            return call.result()
+            return call.result(self._loop)
         except BaseException:
             if not self._loop.is_closed():
                 self._loop.call_soon_threadsafe(call.cancel)
