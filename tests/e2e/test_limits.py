@@ -120,8 +120,8 @@ def test_a_session_has_equal_bits_although_its_pnodes_rest_by_schedule_battery_a
         assert club.node("day").capabilities.upload_limit_bytes_per_s == 50 << 20
         day.computes()
         until(lambda: day.limits()["month"] == "2027-04")  # The status file may be saved after the first work.
-        given = day.limits()
-        assert given["month_bytes"] < given["sent_bytes"] + given["received_bytes"]
+        traffic = day.limits()
+        assert traffic["month_bytes"] < traffic["sent_bytes"] + traffic["received_bytes"]
         day.limits("--memory", "1M")
         until(lambda: not club.node("day").vnodes and not psutil.Process(day.process.pid).children())
         until(lambda: "It offers 1.0 MiB of memory" in day.limits()["doing"])
