@@ -1,4 +1,4 @@
-"""A TCP server for tests that leaves no connection open. An unclosed socket would fail whichever test runs when it is garbage-collected."""
+"""A TCP server for tests that closes the connections of its handlers. An unclosed socket fails whichever test runs when it is collected."""
 
 import asyncio
 
