@@ -74,10 +74,12 @@ class Node:
     """Id of the invite with which the PNode has joined the community."""
     operator: str = ""
     """Key of the operator who certifies the PNode (:mod:`dcnr.trust.operators`); '' = untrusted. Kept current in communities only."""
+    person: str = ""
+    """Id of the confirmed person who owns the PNode; '' = nobody does."""
     trusted_until_unix_s: int = 0
     """When the last of the PNode's certificates expires or has expired; 0 = it has none."""
     operator_known: bool = False
-    """Whether ``invite`` and ``operator`` were read from the store already."""
+    """Whether ``invite``, ``operator`` and ``person`` were read from the store already."""
     foreign_bytes: int = 0
     """Memory in use for sessions of other orchestrators and for served models, from the PNode's newest heartbeat."""
     servings: tuple[m.ServingState, ...] = ()

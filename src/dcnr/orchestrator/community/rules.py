@@ -8,6 +8,7 @@ from dcnr.membership.roster import Node
 from dcnr.orchestrator.effects import Effects
 from dcnr.session.audit_facts import AuditFacts
 from dcnr.trust.charter import LIMITS
+from dcnr.trust.readers import Privacy, Reader, may_read
 from dcnr.trust.signatures import peer_of
 
 
@@ -28,6 +29,16 @@ def check_charter(effects: Effects, network: str, dataset: str = "") -> None:
 def trusts(effects: Effects, node: Node) -> bool:
     """Whether an operator of the community certifies the PNode. Without a community, all count as trusted."""
     return effects.community is None or bool(node.operator)
+
+
+def reader_of(effects: Effects, node: Node) -> Reader:
+    """The standing of a PNode, which decides what it may read."""
+    return Reader(trusted=trusts(effects, node), person=node.person)
+
+
+def reads(effects: Effects, node: Node, privacy: Privacy) -> bool:
+    """Whether a PNode may receive data of this privacy. Without a community, all may."""
+    return may_read(reader_of(effects, node), privacy)
 
 
 def believes_client(effects: Effects, client: str) -> bool:

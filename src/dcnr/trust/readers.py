@@ -1,0 +1,73 @@
+"""Who may read which data in a community. Every way on which data leaves a server or a PNode asks :func:`may_read`.
+
+Reading is separate from trust, which says whether a machine's results are believed: a member's machine may read what its owner may,
+although its results need audits. What is derived from data, such as activations, gradients, weights and evidence, is as private as the data.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from dcnr.trust.charter import Charter
+
+
+class Audience(StrEnum):
+    """The machines that may read some data. Each audience includes those before it."""
+
+    TRUSTED = "trusted"
+    MEMBERS = "members"
+    PUBLIC = "public"
+    """Every admitted machine, also those of guests."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reader:
+    """The standing of an admitted machine. One that is neither trusted nor a person's is a guest's."""
+
+    trusted: bool = False
+    person: str = ""
+    """Id of the confirmed person who owns the machine; '' = nobody does."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Privacy:
+    """How private some data is."""
+
+    audience: Audience
+    person: str = ""
+    """Id of the person whose own machines may read the data too; '' = there is none."""
+
+
+GUEST = Reader()
+TRUSTED = Reader(trusted=True)
+"""The standing of a trusted PNode, and of every machine in a network without a community."""
+
+PUBLIC_DATA = Privacy(audience=Audience.PUBLIC)
+"""The privacy of public models, and of the datasets that a producer has marked as public."""
+COMMUNITY_DATA = Privacy(audience=Audience.MEMBERS)
+"""The privacy of submissions, of all other datasets, and of the weights that were trained on them."""
+TRUSTED_DATA = Privacy(audience=Audience.TRUSTED)
+"""The privacy of ballots, and of the prompts of no person."""
+
+
+def documents_privacy(charter: Charter) -> Privacy:
+    """Returns the privacy of a community's documents and of the corrections that it serves."""
+    return TRUSTED_DATA if charter.trusted_documents else COMMUNITY_DATA
+
+
+def may_read(reader: Reader, privacy: Privacy) -> bool:
+    """Whether a machine may receive some data, or anything that is derived from it."""
+    if reader.trusted or privacy.audience is Audience.PUBLIC:
+        return True
+    if not reader.person:
+        return False
+    return privacy.audience is Audience.MEMBERS or reader.person == privacy.person
+
+
+def strictest(first: Privacy, second: Privacy) -> Privacy:
+    """Returns the privacy of what is derived from both: exactly the machines that may read both may read it."""
+    order = list(Audience)
+    narrow, wide = sorted((first, second), key=lambda privacy: order.index(privacy.audience))
+    keeps_owner = may_read(Reader(person=narrow.person), wide)
+    return Privacy(audience=narrow.audience, person=narrow.person if keeps_owner else "")
