@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from functools import partial
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 
-class Asked(Generic[T]):
+class Asked[T]:
     """The awaitable of a flow, similar to a future. ``ask`` starts the operation and is given the callback that takes its result.
 
     The first result counts, so there may be several sources. An exception in ``ask`` does not reach the flow.
@@ -30,7 +30,7 @@ class Sleep(Asked[None]):
     """An awaitable that a timer completes."""
 
 
-Flow: TypeAlias = Coroutine[Asked[Any], Any, T]
+type Flow[T] = Coroutine[Asked[Any], Any, T]
 
 
 class NoAnswer(Exception):

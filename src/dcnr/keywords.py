@@ -5,20 +5,18 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, TypeVar
 
-P = ParamSpec("P")
-Options = TypeVar("Options")
 Owner = TypeVar("Owner")
 T = TypeVar("T")
 
 
-def function_of(options: Callable[P, Options]) -> Callable[[Callable[[Options], T]], Callable[P, T]]:
+def function_of[**P, Options](options: Callable[P, Options]) -> Callable[[Callable[[Options], T]], Callable[P, T]]:
     """Turns ``function(options)`` into a function that takes the fields of ``options``."""
     return lambda function: _expose(lambda *args, **kwargs: function(options(*args, **kwargs)), function, options)
 
 
-def method_of(
+def method_of[**P, Options](
     options: Callable[P, Options],
 ) -> Callable[
     [Callable[[Owner, Options], Coroutine[Any, Any, T]]], Callable[Concatenate[Owner, P], Coroutine[Any, Any, T]]

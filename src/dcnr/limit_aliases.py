@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from functools import wraps
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _PAIRS = """
 adder_group=reducer_fan_in answer_alive_s=response_keepalive_s answer_audit_share=response_audit_share answer_audits=max_response_audits
@@ -28,7 +26,7 @@ ALIASES = dict(pair.split("=") for pair in _PAIRS.split())
 """Former name of a limit, to its current name."""
 
 
-def with_aliases(kind: type[T]) -> type[T]:
+def with_aliases[T](kind: type[T]) -> type[T]:
     """Class decorator that makes each of :data:`ALIASES` an attribute, and a keyword of the constructor and ``dataclasses.replace``."""
     cls: Any = kind
     initialize = cls.__init__

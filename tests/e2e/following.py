@@ -20,7 +20,7 @@ step's weights, so that they would get work only by chance."""
 Kind = TypeVar("Kind")
 
 
-def recorded(client: Client, run: Run, kind: type[Kind]) -> list[Kind]:
+def recorded[Kind](client: Client, run: Run, kind: type[Kind]) -> list[Kind]:
     """Such events in the orchestrator's event log. A stream of the session lacks those that came before it was opened."""
     events = (parse(record.kind, record.data) for record in client.events() if record.session == run.id)
     return [event for event in events if isinstance(event, kind)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 import pytest
 
@@ -21,7 +20,6 @@ from dcnr.runtime.keys import PrivateKey, verify
 
 START = Instant(1000.0)
 ROUND_S = LIMITS.gossip_interval_s
-T = TypeVar("T", bound=m.Message)
 
 
 @dataclass(slots=True)
@@ -127,7 +125,7 @@ class Talk:
         return who.id in {record.peer for record in self.gossip.living()}
 
 
-def sent(effects: list[Effect], to: Somebody, kind: type[T]) -> list[T]:
+def sent[T: m.Message](effects: list[Effect], to: Somebody, kind: type[T]) -> list[T]:
     return [e.message for e in effects if isinstance(e, Send) and e.peer == to.id and isinstance(e.message, kind)]
 
 

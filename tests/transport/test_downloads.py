@@ -115,7 +115,7 @@ class Paced(Data):
         self.starts: list[int] = []
         self.pacer = Pacer(4 << 20)
 
-    async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes]:
         self.starts.append(begin)
         for start in range(begin, len(data), 1 << 16):
             await self.pacer.take(1 << 16)

@@ -117,7 +117,7 @@ class Data:
             raise Refused("data token has expired")
         return self.columns
 
-    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
+    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes]]:
         self.asked.append("stream")
         if self.failures:
             raise self.failures.pop(0)
@@ -125,7 +125,7 @@ class Data:
             raise NotFound(f"no object {key}")
         return len(self.objects[key]), self._chunks(self.objects[key], start)
 
-    async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes]:
         for start in range(begin, len(data), 1 << 20):
             yield data[start : start + (1 << 20)]
         if self.late is not None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
 from functools import update_wrapper
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Self
 
 from dcnr.client.connect import AsyncClient
 from dcnr.client.losses import Losses
@@ -25,12 +25,8 @@ from dcnr.session.events import SessionEvent
 if TYPE_CHECKING:
     from dcnr.client.weights import Array
 
-A = TypeVar("A", covariant=True)
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-class Blocking(Generic[A]):
+class Blocking[A]:
     """Base class of the blocking wrappers, whose methods run those of an asynchronous object on a :class:`LoopThread`."""
 
     _wrapped: A
@@ -42,7 +38,9 @@ class Blocking(Generic[A]):
                 method.__qualname__ = f"{cls.__qualname__}.{name}"
 
 
-def waits(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Blocking[A], P], T]:
+def waits[A, **P, T](
+    method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Blocking[A], P], T]:
     """Wraps a coroutine method as a blocking method."""
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -51,7 +49,7 @@ def waits(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callab
     return _like(method, call)
 
 
-def iterates(
+def iterates[A, **P, T](
     method: Callable[Concatenate[A, P], AsyncIterator[T]],
 ) -> Callable[Concatenate[Blocking[A], P], Generator[T]]:
     """Wraps an asynchronous generator method as a blocking generator."""
@@ -62,7 +60,7 @@ def iterates(
     return _like(method, call)
 
 
-def runs(
+def runs[A, **P](
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, AsyncRun]],
 ) -> Callable[Concatenate[Blocking[A], P], Run]:
     """Wraps a coroutine method that returns an :class:`AsyncRun` as a blocking method that returns a :class:`Run`."""
@@ -73,7 +71,7 @@ def runs(
     return _like(method, call)
 
 
-def _like(method: Callable[..., object], call: Callable[P, T]) -> Callable[P, T]:
+def _like[**P, T](method: Callable[..., object], call: Callable[P, T]) -> Callable[P, T]:
     """Gives ``call`` the name, the docstring and the signature of ``method`` with a blocking result type, for ``help``."""
     update_wrapper(call, method)
     signature = inspect.signature(method)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
-Tensor: TypeAlias = Any
+type Tensor = Any
 """A torch tensor or, with an int8 base, a NumPy array. Unless it has bfloat16, ``np.asarray`` views either without a copy."""
 Array = np.ndarray[Any, Any]
 

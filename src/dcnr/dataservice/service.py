@@ -108,7 +108,7 @@ class DataService:
 
     # --- objects -------------------------------------------------------------------------------------------
 
-    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
+    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes]]:
         """Returns size and chunks of a state object (with its session's token), or of a shard, tokenizer or release weights (no token).
 
         Raises :class:`CorruptObject` after the last chunk if the hash is wrong. With a ``start``, and for a piece of a release's weights
@@ -192,7 +192,7 @@ class DataService:
             if len(self._verified) > SHARDS_SEEN:
                 self._verified.popitem(last=False)
 
-    async def _chunks(self, key: str, sha256: Sha256) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, key: str, sha256: Sha256) -> AsyncGenerator[bytes]:
         digest = hashlib.sha256()
         size = 0
         async with aclosing(self._rest(key, 0)) as chunks:
@@ -203,7 +203,7 @@ class DataService:
         if digest.hexdigest() != sha256:
             raise damaged(key, size)
 
-    async def _rest(self, key: str, start: int, end: int = sys.maxsize) -> AsyncGenerator[bytes, None]:
+    async def _rest(self, key: str, start: int, end: int = sys.maxsize) -> AsyncGenerator[bytes]:
         """Yields a store object's bytes from offset ``start`` to ``end`` in chunks, without verifying its hash."""
         step = self._limits.object_chunk_bytes
         while start < end and (chunk := await self._store.get(key, start, min(step, end - start))):
@@ -418,7 +418,7 @@ class _TokenMaxima:
         self.highest = dict.fromkeys(_TOKEN_DTYPES, 0)
         """Highest value in the shard, for each token dtype as which its bytes may be read."""
 
-    async def passing(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+    async def passing(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
         rest = b""
         async for chunk in chunks:
             data = rest + chunk if rest else chunk
@@ -442,7 +442,7 @@ async def _in_one(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-async def _at_most(most: int, key: str, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+async def _at_most(most: int, key: str, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
     size = 0
     async for chunk in chunks:
         size += len(chunk)

@@ -56,7 +56,7 @@ class SnapshotStore:
         for upload in [each for each in self._running if each == replaced or not self._access.is_valid(each[0])]:
             self._running.pop(upload).reschedule(0)
 
-    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
+    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes]]:
         """Size of a state or piece, and its chunks from ``start``. Raises :class:`Refused`, or :class:`NotFound` if it is missing or damaged."""
         if (piece := piece_in(key)) is None:
             session, sha256 = _object_in(key)
@@ -84,7 +84,7 @@ class SnapshotStore:
             return self._home.weights.read(piece)
         return None
 
-    async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self, data: bytes, begin: int) -> AsyncGenerator[bytes]:
         step = min(self._limits.object_chunk_bytes, self._pacer.piece_bytes)
         for start in range(begin, len(data), step):
             chunk = data[start : start + step]

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 import psutil
 
@@ -100,10 +100,7 @@ class Host:
                 enter(own.fileno())
 
 
-H = TypeVar("H", bound=Host)
-
-
-class Internet(Generic[H]):
+class Internet[H: Host]:
     """A context manager for namespaces, which are objects of ``host_type``. They end with it, and so do their processes."""
 
     def __init__(self, host_type: type[H]) -> None:

@@ -7,11 +7,9 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 
 from dcnr.errors import Unavailable
-
-T = TypeVar("T")
 
 PAUSES_S: Final = (0.5, 1.0, 2.0, 4.0)
 """The pause before each retry. A machine without a network is told so after their sum."""
@@ -24,7 +22,7 @@ def is_transient(status: int) -> bool:
     return status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS) or status >= 500
 
 
-def retried(request: Callable[[], T]) -> T:
+def retried[T](request: Callable[[], T]) -> T:
     """Makes a request of ``huggingface_hub``, and repeats it after a broken connection or a transient status."""
     from huggingface_hub import errors
 
@@ -38,7 +36,7 @@ def retried(request: Callable[[], T]) -> T:
     return request()
 
 
-def answered_soon(request: Callable[[], T]) -> T:
+def answered_soon[T](request: Callable[[], T]) -> T:
     """Makes a request once. Raises :class:`Unavailable` after :data:`SOON_S`: the library's timeout does not cover the lookup in DNS."""
     outcome: Future[T] = Future()
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
@@ -27,8 +27,6 @@ from dcnr.platform.durable import remove, replacing
 
 logger = logging.getLogger(__name__)
 
-Key = TypeVar("Key", bound=Hashable)
-Result = TypeVar("Result")
 _CHECKSUM_BYTES: Final = 4
 
 
@@ -63,7 +61,7 @@ class CacheFile(NamedTuple):
         return line + bytes(-len(line) % 64)
 
 
-def load_matrices(
+def load_matrices[Key: Hashable](
     sources: Mapping[Key, Sequence[Parameter]],
     precision: str,
     cache: CacheFile | None = None,
@@ -81,7 +79,7 @@ def load_matrices(
     return dict(zip(sources, _packed(sources, precision, on_progress), strict=True))
 
 
-def _packed(
+def _packed[Key: Hashable](
     sources: Mapping[Key, Sequence[Parameter]], precision: str, on_progress: Callable[[float], None]
 ) -> Iterator[Matrix]:
     for done, (key, parts) in enumerate(sources.items(), 1):
@@ -89,7 +87,7 @@ def _packed(
         on_progress(done / len(sources))
 
 
-def _from_file(
+def _from_file[Key: Hashable, Result](
     read: Callable[[CacheFile, Mapping[Key, Sequence[Parameter]], str], Result],
     cache: CacheFile,
     sources: Mapping[Key, Sequence[Parameter]],
@@ -165,7 +163,9 @@ class _Reader:
             raise ValueError(f"{self._path} is damaged")
 
 
-def _mapped(cache: CacheFile, sources: Mapping[Key, Sequence[Parameter]], precision: str) -> dict[Key, Matrix]:
+def _mapped[Key: Hashable](
+    cache: CacheFile, sources: Mapping[Key, Sequence[Parameter]], precision: str
+) -> dict[Key, Matrix]:
     """Maps a file of packed matrices. Raises as :class:`_Reader`."""
     reader = _Reader(cache)
     matrices = {key: reader.matrix(parts, precision) for key, parts in sources.items()}
@@ -191,7 +191,7 @@ class Section:
         return matrix
 
 
-def load_sections(
+def load_sections[Key: Hashable](
     sources: Mapping[Key, Sequence[Parameter]],
     precision: str,
     cache: CacheFile,
@@ -202,7 +202,9 @@ def load_sections(
     return _from_file(_sections, cache, sources, precision, on_progress)
 
 
-def _sections(cache: CacheFile, sources: Mapping[Key, Sequence[Parameter]], precision: str) -> dict[Key, Section]:
+def _sections[Key: Hashable](
+    cache: CacheFile, sources: Mapping[Key, Sequence[Parameter]], precision: str
+) -> dict[Key, Section]:
     sections, reader = {}, _Reader(cache)
     for key, parts in sources.items():
         first, before = reader.at, reader.checksum

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum
-from typing import Final, Generic, NamedTuple, TypeVar
-
-User = TypeVar("User", bound=Hashable)
+from typing import Final, NamedTuple
 
 KV_CACHE_SHARE: Final = 1 / 2
 """Share of the unreserved memory by which a KV cache exceeds its minimum. The rest lets most later work start without a resize."""
@@ -84,7 +82,7 @@ class Grant:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Budget(Generic[User]):
+class Budget[User: Hashable]:
     """The division of a PNode's memory."""
 
     grants: dict[User, Grant]
@@ -95,7 +93,7 @@ class Budget(Generic[User]):
     headroom_bytes: int
 
 
-def budget(memory_bytes: int, demands: Mapping[User, Demand]) -> Budget[User]:
+def budget[User: Hashable](memory_bytes: int, demands: Mapping[User, Demand]) -> Budget[User]:
     """Divides ``memory_bytes`` among ``demands``. Of two with equal priority, the earlier one comes first."""
     grants: dict[User, Grant] = {}
     missing: dict[User, int] = {}

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from dcnr.errors import InvalidNetwork, UsageError
 from dcnr.ids import VNodeId
@@ -39,7 +38,6 @@ TRAINING = ("attention_heads", "tied_head")
 """Names of the graph rewrites (node fusions) that are applied to a model for training, in the order in which they run."""
 SERVING = ("attention_heads",)
 
-T = TypeVar("T")
 
 _COST_KEYS = ("ignore_index", "cost_precision", "label_smoothing", "z_loss")
 _COLOCATION = ("colocate_group", "colocate_policy")
@@ -109,7 +107,7 @@ def of_weights(rewrites: Iterable[str]) -> tuple[str, ...]:
     return tuple(name for name in rewrites if name in TRAINING or is_lora(name))
 
 
-def as_written(network: Network, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
+def as_written[T](network: Network, tensors: Mapping[str, T], rows: Callable[[T, int, int], T]) -> dict[str, T]:
     """Maps a rewritten model's state dict to the keys of the original. ``rows(tensor, first, last)`` slices along the first axis."""
     renamed: dict[str, T] = {}
     for vnode, info in network.vnodes.items():
@@ -119,7 +117,7 @@ def as_written(network: Network, tensors: Mapping[str, T], rows: Callable[[T, in
     return renamed
 
 
-def as_nodes(
+def as_nodes[T](
     network: Network, vnode: VNodeId, spec: ParameterSpec, tensor: T, rows: Callable[[T, int, int], T]
 ) -> list[tuple[VNodeId, T]]:
     """Splits one parameter of a fused VNode among the original nodes. ``rows(tensor, first, last)`` slices along the first axis."""

@@ -7,11 +7,9 @@ import atexit
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
 
 from dcnr.errors import DCNRError
 
-T = TypeVar("T")
 Progress = Callable[[str, int, int], None]
 """Callback with what is being done, the amount that is done, and the total."""
 
@@ -25,7 +23,7 @@ class Stopped(DCNRError):
     """Raised in a worker thread to end work whose caller no longer waits for it."""
 
 
-async def in_background(work: Callable[[Progress], T], progress: Progress | None) -> T:
+async def in_background[T](work: Callable[[Progress], T], progress: Progress | None) -> T:
     """Run ``work`` in a thread and pass it a function for its progress.
 
     Unlike :func:`asyncio.to_thread`, the program can end while the thread still computes. If the call is cancelled, the

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 from dcnr.errors import UsageError
 from dcnr.platform import processes
@@ -27,7 +27,7 @@ def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) 
         loop.default_exception_handler(context)
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A coroutine that runs on an event loop while another thread waits for it.
 
     The threads share only a ``SimpleQueue``, which Ctrl-C cannot leave locked. It can do that to the future of

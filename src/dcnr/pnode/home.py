@@ -8,7 +8,6 @@ The PNode regularly lists its home, and reports what it does not use. Orchestrat
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TypeVar
 
 from dcnr.config import Limits
 from dcnr.errors import DISK_LIMIT
@@ -19,8 +18,6 @@ from dcnr.pnode.data_parallel.sessions import ContributorSessions
 from dcnr.pnode.hosting.tickets import Hosts
 from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
-
-T = TypeVar("T")
 
 
 class HomeCollector:
@@ -185,7 +182,7 @@ def _is_transient(name: SessionId) -> bool:
     return is_temporary(name) or name.endswith(SHARED)
 
 
-def _page(items: Sequence[T], size: int, number: int) -> tuple[T, ...]:
+def _page[T](items: Sequence[T], size: int, number: int) -> tuple[T, ...]:
     """Returns a rotating page of at most ``size`` items. Consecutive values of ``number`` cover all items."""
     start = number * size % len(items) if len(items) > size else 0
     return (*items[start:], *items[:start])[:size]

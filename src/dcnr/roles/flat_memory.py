@@ -10,16 +10,15 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.platform import allocator
 
-T = TypeVar("T")
 COLLECT_INTERVAL_S = 60.0
 """Time between two full garbage collections, each of which pauses the process for tens of milliseconds."""
 
 
-def run(main: Coroutine[Any, Any, T], interval_s: float = COLLECT_INTERVAL_S) -> T:
+def run[T](main: Coroutine[Any, Any, T], interval_s: float = COLLECT_INTERVAL_S) -> T:
     """Like :func:`asyncio.run`, but all new threads share one arena, and garbage returns to the operating system every ``interval_s``."""
 
     def collect() -> None:

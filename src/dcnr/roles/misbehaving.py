@@ -97,7 +97,7 @@ class LyingServingProcesses(ServingProcesses):
 
     _responses = 0
 
-    async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
+    async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes]:
         replica = self._ready(ask.serving)
         vocabulary = replica.vocabulary
         self._responses += 1

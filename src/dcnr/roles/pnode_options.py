@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dcnr.config import LIMITS
 from dcnr.errors import UsageError
@@ -24,13 +24,12 @@ if TYPE_CHECKING:
     from dcnr.roles.metrics.endpoint import MetricsEndpoint
     from dcnr.roles.volunteer import DashboardOptions
 
-T = TypeVar("T")
 
 REACHABILITY = "reachability.json"
 """Name of the file in a PNode's home that says how other PNodes reach it."""
 
 
-def flag(
+def flag[T](
     value: T,
     help: str,
     parse: Callable[[str, str], T] | None = None,

@@ -289,7 +289,7 @@ class ColumnData:
 class ObjectService(Protocol):
     """A service that stores and returns objects, without the transport."""
 
-    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes, None]]:
+    async def get_object(self, key: str, token: str, start: int = 0) -> tuple[int, AsyncGenerator[bytes]]:
         """Returns the size of an object in bytes, and its chunks from ``start``. ``key``: as in the store, of a session's object or a
         shard. Raises :class:`CorruptObject` after the last chunk if the hash is wrong; with a ``start``, only the reader can check it."""
 
@@ -321,7 +321,7 @@ class InferenceService(Protocol):
 
     def stop(self, serving: str, patience_s: float) -> None: ...
 
-    def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
+    def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes]:
         """Streams the response to a request. ``data`` (``Ask``) and the chunks (``Answered``) are protobuf. Closing the generator aborts.
 
         Raises :class:`~dcnr.errors.Unavailable` if the model is not served here, :class:`~dcnr.errors.Refused` for a wrong token,

@@ -136,7 +136,7 @@ class StoreEffects:
         if whole.hexdigest() != _hash_in(source):
             raise CorruptObject(f"{source} is damaged: the hash of its bytes is {whole.hexdigest()}")
 
-        async def copy() -> AsyncGenerator[bytes, None]:
+        async def copy() -> AsyncGenerator[bytes]:
             yield opening
             async for piece in self._pieces(source, start):
                 yield piece
@@ -158,7 +158,7 @@ class StoreEffects:
             raise CorruptObject(f"{key} is damaged")
         return tuple(digests)
 
-    async def _pieces(self, key: str, start: int = 0) -> AsyncGenerator[bytes, None]:
+    async def _pieces(self, key: str, start: int = 0) -> AsyncGenerator[bytes]:
         while piece := await self._store.get(key, start, self._limits.chunk_bytes):
             yield piece
             start += len(piece)

@@ -131,7 +131,7 @@ class NearbyTransfer:
         except DCNRError:
             return False
 
-    async def _pieces(self, data: Content) -> AsyncGenerator[bytes, None]:
+    async def _pieces(self, data: Content) -> AsyncGenerator[bytes]:
         size = self._limits.chunk_bytes
         for start in range(0, len(data), size):
             yield await asyncio.to_thread(data.__getitem__, slice(start, start + size))

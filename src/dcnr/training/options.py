@@ -6,16 +6,14 @@ The fields are in :class:`dcnr.training.recipe.RecipeOptions` and its subclasses
 from __future__ import annotations
 
 from dataclasses import MISSING, Field, field, fields
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 DATA, LENGTH, OPTIMIZER, MODEL = "Data", "Length and batches", "Optimizer", "Model"
 EVALUATION, PARALLELISM, FINE_TUNING = "Checkpoints and evaluation", "Parallelism", "LoRA"
 """Headings of ``dcnr train --help``."""
 
 
-def option(default: T, heading: str, help: str, *, before: object = MISSING, unset: bool = False, **flag: Any) -> T:
+def option[T](default: T, heading: str, help: str, *, before: object = MISSING, unset: bool = False, **flag: Any) -> T:
     """Declares a field that is a training option. ``flag``: further arguments of ``typer.Option``, such as ``min``. ``before``: as in
     :func:`added`. ``unset``: the flag defaults to ``None``, so that the command can tell whether it was given."""
     metadata = {"heading": heading, "help": help, "unset": unset, "flag": flag}
@@ -29,7 +27,7 @@ def derived(declared: Field[Any], default: str) -> Any:
     return field(default=None, metadata=about)
 
 
-def added(default: T, *, before: T) -> T:
+def added[T](default: T, *, before: T) -> T:
     """Declares a field of the recipe that the first version of DCNR lacks. ``before`` is the value that matches that version's behavior: a
     record or request without the field means this value, and this value is not written, so that the first version can read the recipe."""
     declared: T = field(default=default, metadata={"before": before})

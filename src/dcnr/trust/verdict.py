@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import combinations
 from math import dist
-from typing import TypeVar
 
 from dcnr.ids import PeerId, SessionId, Sha256
 from dcnr.protocol.auditing import Deviation
@@ -14,8 +13,6 @@ from dcnr.protocol.base import Signed
 from dcnr.reason_codes import WithReasonCode
 from dcnr.trust.intervals import first_difference
 from dcnr.trust.receipts import StepReceipt
-
-Finding = TypeVar("Finding")
 
 PASSED, FAILED, WITHHELD, UNAUDITED = "passed", "failed", "withheld", "unaudited"
 CONSISTENT = "consistent"
@@ -81,7 +78,7 @@ def verdict(
     return CONSISTENT if result == PASSED and computed[0].deviations else result
 
 
-def decided(
+def decided[Finding](
     computed: Sequence[Finding],
     differs: Callable[[Finding], bool],
     agree: Callable[[Finding, Finding], bool],

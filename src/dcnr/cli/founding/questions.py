@@ -42,7 +42,7 @@ class Interview:
         return value
 
 
-def prompt(question: str, parse: Callable[[str], T], default: str) -> tuple[str, T]:
+def prompt[T](question: str, parse: Callable[[str], T], default: str) -> tuple[str, T]:
     """Asks on the terminal until ``parse`` accepts the answer. Returns its text and its value."""
     while True:
         sys.stderr.write(f"{question} [{default}] " if default else f"{question} ")

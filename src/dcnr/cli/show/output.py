@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import wraps
 from itertools import islice, zip_longest
-from typing import TYPE_CHECKING, Any, ParamSpec
+from typing import TYPE_CHECKING, Any
 
 import typer
 
@@ -30,8 +30,6 @@ FOLDED_MOST = 500
 """Maximum number of rows of a table that is fitted to the terminal's width."""
 ID_CHARACTERS = 40
 """Length of a PNode id, the longest id in tables."""
-
-P = ParamSpec("P")
 
 
 class Debug:
@@ -175,7 +173,7 @@ def _with_option(error: DCNRError) -> str:
     return f"--{argument.replace('_', '-')}{problem}" if argument else str(error)
 
 
-def reporting_errors(function: Callable[P, None]) -> Callable[P, None]:
+def reporting_errors[**P](function: Callable[P, None]) -> Callable[P, None]:
     """Wraps a command so that errors become one line and an exit code: 2 for wrong usage, 1 for failure, 130 for Ctrl-C."""
 
     @wraps(function)

@@ -6,7 +6,7 @@ import re
 import unicodedata
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,7 +17,6 @@ from dcnr.training.columns import RANGE, spelled
 from dcnr.training.dataset import listed
 
 Arrays = dict[str, NDArray[np.generic]]
-_Value = TypeVar("_Value")
 
 DTYPES = ("float32", "float64", "int64")
 """Dtypes of a dataset, which a caller may request for a column."""
@@ -53,7 +52,7 @@ def spelled_part(part: str, names: Collection[str]) -> str:
     return whole if whole in names else RANGE.join(spelled(end, names) for end in part.split(RANGE))
 
 
-def spelled_keys(by_column: Mapping[str, _Value], names: Collection[str]) -> dict[str, _Value]:
+def spelled_keys[Value](by_column: Mapping[str, Value], names: Collection[str]) -> dict[str, Value]:
     """Respells the column names that key ``by_column`` as the file's ``names`` do. Of two keys for one column, the exact one wins."""
     exact = {name: value for name, value in by_column.items() if name in names}
     return {spelled(name, names): value for name, value in by_column.items()} | exact

@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from dcnr.cli.show.output import warn
 from dcnr.devtools.bench.processes import JsonChild, Measurement
@@ -30,8 +30,6 @@ from dcnr.session.events import StepDone
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client, Run
 
-Contender = TypeVar("Contender")
-Sample = TypeVar("Sample")
 Figure = dict[str, Any]
 """One JSON line of a benchmark. The command adds the key ``bench``."""
 _READY_POLLS = 300
@@ -79,7 +77,7 @@ def progress(count: int, text: str = "round {}") -> Iterator[int]:
         yield number
 
 
-def alternate(
+def alternate[Contender, Sample](
     rounds: int,
     contenders: Iterable[Contender],
     run: Callable[[Contender, int], Iterable[Sample]],

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TypeVar
 
 from dcnr.model.catalogue import attention_arithmetic as arithmetic
 from dcnr.model.declarations import BASE_KERNELS, VARIANT_KERNELS, AdapterPart, LoRASite
@@ -31,8 +30,6 @@ from dcnr.model.node_type import (
     number,
     text,
 )
-
-T = TypeVar("T")
 
 
 def _expect_sequence(settings: Settings, spec: TensorSpec) -> None:
@@ -147,7 +144,7 @@ def _default_scale(settings: Settings) -> ConfigValue:
 # --- attention_head ----------------------------------------------------------------------------------------
 
 
-def _of_head(function: Callable[..., T]) -> Callable[..., T]:
+def _of_head[T](function: Callable[..., T]) -> Callable[..., T]:
     """Applies a function of ``attention``'s settings to those of a head."""
     return lambda settings, *others: function(arithmetic.as_attention(settings), *others)
 

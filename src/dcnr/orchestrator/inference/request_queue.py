@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import deque
 from dataclasses import dataclass, replace
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 from dcnr.orchestrator.inference.read_only import RESULT, ReadOnlyPlacement
 from dcnr.protocol import messages as m
@@ -25,11 +25,8 @@ class QueuedRequest:
     """Whether the orchestrator is processing the request's output; no microbatch is opened for it meanwhile."""
 
 
-R = TypeVar("R", bound=QueuedRequest)
-
-
 @dataclass(kw_only=True, eq=False)
-class RequestQueue(ReadOnlyPlacement, Generic[R]):
+class RequestQueue[R: QueuedRequest](ReadOnlyPlacement):
     """A read-only placement that runs client requests, one microbatch at a time."""
 
     may_change_checkpoint: ClassVar[bool]

@@ -13,7 +13,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.evaluation import Evaluation
 from dcnr.orchestrator.inference.forward import ForwardPasses, ForwardRequest, batch_problem
 from dcnr.orchestrator.inference.read_only import MakeRoom, Registry
-from dcnr.orchestrator.inference.request_queue import NOT_EXPECTED, R, RequestQueue
+from dcnr.orchestrator.inference.request_queue import NOT_EXPECTED, QueuedRequest, RequestQueue
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.inference.uncached_generation import GenerateRequest, UncachedGeneration, generation_problem
 from dcnr.orchestrator.owner import Owner
@@ -76,7 +76,7 @@ class Serving:
             return commits[-1] if commits else None
         return Base()
 
-    def _enqueue(
+    def _enqueue[R: QueuedRequest](
         self,
         kind: type[RequestQueue[R]],
         queued: R,

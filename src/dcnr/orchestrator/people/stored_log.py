@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Generic, TypeVar
 
 from dcnr.errors import Unavailable
 from dcnr.flow import Asked, Flow
@@ -24,9 +23,6 @@ from dcnr.orchestrator.people.labels import discard_label, read_label, store_lab
 from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.people import labels
 from dcnr.people.log import SNAPSHOT_FORMAT, SNAPSHOTS, Entry, LogState
-
-S = TypeVar("S", bound=LogState)
-T = TypeVar("T")
 
 _WAITING_MOST = 256
 """Most requests that wait for one log. At 100 ms per append to an S3 store, the last one just meets its deadline."""
@@ -42,7 +38,7 @@ _NONCE_DIGITS = 8
 """Random digits in a snapshot's key, so that two writers of the same state use different keys."""
 
 
-async def concurrently(effects: Effects, work: Callable[[str], Flow[T]], keys: Sequence[str]) -> list[T]:
+async def concurrently[T](effects: Effects, work: Callable[[str], Flow[T]], keys: Sequence[str]) -> list[T]:
     """Runs ``work`` for each store key, ``log_reads`` at a time, and returns the results in order."""
     results: dict[str, T] = {}
     left = iter(keys)
@@ -55,7 +51,7 @@ async def concurrently(effects: Effects, work: Callable[[str], Flow[T]], keys: S
     return [results[key] for key in keys]
 
 
-class StoredLog(Generic[S]):
+class StoredLog[S: LogState]:
     """A state machine with its log. Nothing is read before the first request, so a network without people pays nothing."""
 
     def __init__(self, effects: Effects, state: S) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 from dcnr.config import LIMITS
 from dcnr.ids import PeerId, VNodeId
@@ -105,10 +104,7 @@ def candidate(
     )
 
 
-_Offer = TypeVar("_Offer", Candidate, Capabilities)
-
-
-def offer_for(network: Network, pnode: _Offer) -> _Offer:
+def offer_for[Offer: (Candidate, Capabilities)](network: Network, pnode: Offer) -> Offer:
     """Returns what a PNode offers to a session that computes ``network``. With an int8 base, every PNode that has the feature computes in
     one numeric class, in every role and at the speed of its native kernels."""
     if not network.int8_base or (pnode.features is not None and LORA_INT8 not in pnode.features):

@@ -7,7 +7,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from dcnr.ids import PeerId, VNodeId
 from dcnr.machine import Instant
@@ -66,10 +66,7 @@ class PendingSnapshot:
     """When the snapshot's step was done; infinite until then."""
 
 
-S = TypeVar("S", bound=PendingSnapshot)
-
-
-class Snapshots(ABC, Generic[S]):
+class Snapshots[S: PendingSnapshot](ABC):
     """Takes snapshots for one destination, one at a time. A snapshot is complete when its step is done and all ``vnodes`` are stored."""
 
     def __init__(self, *, log: SessionLog, commits: Commits, owner: SnapshotOwner, vnodes: Collection[VNodeId]) -> None:

@@ -9,11 +9,9 @@ import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 assert sys.platform != "win32"  # mypy skips the rest on Windows.
 
-_T = TypeVar("_T")
 _UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 """Error numbers by which a file system says that it does not support an operation."""
 
@@ -33,7 +31,7 @@ def read_at(descriptor: int, size_bytes: int, offset: int) -> bytes:
     return os.pread(descriptor, size_bytes, offset)
 
 
-def retrying(operation: Callable[..., _T], *paths: Path | str) -> _T:
+def retrying[T](operation: Callable[..., T], *paths: Path | str) -> T:
     """Calls ``operation(*paths)``, and repeats it for some seconds while another program holds one of the files, where that matters."""
     return operation(*paths)
 

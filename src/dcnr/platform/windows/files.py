@@ -15,13 +15,11 @@ from collections.abc import Callable
 from ctypes import byref
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID, LPWSTR, MAX_PATH
 from pathlib import Path
-from typing import TypeVar
 
 from dcnr.platform.windows.api import function
 
 assert sys.platform == "win32"  # mypy skips the rest on other systems.
 
-_T = TypeVar("_T")
 _PAUSES_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, *[0.1] * 9, *[0.5] * 8)
 """Pauses between the attempts to use a file that is held: a reader needs milliseconds, a virus scanner up to seconds."""
 _GENERIC_READ = 0x80000000
@@ -90,7 +88,7 @@ def read_at(descriptor: int, size_bytes: int, offset: int) -> bytes:
         return os.read(descriptor, size_bytes)
 
 
-def retrying(operation: Callable[..., _T], *paths: Path | str) -> _T:
+def retrying[T](operation: Callable[..., T], *paths: Path | str) -> T:
     """Calls ``operation(*paths)``, and repeats it for some seconds while another program may hold one of the files.
 
     Windows reports a held file, one that is being deleted, a folder in place of a file and missing rights all as ``PermissionError``.

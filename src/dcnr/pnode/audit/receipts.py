@@ -5,16 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from dcnr.ids import SessionId, Sha256, VNodeId, sha256_of
 from dcnr.machine import Retain, Send, TensorRef
 from dcnr.pnode.hosting.assignment import Assignment, Sign
 from dcnr.protocol import messages as m
 from dcnr.trust.receipts import RECEIPT, STORED, DirectedEdge, StepReceipt, StoredStateClaim
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -162,6 +158,6 @@ class Receipts:
         self._unsettled = [receipt for receipt in older._unsettled if receipt.step <= base_step]
 
 
-def _ordered(values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:
+def _ordered[Key, Value](values: Mapping[Key, Mapping[int, Value]]) -> dict[Key, tuple[Value, ...]]:
     """Turns each mapping by microbatch number into a tuple in microbatch order."""
     return {key: tuple(value for _, value in sorted(by_index.items())) for key, by_index in values.items()}

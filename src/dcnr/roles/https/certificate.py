@@ -10,7 +10,6 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography import x509
 
@@ -27,7 +26,6 @@ from dcnr.roles.web import tls_context
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 _CLOCK_CHECK_S = 60.0
 """Longest sleep before the wall clock is read again, which jumps after a suspension or a correction."""
@@ -169,7 +167,7 @@ class ManagedCertificate:
         _write(self.domain.orders_file, json.dumps(saved).encode())
 
 
-async def _attempt(exchange: Callable[[], T]) -> T:
+async def _attempt[T](exchange: Callable[[], T]) -> T:
     """Runs an exchange with the authority in a thread. Raises only :class:`Unavailable` and ``OSError``, so that no error ends the renewals."""
     try:
         return await in_background(lambda _: exchange(), None)

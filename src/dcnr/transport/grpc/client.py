@@ -62,7 +62,7 @@ class OrchestratorClient:
         except grpc.aio.AioRpcError as error:
             raise await self._failed(error) from error
 
-    async def stream(self, message: Message) -> AsyncGenerator[Any, None]:
+    async def stream(self, message: Message) -> AsyncGenerator[Any]:
         """The replies of a streaming call, until it ends. Leaving the iteration ends the call (``aclose``)."""
         channel = await self._connected()
         try:

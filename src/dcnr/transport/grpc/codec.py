@@ -13,7 +13,7 @@ import typing
 from collections.abc import Callable
 from enum import IntEnum
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError
 from google.protobuf.message import Message as Proto
@@ -46,7 +46,6 @@ MESSAGE_CLASSES: tuple[type[Message], ...] = tuple(
     if isinstance(value, type) and issubclass(value, Message) and value is not Message
 )
 _Convert = Callable[[Any], Any]
-_ProtoT = TypeVar("_ProtoT", bound=Proto)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +75,7 @@ def proto_class(message_class: type[Message]) -> type[Proto]:
     return _CONVERSIONS[message_class].proto
 
 
-def parse(proto: type[_ProtoT], data: bytes) -> _ProtoT:
+def parse[ProtoT: Proto](proto: type[ProtoT], data: bytes) -> ProtoT:
     """Parse a protobuf message. Raises :class:`WireError` if it is malformed."""
     try:
         return proto.FromString(data)

@@ -260,7 +260,7 @@ class DataClient:
 
     async def _streamed(
         self, address: str, name: str, request: Any, left_s: float | None = None
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         async with (
             self._call(address, name, request, timeout=left_s) as (connection, call),
             self._monitored(address, connection, call),
@@ -275,7 +275,7 @@ class DataClient:
             await self._down.take(decoded(chunk).ByteSize())
         return chunk
 
-    async def _read(self, address: str, request: Any) -> AsyncGenerator[Any, None]:
+    async def _read(self, address: str, request: Any) -> AsyncGenerator[Any]:
         """Download an object chunk by chunk. Chunks from a PNode are acknowledged, unless its version lacks ``ReadObject``."""
         if address in self._pnodes:
             acks, begun = DownloadAcks(request), False

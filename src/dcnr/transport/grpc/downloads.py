@@ -44,7 +44,7 @@ class DownloadAcks:
             yield services_pb2.GetObject(start=self._position)
 
 
-async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGenerator[bytes, None]]:
+async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGenerator[bytes]]:
     """Open the object that a ``GetObject`` asks for. Returns its size and chunks; raises :class:`WireError` for a start outside it."""
     if request.start < 0:
         raise WireError(f"{request.key}: expected a start of at least 0, found {request.start}")

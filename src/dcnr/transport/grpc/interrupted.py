@@ -4,28 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from dcnr.config import Limits
 
-_T = TypeVar("_T")
 
-
-class Interrupted(Generic[_T]):
+class Interrupted[T]:
     """Holds at most ``interrupted_most`` interrupted transfers, each for ``interrupted_kept_s``."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._kept: dict[Hashable, tuple[_T, asyncio.TimerHandle]] = {}
+        self._kept: dict[Hashable, tuple[T, asyncio.TimerHandle]] = {}
 
-    def keep(self, key: Hashable, transfer: _T) -> None:
+    def keep(self, key: Hashable, transfer: T) -> None:
         self.take(key)
         timer = asyncio.get_running_loop().call_later(self._limits.interrupted_kept_s, self.take, key)
         self._kept[key] = transfer, timer
         if len(self._kept) > self._limits.interrupted_most:
             self.take(next(iter(self._kept)))
 
-    def take(self, key: Hashable) -> _T | None:
+    def take(self, key: Hashable) -> T | None:
         """Remove and return the interrupted transfer with this key, if any, so that only one caller resumes it."""
         if key not in self._kept:
             return None

@@ -513,7 +513,7 @@ def _object_methods(
     return methods if uplink is None else methods | {"ReadObject": partial(serve_read, data, limits, uplink)}
 
 
-async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes, None]:
+async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes]:
     """Yield the bytes of an upload, from its ``first`` message on. Raises :class:`WireError` if their number is not the announced one."""
     chunk, size = first, 0
     while chunk is not transport.EOF:

@@ -184,7 +184,7 @@ class _IncomingObject:
         async with aclosing(self._chunks()) as chunks:
             await data.put_object(self.key, self.token, chunks)
 
-    async def _chunks(self) -> AsyncGenerator[bytes, None]:
+    async def _chunks(self) -> AsyncGenerator[bytes]:
         self.reading_began.set()
         while self.read_bytes < self.size:
             await self._call_attached.wait()
@@ -202,7 +202,7 @@ class _IncomingObject:
                 if self.read_bytes < self.size:
                     self.changed.set()
 
-    async def _of_call(self, call: Any) -> AsyncGenerator[bytes, None]:
+    async def _of_call(self, call: Any) -> AsyncGenerator[bytes]:
         """Yield the upload's bytes that arrive over one gRPC call, until it breaks or the object is complete."""
         while self.read_bytes < self.size:
             try:

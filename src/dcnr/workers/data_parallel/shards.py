@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Generic, Literal, TypeVar
+from typing import Literal
 
 import numpy as np
 
@@ -27,7 +27,6 @@ from dcnr.workers.data_parallel.entropy_coding import Array
 ShardKind = Literal["sum", "update", "weights"]
 BufferSpec = tuple[int, str]
 """The length of a flat buffer, and a numpy dtype that holds each of its elements."""
-_Holder = TypeVar("_Holder")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,17 +111,17 @@ class FlatBuffer:
             at += len(array)
 
 
-class PartitionedBuffer(Generic[_Holder]):
+class PartitionedBuffer[Holder]:
     """The layout of a flat buffer whose tensors are spread over several partitions, each with a local buffer in the same order."""
 
-    def __init__(self, tensors: Iterable[tuple[_Holder, int]]) -> None:
+    def __init__(self, tensors: Iterable[tuple[Holder, int]]) -> None:
         """``tensors`` gives, for each tensor, the partition that holds it and its number of elements."""
         self._runs = [(holder, sum(count for _, count in run)) for holder, run in groupby(tensors, lambda t: t[0])]
         self.count = sum(count for _, count in self._runs)
 
-    def ranges(self, label: ShardLabel) -> Iterator[tuple[_Holder, int, int]]:
+    def ranges(self, label: ShardLabel) -> Iterator[tuple[Holder, int, int]]:
         """Yields (partition, begin, end) for each consecutive piece of a shard, with positions in that partition's local buffer."""
-        (first, end), at, before = label.bounds(self.count), 0, Counter[_Holder]()
+        (first, end), at, before = label.bounds(self.count), 0, Counter[Holder]()
         for holder, count in self._runs:
             low, high = max(first - at, 0), min(end - at, count)
             if low < high:
@@ -130,7 +129,7 @@ class PartitionedBuffer(Generic[_Holder]):
             at += count
             before[holder] += count
 
-    def pieces(self, label: ShardLabel, values: Array) -> Iterator[tuple[_Holder, int, Array]]:
+    def pieces(self, label: ShardLabel, values: Array) -> Iterator[tuple[Holder, int, Array]]:
         """Splits a shard's ``values`` among the model's partitions: yields (partition, position in its local buffer, view of the values)."""
         at = 0
         for holder, first, end in self.ranges(label):

@@ -344,7 +344,7 @@ class ServingProcesses:
 
     # --- requests ----------------------------------------------------------------------------------------------
 
-    async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes, None]:
+    async def ask(self, ask: Ask, data: bytes) -> AsyncGenerator[bytes]:
         replica = self._ready(ask.serving)
         if replica.model.audits:
             raise Unavailable(f"{NOT_SERVING}: it only audits", reason_code="not_serving")
@@ -487,7 +487,7 @@ class ServingProcesses:
             await asyncio.to_thread(self._home.weights.keep, sha256, data)
         return data
 
-    async def _stream(self, replica: _Replica, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes, None]:
+    async def _stream(self, replica: _Replica, ask: Ask, kind: int, data: bytes) -> AsyncGenerator[bytes]:
         check(ask, replica.context, replica.vocabulary, self._limits)
         if len(replica.responses) >= self._limits.max_open_requests:
             raise NoCapacity(f"{len(replica.responses)} requests are open at this PNode already: try again later")
