@@ -33,7 +33,7 @@ from dcnr.huggingface.families import FAMILIES
 from dcnr.huggingface.hub import OnHub
 from dcnr.huggingface.importing import LAYOUT, ModelDescription, weight_object
 from dcnr.huggingface.layout import tensors
-from dcnr.huggingface.model_card import Provenance
+from dcnr.huggingface.model_card import Provenance, exported_origin
 from dcnr.huggingface.small_files import TOKENIZER, file_in, read_json, read_licence, read_template, some
 from dcnr.huggingface.tensor_map import TensorMap
 from dcnr.huggingface.tokenizer_files import read_tokenizer, token_ids
@@ -383,6 +383,7 @@ def read_adapter(folder: Path, *, origin: Mapping[str, str | int] | None = None)
             "embeddings, biases and whole modules are not supported"
         )
     origin = {**(origin or hub_cache.origin_of(folder)), **_read_serving(file_in(folder, SERVING_CONFIG))}
+    origin |= exported_origin(folder)
     return AdapterFolder(folder=folder, origin=origin, config=config, skipped=skipped, _stored=stored)
 
 

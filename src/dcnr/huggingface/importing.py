@@ -18,6 +18,7 @@ from dcnr.huggingface.fields import CONFIG, ConfigFields
 from dcnr.huggingface.hub_cache import origin_of
 from dcnr.huggingface.layout import HEAD, tensors, unused_tensors
 from dcnr.huggingface.lazy_object import LazyObject
+from dcnr.huggingface.model_card import exported_origin
 from dcnr.huggingface.small_files import file_in, read_generation, read_json, read_licence, read_template, some
 from dcnr.huggingface.tensor_map import TensorMap, joined
 from dcnr.huggingface.tokenizer_files import read_tokenizer
@@ -168,7 +169,7 @@ def read_pretrained(
         chat_template=read_template(folder),
         generation=generation,
         licence=read_licence(folder),
-        origin={**(origin or origin_of(folder)), **layout},
+        origin={**(origin or origin_of(folder)), **layout, **exported_origin(folder)},
         ignored=config.ignored,
         remarks=tuple(remarks),
         network=network,

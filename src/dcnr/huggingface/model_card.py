@@ -14,7 +14,7 @@ import yaml
 from dcnr.huggingface.small_files import README, file_in
 from dcnr.model.lora import LoRA
 from dcnr.training.recipe import NOT_REPEATABLE
-from dcnr.training.release_metadata import ReleaseMetadata, base_precision_of, is_mixed
+from dcnr.training.release_metadata import TRAINED, ReleaseMetadata, base_precision_of, is_mixed, is_trained
 
 _HUB_LICENCE = re.compile(
     r"mit|isc|ncsa|zlib|wtfpl|unlicense|unknown|other|gemma|llama\d(\.\d)?|[al]?gpl(-\d\.\d)?|(apache|afl|artistic|bsl|cc0|ecl|epl|eupl|mpl|osl)-\d\.\d"
@@ -66,6 +66,8 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
     facts["License"] = code_span(licence) if licence else "not known"
     if "data" in origin:
         facts["Data"] = f"{code_span(origin['data'])}, {code_span(origin.get('examples', '?'))} training examples"
+    elif is_trained(origin) or (base is not None and is_trained(base.origin)):
+        facts["Data"] = "not known"
     if lora is not None:
         facts["LoRA"] = str(lora) if library == "peft" else f"{lora}, merged into the weights"
     if (precision := base_precision_of(origin)) and "gguf" not in imported:
@@ -92,11 +94,19 @@ def model_card(provenance: Provenance, licence: str, *, library: str) -> str:
 
 def has_own_readme(folder: Path) -> bool:
     """Whether a folder has a README that no export has written, and that none may replace. Version 0.2.0 only wrote the license."""
+    text = _readme(folder)
+    return text is not None and _SIGNATURE not in text and not re.fullmatch("---\nlicense: .*\n---\n", text)
+
+
+def exported_origin(folder: Path) -> dict[str, str]:
+    """Returns what an import adds to its origin if the folder's model card is that of an export of trained weights."""
+    text = _readme(folder) or ""
+    return {TRAINED: "yes"} if _SIGNATURE in text and "- **Data:** " in text else {}
+
+
+def _readme(folder: Path) -> str | None:
     readme = file_in(folder, README)
-    if not readme.is_file():
-        return False
-    text = readme.read_text(encoding="utf-8", errors="replace")
-    return _SIGNATURE not in text and not re.fullmatch("---\nlicense: .*\n---\n", text)
+    return readme.read_text(encoding="utf-8", errors="replace") if readme.is_file() else None
 
 
 def _licence_fields(licence: str) -> dict[str, str]:

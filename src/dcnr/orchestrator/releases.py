@@ -27,6 +27,8 @@ from dcnr.session.release import (
     tokenizer_of,
 )
 from dcnr.training.dataset import TokenizerRef
+from dcnr.trust.readers import COMMUNITY_DATA, Privacy
+from dcnr.trust.weights import release_privacy
 
 
 class StoredReleases:
@@ -44,6 +46,8 @@ class StoredReleases:
         """The functions that drop what other parts keep about releases that do not exist any more."""
         self._unreadable: set[str] = set()
         """Ids of the releases that were already reported as unreadable."""
+        self._privacies: dict[str, Privacy] = {}
+        """The privacy of each release about which somebody has asked, by id."""
 
     async def fresh(self) -> None:
         """Catches up with the release log, to which other orchestrators write too."""
@@ -115,6 +119,14 @@ class StoredReleases:
     def weights(self) -> dict[Sha256, int]:
         """Sizes of the weight objects of all releases, by hash."""
         return {one.sha256: one.size_bytes for release in self.readable.values() for one in release.weights.values()}
+
+    def privacy(self, id: str) -> Privacy:
+        """The privacy of the weights of the release with this id. One that was not read is the community's."""
+        if id not in self.described:
+            return COMMUNITY_DATA
+        if id not in self._privacies:
+            self._privacies[id] = release_privacy(self.described[id], self.readable)
+        return self._privacies[id]
 
     def names_of(self, network: str) -> list[str]:
         """Names of a model's releases, oldest first."""

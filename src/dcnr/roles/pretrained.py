@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.errors import InvalidNetwork
 from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
+from dcnr.training.release_metadata import GGUF_TRAINED, is_trained
 
 if TYPE_CHECKING:
     import numpy as np
@@ -103,6 +104,8 @@ def save_gguf(
     # llama.cpp changes the tokenizer of every model whose name contains "phi3".
     about = {"general.name": re.sub("(?i)(?<=phi)-?(?=3)", " ", weights.name), "general.license": weights.licence}
     about = {key: value for key, value in about.items() if value}
+    if is_trained(weights.origin):
+        about[GGUF_TRAINED] = "yes"
     base, remarks = None if dtype else weights.base, model.remarks
     directives, obstacle = None, "Ollama cannot represent a chat template whose turns differ in form"
     try:

@@ -12,6 +12,10 @@ BASE_ID = "base_id"
 """Key in :attr:`ReleaseMetadata.origin` of the id of the release to which a LoRA adapter applies."""
 ADAPTER, MERGED, UNMERGED = "adapter", "merged", "unmerged"
 """Key in :attr:`ReleaseMetadata.origin` of how a LoRA adapter is served, and its values. Without it, only GGUF weights stay unmerged."""
+TRAINED = "trained"
+"""Key in :attr:`ReleaseMetadata.origin` of an import whose files say that DCNR has trained and exported it."""
+GGUF_TRAINED = "dcnr.trained"
+"""Metadata key by which an exported GGUF file says that its weights were trained."""
 TOKENIZER_CONFIG = "tokenizer_config"
 """Key in :attr:`ReleaseMetadata.generation` of the named tokens of ``tokenizer_config.json``. Version 0.2.0 refuses releases with further fields,
 but passes this key on."""
@@ -56,6 +60,12 @@ def derived_origin(parent: ReleaseMetadata, *, adapter: bool) -> dict[str, str |
     if adapter:
         origin |= {BASE_ID: parent.base_id or parent.id, "base_name": parent.origin.get("base_name", parent.name)}
     return origin
+
+
+def is_trained(origin: Mapping[str, str | int]) -> bool:
+    """Whether the :attr:`ReleaseMetadata.origin` tells of training on data that need not be public: in DCNR, or of an adapter that is not
+    from the Hub."""
+    return bool(origin.keys() & {"session", "data", TRAINED}) or (BASE_ID in origin and "hub" not in origin)
 
 
 def is_unmerged(origin: Mapping[str, str | int]) -> bool:

@@ -36,7 +36,7 @@ from dcnr.model.network import Network, VNodeInfo
 from dcnr.model.positions import declared_length
 from dcnr.model.state_format import encode_header, weight_entry
 from dcnr.model.tensor_types import TENSOR_TYPES, with_tensor_types
-from dcnr.training.release_metadata import TEMPLATE_CHARACTERS, TOKENIZER_CONFIG
+from dcnr.training.release_metadata import GGUF_TRAINED, TEMPLATE_CHARACTERS, TOKENIZER_CONFIG, TRAINED
 
 _CHUNK_BYTES = 1 << 22
 """Size of the rows that are read at once, so that a tensor is in memory only as part of its VNode's object."""
@@ -219,6 +219,8 @@ def read_gguf(
         origin["base_model"] = base
     if chat_template is not None:
         origin[GIVEN_TEMPLATE] = "yes"
+    if GGUF_TRAINED in metadata:
+        origin[TRAINED] = "yes"
     definition = with_tensor_types(network.definition, types)
     return GgufImport(
         definition=definition,

@@ -14,6 +14,7 @@ from dcnr.session.log import Base
 from dcnr.session.record import Record
 from dcnr.session.release import Release
 from dcnr.training.recipe import Recipe
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +32,8 @@ class ModelSource:
     served: Network = field(compare=False)
     released: CheckpointManifest | None = field(default=None, compare=False)
     """The weights of a release, as a checkpoint of step 0."""
+    fixed_privacy: Privacy = field(default=COMMUNITY_DATA, compare=False)
+    """The privacy of weights that no session trains."""
 
     @staticmethod
     def of_session(owner: Owner) -> ModelSource:
@@ -44,8 +47,9 @@ class ModelSource:
         )
 
     @staticmethod
-    def fixed(written: Network, release: Release | None = None) -> ModelSource:
-        """The weights of a release, or else the model's initial ones. The protocol describes every model by a record, so they get one."""
+    def fixed(written: Network, release: Release | None = None, privacy: Privacy = COMMUNITY_DATA) -> ModelSource:
+        """The weights of a release with this ``privacy``, or else the model's initial ones. The protocol describes every model by a
+        record, so they get one."""
         run = written if release is None else rewritten(written, release.rewrites)
         catalogue, node_types = recorded((written, run))
         record = Record(
@@ -73,7 +77,13 @@ class ModelSource:
             network=record.computed(written),
             served=record.computed(written, for_serving(record.rewrites)),
             released=None if release is None else release.manifest,
+            fixed_privacy=PUBLIC_DATA if release is None else privacy,
         )
+
+    @property
+    def privacy(self) -> Privacy:
+        """The privacy of the weights."""
+        return self.fixed_privacy
 
     @property
     def checkpoints(self) -> tuple[Base, ...]:
