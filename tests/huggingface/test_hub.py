@@ -92,6 +92,11 @@ def test_only_files_that_are_needed_are_downloaded(hub: Hub) -> None:
     assert hub.downloads == []
 
 
+def test_a_timeout_of_decades_is_no_error(hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(constants, "HF_HUB_ETAG_TIMEOUT", 1_500_000_000)
+    assert (downloads.download(downloads.find(NAME)) / "model.safetensors").read_bytes() == WEIGHTS
+
+
 def test_an_interrupted_download_continues(hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(constants, "DOWNLOAD_CHUNK_SIZE", 1000)
 

@@ -28,7 +28,7 @@ from dcnr.huggingface import hub_cache
 from dcnr.huggingface.adapter_config import ADAPTER_CONFIG, SERVING_CONFIG
 from dcnr.huggingface.fields import CONFIG
 from dcnr.huggingface.gguf.variants import LATEST, choose, is_gguf_name, model_files, variants_of
-from dcnr.huggingface.hub_requests import answered_soon, is_transient, retried
+from dcnr.huggingface.hub_requests import answered_soon, is_transient, retried, usable_timeout_s
 from dcnr.huggingface.small_files import (
     MODULES,
     OTHER_TOKENIZERS,
@@ -209,7 +209,8 @@ def _on_hub(name: str, revision: str, tag: str, *, is_downloaded: bool) -> OnHub
     with _errors(name, revision):
         from huggingface_hub import HfApi, constants
 
-        request = partial(HfApi().model_info, name, revision=revision or None, timeout=constants.HF_HUB_ETAG_TIMEOUT)
+        timeout_s = usable_timeout_s(constants.HF_HUB_ETAG_TIMEOUT)
+        request = partial(HfApi().model_info, name, revision=revision or None, timeout=timeout_s)
         info = answered_soon(request) if is_downloaded else retried(request)
         name = _checked(name, "name", info.id, _REPOSITORY)
         files = [sibling.rfilename for sibling in info.siblings or ()]
@@ -273,9 +274,10 @@ def _checked(model: str, what: str, value: object, form: re.Pattern[str]) -> str
 
 
 def _metadata(model: str, revision: str, name: str) -> HfFileMetadata:
-    from huggingface_hub import get_hf_file_metadata, hf_hub_url
+    from huggingface_hub import constants, get_hf_file_metadata, hf_hub_url
 
-    return retried(partial(get_hf_file_metadata, hf_hub_url(model, name, revision=revision or None)))
+    url = hf_hub_url(model, name, revision=revision or None)
+    return retried(partial(get_hf_file_metadata, url, timeout=usable_timeout_s(constants.HF_HUB_ETAG_TIMEOUT)))
 
 
 def _file(model: str, commit: str, name: str) -> File:

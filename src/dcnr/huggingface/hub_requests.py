@@ -15,6 +15,12 @@ PAUSES_S: Final = (0.5, 1.0, 2.0, 4.0)
 """The pause before each retry. A machine without a network is told so after their sum."""
 SOON_S: Final = 3.0
 """Time for which the hub is awaited if the cache has the model."""
+_LONGEST_TIMEOUT_S: Final = 86_400
+
+
+def usable_timeout_s(configured_s: float) -> float:
+    """Bounds a timeout of ``huggingface_hub``. Users of mirrors set one of decades to turn it off, which overflows in the HTTP client."""
+    return min(configured_s, _LONGEST_TIMEOUT_S)
 
 
 def is_transient(status: int) -> bool:
