@@ -33,15 +33,20 @@ class _Handle:
         return self._cancelled
 
     def run(self) -> None:
-        """Run the callback on the virtual loop, then restore the thread's running loop, because other code may have its own."""
+        """Run the callback on the virtual loop, then restore the thread's running loop and task, because other code may have its own."""
         if self._cancelled:
             return
         before = asyncio._get_running_loop()
+        task = asyncio.current_task(before) if before else None
+        if before and task:
+            asyncio._leave_task(before, task)
         asyncio._set_running_loop(cast(Any, self._loop))
         try:
             self._context.run(self._callback, *self._arguments)
         finally:
             asyncio._set_running_loop(before)
+            if before and task:
+                asyncio._enter_task(before, task)
 
 
 class VirtualLoop:
