@@ -37,6 +37,8 @@ os.environ["OMP_NUM_THREADS"] = os.environ["MKL_NUM_THREADS"] = "1"
 os.environ["OMP_WAIT_POLICY"] = "PASSIVE"
 # Processes with another environment need other fork servers, which load torch again. scikit-learn sets the first two when it is imported.
 os.environ.update(KMP_DUPLICATE_LIB_OK="True", KMP_INIT_AT_FORK="FALSE", MPLBACKEND="agg")
+# Torch's CUDA build brings Triton, which no test needs. With frozen objects, it would report leaks when a process ends.
+sys.modules["triton"] = None
 # Torch's compilers set this one.
 if sys.platform != "win32":
     os.environ.setdefault(

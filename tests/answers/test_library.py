@@ -146,7 +146,7 @@ async def test_a_full_disk_is_named_until_there_is_room(tmp_path: Path, monkeypa
     library, connect = await opened(store := Store(**CLUB), tmp_path), sqlite3.connect
 
     def limited(path: Path, timeout: float) -> sqlite3.Connection:
-        (db := connect(path, timeout)).execute("PRAGMA max_page_count = 1")
+        (db := connect(path, timeout=timeout)).execute("PRAGMA max_page_count = 1")
         return db
 
     store.add("long", *(f"Regatta {number}. " * 200 for number in range(9)))

@@ -68,7 +68,7 @@ def test_wide_muon_is_torchs_in_float32(shape: tuple[int, int], monkeypatch: pyt
     theirs = ours.clone()
     settings: dict[str, Any] = {"lr": 0.1, "weight_decay": 0.1, "adjust_lr_fn": "match_rms_adamw"}
     pairs = [(optimizers.WideMuon([ours], **settings), ours), (torch.optim.Muon([theirs], **settings), theirs)]
-    monkeypatch.setattr(torch.Tensor, "bfloat16", lambda tensor: tensor.float().clone())
+    monkeypatch.setattr(torch, "bfloat16", torch.float32)
     for optimizer, parameter in pairs:
         optimizer.state[parameter] = {"momentum_buffer": torch.zeros(shape)}
     for _ in range(3):
