@@ -21,6 +21,7 @@ from dcnr.protocol.base import Signed
 from dcnr.session.log import Extension, extended, signed_from_json, signed_to_json
 from dcnr.session.record import Record
 from dcnr.trust.on_demand import OnDemand
+from dcnr.trust.readers import COMMUNITY_DATA, TRUSTED_DATA, Privacy
 from dcnr.trust.receipts import RECEIPT, STORED, StepReceipt, StoredStateClaim
 from dcnr.trust.responses import WrongResponse
 from dcnr.trust.signatures import Signer, Verify, is_signed, may_have, peer_of, sign
@@ -221,6 +222,18 @@ def open_sealed(data: bytes, verify: Verify) -> VerifiedEvidence:
     evidence = _read(signed.body)
     evidence.check(verify)
     return VerifiedEvidence(id=sha256_of(data), evidence=evidence, collector=peer_of(signed.key))
+
+
+def described(sealed: bytes) -> AnyEvidence:
+    """Parses the output of :func:`seal` from the own store, without verifying it. Raises :class:`ProtocolError` if it is malformed."""
+    with parsing("evidence"):
+        return _read(signed_from_json(json.loads(sealed)).body)
+
+
+def privacy_of(sealed: bytes) -> Privacy:
+    """Returns the privacy of stored evidence, which is that of all its objects too. Raises like :func:`described`."""
+    evidence = described(sealed)
+    return (evidence.privacy or TRUSTED_DATA) if isinstance(evidence, WrongResponse) else COMMUNITY_DATA
 
 
 def _read(body: bytes) -> AnyEvidence:

@@ -21,6 +21,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import Replica
 from dcnr.session.log import signed_from_json, signed_to_json
+from dcnr.trust.readers import Audience, Privacy
 from dcnr.trust.signatures import Verify, is_signed, may_have
 from dcnr.trust.stages import Pipeline, StageProof
 
@@ -247,6 +248,10 @@ def _constraint(value: Any) -> Constraint:
     )
 
 
+def _privacy(value: Any) -> Privacy:
+    return Privacy(audience=Audience(value["audience"]), person=str(value["person"]))
+
+
 def _number(value: Any) -> Any:
     """Returns ``value`` if it is an int or a float, and raises ``ValueError`` otherwise."""
     if type(value) not in (int, float):
@@ -269,7 +274,7 @@ def wrong_host(claimed: ResponseReceipt, computed: ResponseReceipt) -> PeerId:
 
 @dataclass(frozen=True, kw_only=True)
 class WrongResponse:
-    """Evidence of a wrong inference response. Anybody who has the weights can sample the tokens again."""
+    """Evidence of a wrong inference response. It has the request's text. Anybody who has the weights can sample the tokens again."""
 
     receipt: Signed
     """Signed receipt of the accused replica."""
@@ -284,6 +289,8 @@ class WrongResponse:
     """Hashes of the stored weights, in their order in an evidence file; empty if the weights are too large to store."""
     source: str = ""
     """Session or release from which the weights come, as passed to :func:`served_id`."""
+    privacy: Privacy | None = None
+    """The privacy of the request and the weights together; ``None`` = a version before 0.7.0 has stored the evidence."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -297,6 +304,7 @@ class WrongResponse:
                 "objects": list(self.objects),
             }
             | ({"source": self.source} if self.source else {})
+            | ({"privacy": field_values(self.privacy)} if self.privacy else {})
         )
 
     @staticmethod
@@ -312,6 +320,7 @@ class WrongResponse:
                 states={VNodeId(str(v)): Sha256(str(sha256)) for v, sha256 in value["states"].items()},
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
                 source=str(value.get("source", "")),
+                privacy=_privacy(value["privacy"]) if "privacy" in value else None,
             )
 
     @cached_property
