@@ -39,7 +39,7 @@ async def answers(endpoint, *headers):
         return [await asyncio.to_thread(status, sent) for sent in headers]
 
 
-async def test_on_loopback_no_key_is_needed_but_web_pages_are_refused(tmp_path):
+async def test_on_loopbackno_key_is_needed_but_web_pages_are_refused(tmp_path):
     endpoint = open_metrics("0", tmp_path)
     assert await answers(endpoint, {}, {"Host": "other.test"}, {"Origin": "https://other.test"}) == [200, 403, 403]
     assert not (tmp_path / KEYS).exists()

@@ -83,7 +83,7 @@ def test_each_text_has_every_language_with_the_same_placeholders_and_no_jargon()
             assert all(form and not JARGON.search(form.replace("{", "")) for form in forms(text)), key
 
 
-def test_the_catalog_has_every_part_and_no_key_twice():
+def test_the_catalog_has_every_part_andno_key_twice():
     assert set(PARTS) == {path.stem for path in (STATIC / "catalog").iterdir()}
     assert sum(map(len, PARTS.values())) == len(CATALOG)
 

@@ -146,7 +146,7 @@ def test_a_key_that_is_no_states_is_refused(bench: Bench, key: str) -> None:
 
 @pytest.mark.trial
 @given(key=st.text(max_size=200), token=st.text(max_size=20))
-def test_no_key_and_no_token_but_the_right_ones_reach_the_home(key: str, token: str) -> None:
+def testno_key_and_no_token_but_the_right_ones_reach_the_home(key: str, token: str) -> None:
     class Nobody:
         def __getattr__(self, name: str) -> object:
             raise AssertionError(f"{name} was asked")

@@ -92,7 +92,7 @@ def charter_file(tmp_path, *, gateway_keys):
     return tmp_path / "charter.json"
 
 
-def test_a_community_of_an_earlier_version_needs_no_key_and_is_told_how_to_demand_one(tmp_path):
+def test_a_community_of_an_earlier_version_needsno_key_and_is_told_how_to_demand_one(tmp_path):
     with LocalNetwork(tmp_path, 0, charter=charter_file(tmp_path, gateway_keys=False)) as local:
         gateway = ("gateway", "--listen", "127.0.0.1:0", "--network", local.address)
         with command(tmp_path, *gateway) as printed:

@@ -6,9 +6,11 @@ import pytest
 
 from dcnr.errors import Refused
 from dcnr.ids import PeerId
-from dcnr.membership.community import MEMBER, STANDBY, Caller, admit
+from dcnr.membership.callers import MEMBER, STANDBY, Caller
+from dcnr.membership.community import admit
 from dcnr.membership.identity import peer_of
 from dcnr.runtime.keys import PrivateKey
+from dcnr.trust.readers import Reader
 from tests.pnode.lab import SESSION
 from tests.pnode.test_authority import acquired
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, PRODUCER, STRANGER, community
@@ -20,7 +22,7 @@ COMMUNITY = community(replace(CHARTER, standbys=(KEY.key.hex(),)))
 def caller(key, admitted_by=None):
     peer = peer_of(key.key)
     admissions = [admit(admitted_by, COMMUNITY.id, peer, key.key, "invite")] if admitted_by else []
-    return Caller(peer=peer, key=key.key, roles=COMMUNITY.roles(peer, key.key, admissions))
+    return Caller(peer=peer, key=key.key, roles=COMMUNITY.roles(peer, key.key, admissions), reader=Reader(person="ana"))
 
 
 @pytest.mark.parametrize("call", ["ListStore", "ReadStore", "DeliverQueue", "ReportStandby"])

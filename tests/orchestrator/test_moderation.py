@@ -9,7 +9,7 @@ from dcnr.config import LIMITS
 from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.errors import Refused
 from dcnr.ids import sha256_of
-from dcnr.membership.community import MEMBER, Caller
+from dcnr.membership.callers import MEMBER, Caller
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.examples import RatedExample

@@ -7,7 +7,7 @@ import pytest
 
 from dcnr.errors import Refused
 from dcnr.machine import StoreCreate
-from dcnr.membership.community import GOVERNOR, MEMBER, STANDBY, Caller
+from dcnr.membership.callers import GOVERNOR, MEMBER, STANDBY, Caller
 from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
@@ -114,7 +114,9 @@ def test_only_a_producer_appoints_renews_or_removes_an_organizer():
 
 def test_any_gateway_carries_an_organizers_request_but_none_of_the_charter_or_of_trust():
     for role in (MEMBER, STANDBY):
-        community().check_call(Caller(peer="p", key=b"", roles=frozenset({MEMBER, role})), "AsOrganizer")
+        community().check_call(
+            Caller(peer="p", key=b"", roles=frozenset({MEMBER, role}), reader=m.Reader(trusted=True)), "AsOrganizer"
+        )
     with pytest.raises(Refused, match="for producers"):
         community().check_call(Caller(peer="p", key=b"", roles=frozenset({MEMBER, GOVERNOR})), "SetOrganizer")
     assert m.AsOrganizer in FORWARDED

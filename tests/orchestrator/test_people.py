@@ -11,7 +11,7 @@ from dcnr.config import LIMITS
 from dcnr.errors import Refused
 from dcnr.ids import Incarnation
 from dcnr.machine import Request, Respond, StoreCreate, StoreDelete, Tick
-from dcnr.membership.community import MEMBER, Caller
+from dcnr.membership.callers import MEMBER, Caller
 from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import member_key
 from dcnr.orchestrator.community.charter_log import charter_key
@@ -43,6 +43,7 @@ class Orchestrator(Alone):
         self.out, self.now, self.store = [], 0.0, Shelf(self, objects)
         if charter is not None:
             objects.setdefault(charter_key(1), seal(charter.to_bytes(), GOVERNOR))
+        self.community = charter and community(charter)
         self._machine = OrchestratorMachine(
             peer=f"{next(NUMBERS):032x}",
             incarnation=Incarnation(boot=1, nonce=str(next(NUMBERS))),
@@ -50,7 +51,7 @@ class Orchestrator(Alone):
             secret=bytes(32),
             limits=LIMITS,
             seed=1,
-            community=charter and community(charter),
+            community=self.community,
             signer=charter and ORCHESTRATOR,
         )
         self.answer(0, Tick())
@@ -169,7 +170,7 @@ def test_a_person_has_the_validated_work_of_the_machines_of_their_invites():
     ],
 )
 def test_a_mere_member_neither_manages_people_nor_takes_ballots(call):
-    member = Caller(peer="a" * 32, key=bytes(32), roles=frozenset({MEMBER}))
+    member = Caller(peer="a" * 32, key=bytes(32), roles=frozenset({MEMBER}), reader=m.Reader(person="ana"))
     community(CHARTER).check_call(member, "SubmitExamples")
     with pytest.raises(Refused):
         community(CHARTER).check_call(member, call)

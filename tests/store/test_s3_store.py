@@ -280,7 +280,7 @@ class TestRefusedAtTheStart:
             with pytest.raises(StoreFull, match=rf"s3://bucket .*is full.*{code}.*Free space"):
                 asyncio.run(store.create("a/b", b"data"))
 
-    def test_no_keys(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def testno_keys(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """obstore then asks the machine's own cloud for some."""
         with answering(404, "") as port:
             monkeypatch.setenv("AWS_METADATA_ENDPOINT", f"http://127.0.0.1:{port}")

@@ -4,7 +4,7 @@ from dataclasses import dataclass, fields
 
 import pytest
 
-from dcnr.membership.community import STANDBY, Caller
+from dcnr.membership.callers import STANDBY, Caller
 from dcnr.protocol import messages as m
 from dcnr.protocol.base import CallerKey, CallerPeer
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES
@@ -51,6 +51,7 @@ def test_these_requests_are_stamped():
     expected = {request: ["by"] for request in (*with_key, m.CompareStore, m.DeliverSetAside)}
     expected |= {m.FollowChanges: ["peer"], m.ReportStandby: ["state"]}
     expected |= {m.ReportAnswer: ["reporter"], m.FollowReplicas: ["reporter"]}
+    expected[m.ListPersonalKeys] = ["reader"]
     assert {request: list(identity_fields(request)) for request in REQUESTS if identity_fields(request)} == expected
 
 
@@ -64,3 +65,10 @@ def test_no_request_has_an_undeclared_field_with_the_name_of_an_identity():
     for request in REQUESTS:
         names = {field.name for field in fields(request)} & {"by", "reporter", "caller"}
         assert names <= identity_fields(request).keys(), request
+
+
+def test_only_a_standby_may_name_another_standing_than_its_own():
+    claim = m.ListPersonalKeys(reader=m.Reader(person="ana"))
+    assert stamped(claim, MEMBER).reader == m.Reader()
+    assert stamped(claim, FORWARDER) == claim
+    assert stamped(claim, None).reader is None

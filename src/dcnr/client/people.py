@@ -11,6 +11,8 @@ from typing import Any
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
 from dcnr.errors import NoCapacity, NotInThisVersion, UnknownName, UsageError
+from dcnr.ids import PeerId
+from dcnr.membership.invite import SECRET_CHARACTERS
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.erasure import Plan
 from dcnr.people.joining import DAY_S, DAYS, SECRET_BYTES, USES
@@ -112,8 +114,25 @@ class PeopleRequests(DocumentRequests):
         return (await self.expect(request, m.JoinLinkList)).links[0]
 
     async def tie_invite(self, name: str, invite: str) -> None:
-        """Credit a person with the work of the machines that join with an invite, given by its id."""
+        """Propose the machines that join with an invite, given by its id, to a person, and credit her with their work."""
         await self.expect(m.ChangePerson(action="tie", name=name, invite=invite), m.PersonList)
+
+    async def lend_machine(self, key: str, join_key: str = "") -> m.InviteCreated:
+        """Make an invite whose one machine becomes that of the person with this personal key. ``join_key``: that of an existing one."""
+        request = m.LendMachine(key=key, join_key=join_key or secrets.token_hex(SECRET_CHARACTERS // 2))
+        return await self.expect(request, m.InviteCreated)
+
+    async def decide_machine(self, key: str, machine: str, *, own: bool = True) -> None:
+        """Accept a proposed machine as the person with this personal key. ``own=False`` declines it, or gives it up."""
+        await self.expect(m.DecideMachine(key=key, machine=PeerId(machine), own=own), m.MachineList)
+
+    async def propose_machine(self, machine: str, name: str) -> None:
+        """Ask a person whether a machine, given by its id, is hers."""
+        await self.expect(m.ProposeMachine(machine=PeerId(machine), name=name), m.MachineList)
+
+    async def machines(self) -> tuple[m.MachineInfo, ...]:
+        """The community's machines, with their owners."""
+        return (await self.expect(m.ListMachines(), m.MachineList)).machines
 
     async def approved_examples(self) -> AsyncGenerator[m.ApprovedList]:
         """Yield the approved submissions in pages, the oldest first. There is at least one page."""

@@ -7,13 +7,25 @@ Everybody has a key. The charter names those of orchestrators, producers, govern
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
 from dcnr.errors import ProtocolError, Refused
 from dcnr.ids import PeerId, Sha256
 from dcnr.json_documents import parsing
+from dcnr.membership.callers import (
+    GOVERNOR,
+    MEMBER,
+    OPERATOR,
+    ORCHESTRATOR,
+    PRODUCER,
+    READ_EVERYTHING,
+    REPLACED,
+    STANDBY,
+    Caller,
+    authorize,
+)
 from dcnr.membership.identity import (
     PeerRecord,
     Signer,
@@ -27,79 +39,16 @@ from dcnr.membership.identity import (
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.trust.charter import Charter, Charters
+from dcnr.trust.readers import GUEST, TRUSTED, Reader
 from dcnr.trust.takeover import replaced_at
 
 ADMISSION = "admission"
 PROOF = "proof"
-ORCHESTRATOR, PRODUCER, GOVERNOR, OPERATOR, MEMBER = "orchestrator", "producer", "governor", "operator", "member"
-STANDBY = "standby"
-REPLACED = "replaced"
-"""The role of an orchestrator whose store a takeover has replaced. It is no member, and may only deliver what the successor lacks."""
 LOCAL = frozenset({PRODUCER, GOVERNOR, MEMBER, STANDBY})
 """The roles of a command that runs on the orchestrator's own machine."""
 
 NO_COMMUNITY = "this network has no community: start its orchestrator with --listen and an address that others reach, or with --charter, and without --insecure"
 """Error text of an orchestrator without a community for a call that needs one."""
-
-MEMBER_CALLS = frozenset(
-    {
-        "Register",
-        "Link",
-        "GetObject",
-        "GetRows",
-        "SendObject",
-        "ReadObject",
-        "PutObject",
-        "GetStatus",
-        "ListNodes",
-        "ListCredit",
-        "SessionQuery",
-    }
-    | {"QuerySessions", "ReadSession", "FollowSession", "FollowEvents", "ListNetworks", "GetNetwork", "Locate"}
-    | {"Attach", "Accept", "Connect", "DialBack", "Identify"}
-    | {"GetDataset", "ListDatasets", "GetEvidence", "Generate", "Forward", "ListReleases"}
-    | {"FollowReplicas", "Answer", "ReportAnswer", "CheckFit"}
-    | {"Certify", "ListCertificates"}  # A certificate has the signature of an operator, whoever brings it.
-    | {"ListPersonalKeys", "GetTally", "GetProvenance", "ListDocuments", "ReadDocuments", "ReadEncoderPiece"}
-    | {"ListCorrections"}
-    # These have the key of the person for whom a gateway acts. Ballots are for producers' gateways, which know whose answer is whose.
-    | {"GetProfile", "SetConsent", "SubmitExamples", "WithdrawExamples", "ListSubmissions", "ReviewSubmission"}
-    | {"GetOwnData", "RequestErasure"}
-    | {"UndoReview", "ListToCorrect", "UploadDocument", "SubmitQuestion", "JoinByLink"}
-    | {"AsOrganizer", "ListPeopleChanges"}
-)
-_GOVERNORS = frozenset(
-    {
-        "CreateInvite",
-        "CreateCopyInvite",
-        "RevokeInvite",
-        "ListInvites",
-        "BlockPeer",
-        "PublishCharter",
-        "PublishVoteCharter",
-        "PublishAuditCharter",
-        "ChangePerson",
-        "ListPeople",
-        "CreateJoinLink",
-        "ListJoinLinks",
-        "RevokeJoinLink",
-    }
-)
-"""RPCs for governors and producers. Those that are neither here nor in :data:`MEMBER_CALLS` are for producers only."""
-_STANDBYS = frozenset({"ReportStandby", "FollowChanges", "ListStore", "ReadStore", "DeliverQueue", "InspectStandby"})
-_BACKUP_CALLS = frozenset({"ListStore", "ReadStore", "InspectStandby"})
-"""The RPCs of standbys with which governors make backups."""
-BALLOT_CALLS = frozenset({"PrepareBallot", "CastBallot"})
-"""RPCs for producers, and for standbys, which can read every ballot anyway."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Caller:
-    """The authenticated caller of an RPC, with its roles. ``peer`` is empty for a command on this machine."""
-
-    peer: PeerId
-    key: bytes
-    roles: frozenset[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,9 +88,13 @@ class Community:
         self.decisions = 0
         """Number of entries of the store's log of exclusions and revoked invites that this orchestrator has applied: its read position."""
         self.changes = 0
-        """Counter that grows whenever the community's charter or exclusions change, so that readers refresh what they derived."""
+        """Counter that grows whenever the community's charter, exclusions or the standing of machines change, so that readers refresh what they derived."""
         self.operator: str | None = None
         """On a PNode: the key of the operator who certifies it; '' = it is untrusted, ``None`` = that is not known yet."""
+        self.person = ""
+        """On a PNode: the id of the confirmed person who owns it; '' = nobody does. It is known together with ``operator``."""
+        self.standing: Callable[[PeerId, str], Reader] | None = None
+        """On an orchestrator that has read its store: finds the standing of a machine from its id and its invite."""
         self.trusted_until_unix_s = 0
         """On a PNode: when the trust in it expires or has expired; 0 = it has no certificate, or that is not known."""
 
@@ -182,18 +135,27 @@ class Community:
         if peer == peer_of(key):  # Otherwise a person could take the random id of a PNode of the first release.
             people = (PRODUCER, charter.producers), (GOVERNOR, charter.keys), (OPERATOR, charter.operators)
             roles |= {role for role, keys in (*people, (STANDBY, charter.standbys)) if name in keys}
-        if roles or any(self._admits(signed, peer, name) for signed in admissions):
+        if roles or self._invite_in(admissions, peer, name) is not None:
             roles.add(MEMBER)
         if replaced_at(self.charters, name) and peer_of(key) not in self.blocked:  # It may call under another id.
             roles.add(REPLACED)
         return frozenset(roles)
 
-    def _admits(self, signed: m.Signed, peer: PeerId, key: str) -> bool:
-        if signed.key.hex() not in self.charter.orchestrators or not is_signed(signed, ADMISSION, self.verify):
-            return False
-        admission = Admission.from_bytes(signed.body)
-        actual = admission.community, admission.peer, admission.key
-        return actual == (self.id, peer, key) and admission.invite not in self.revoked
+    def _invite_in(self, admissions: Iterable[m.Signed], peer: PeerId, key: str) -> str | None:
+        """Returns the invite of a peer's valid admission; ``None`` = it has none."""
+        for signed in admissions:
+            if signed.key.hex() in self.charter.orchestrators and is_signed(signed, ADMISSION, self.verify):
+                admission = Admission.from_bytes(signed.body)
+                actual = admission.community, admission.peer, admission.key
+                if actual == (self.id, peer, key) and admission.invite not in self.revoked:
+                    return admission.invite
+        return None
+
+    def reader(self, peer: PeerId, invite: str) -> Reader | None:
+        """Returns the standing of a machine that has joined with ``invite``; ``None`` = this process does not know it."""
+        if self.has_excluded(peer, invite):
+            return GUEST
+        return None if self.standing is None else self.standing(peer, invite)
 
     def server(self, introduced: m.Introduced, certificate: Sha256) -> PeerRecord:
         """Authenticate the server with this certificate. Raises :class:`Refused` for a non-member, and :class:`ProtocolError`."""
@@ -233,50 +195,19 @@ class Community:
             raise Refused(
                 f"peer {peer} was excluded from community {self.id[:12]}: its producers and governors can admit it again"
             )
-        return Caller(peer=PeerId(peer), key=signed.key, roles=self.roles(PeerId(peer), signed.key, proof.admission))
+        roles = self.roles(PeerId(peer), signed.key, proof.admission)
+        invite = self._invite_in(proof.admission, PeerId(peer), signed.key.hex())
+        if roles & READ_EVERYTHING:
+            reader: Reader | None = TRUSTED
+        else:
+            reader = GUEST if invite is None else self.reader(PeerId(peer), invite)
+        return Caller(peer=PeerId(peer), key=signed.key, roles=roles, invite=invite or "", reader=reader)
 
     # --- who may do what ------------------------------------------------------------------------------------
 
     def check_call(self, caller: Caller, call: str) -> None:
         """Raises :class:`Refused` if the caller may not make this call."""
-        if call in ("ListDocuments", "ReadDocuments", "ListCorrections") and self.charter.trusted_documents:
-            allowed, missing = (
-                {PRODUCER, GOVERNOR, STANDBY},
-                "is for producers, governors and standbys, says the charter",
-            )
-        elif call in MEMBER_CALLS:
-            allowed, missing = {MEMBER}, "is for members of the community"
-        elif call in _GOVERNORS:
-            allowed, missing = {PRODUCER, GOVERNOR}, "is for producers and governors of the community"
-        elif call in ("CompareStore", "DeliverSetAside"):
-            allowed, missing = {STANDBY, REPLACED}, "is for standbys and replaced stores"
-        elif call in ("ListSetAside", "AcceptSetAside"):
-            if GOVERNOR in caller.roles:
-                return
-            raise Refused(
-                f"only governors decide about what was set aside, and your key is not one: {caller.key.hex()}"
-            )
-        elif call in _STANDBYS:
-            if STANDBY in caller.roles or (call in _BACKUP_CALLS and GOVERNOR in caller.roles):
-                return
-            if call in _BACKUP_CALLS:
-                raise Refused(f"{call} is for standbys and governors, and the charter does not name {caller.key.hex()}")
-            raise Refused(f"{call} is for standbys, and the charter does not name {caller.key.hex()} as one")
-        else:
-            allowed = {PRODUCER, STANDBY} if call in BALLOT_CALLS else {PRODUCER}
-            missing = "is for producers of the community"
-        if caller.roles & allowed:
-            return
-        key = caller.key.hex()
-        if call in ("Register", "Link"):
-            raise Refused(
-                "this machine is not a member of the community, or was excluded with the invite by which it joined. With a new "
-                "invite it can join: `dcnr leave` ends its PNode if one runs, then `dcnr join INVITE`"
-            )
-        raise Refused(
-            f"this {missing} ({call}), and your key is not one of them: {key}. A governor admits it with "
-            f"`dcnr charter propose --add-producer {key}`"
-        )
+        authorize(caller, call, self.charter)
 
     def refuses(self, network: str, dataset: str) -> str:
         """Returns why the charter does not allow this model with this dataset (empty = none); '' = it does."""
@@ -327,6 +258,7 @@ class Community:
         """Apply an orchestrator's update of charters and exclusions. Raises :class:`ProtocolError` or :class:`Refused` for a wrong charter."""
         if news.operator_known:
             self.operator, self.trusted_until_unix_s = news.operator, news.trusted_until_unix_s
+            self.person = news.person
         blocked, revoked = frozenset(news.blocked), frozenset(news.revoked)
         if (blocked, revoked) != (self.blocked, self.revoked):
             self.blocked, self.revoked = blocked, revoked

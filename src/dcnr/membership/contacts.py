@@ -9,7 +9,7 @@ from typing import Any
 from dcnr.config import Limits
 from dcnr.ids import PeerId
 from dcnr.machine import Close, Dial, Effect, Instant, LinkUp, Send
-from dcnr.membership.community import ORCHESTRATOR
+from dcnr.membership.callers import ORCHESTRATOR
 from dcnr.membership.discovery import DialTarget
 from dcnr.membership.rate_limit import TokenBucket
 from dcnr.membership.reachability import host_of

@@ -23,7 +23,8 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId
 from dcnr.machine import Effect, Event, Instant, LinkDown, LinkUp, Persist, Received
 from dcnr.membership.anti_entropy import RECORDS_MOST, VERSIONS_MOST, AntiEntropy
-from dcnr.membership.community import ORCHESTRATOR, Community
+from dcnr.membership.callers import ORCHESTRATOR
+from dcnr.membership.community import Community
 from dcnr.membership.contacts import Contact, Contacts
 from dcnr.membership.discovery import (
     REMEMBERED,

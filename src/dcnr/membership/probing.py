@@ -14,7 +14,7 @@ from itertools import islice
 from dcnr.config import Limits
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.membership.community import ORCHESTRATOR
+from dcnr.membership.callers import ORCHESTRATOR
 from dcnr.membership.contacts import Contacts
 from dcnr.membership.discovery import DialTarget
 from dcnr.membership.rng import SeededRandom

@@ -153,7 +153,6 @@ class OrchestratorMachine:
                 self._ledger,
                 self._role.charter_log,
             )
-            self._operators = Operators(self._effects, community, self._admissions)
         planner = Planner(self._effects, self._ledger)
         self._distrust = Distrust(
             self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins), self._role.distrust_prefix
@@ -206,8 +205,6 @@ class OrchestratorMachine:
             auditors=self._auditors,
             succession=self._succession,
         )
-        if self._operators is not None:
-            self._operators.on_trusted = self._sessions.place_if_waiting
         self._followers = Followers(self._effects, self._sessions, self._leases.store_health)
         self._effects.on_event = self._followers.tell
         self._clients = Clients(
@@ -221,6 +218,9 @@ class OrchestratorMachine:
             followers=self._followers,
             submissions=self._role.submissions(self._effects),
         )
+        if (machines := self._clients.people.machines) is not None:
+            self._operators = Operators(self._effects, machines.community, machines.admissions, machines)
+            self._operators.on_standing_changed.append(self._standing_changed)
         self._leases.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
         self._leases.has_sessions = lambda: any(owner.phase not in ENDED for owner in self._sessions.owners.values())
         self._pnodes = PNodes(
@@ -350,6 +350,8 @@ class OrchestratorMachine:
             case _:
                 raise AssertionError(f"an orchestrator does not handle {type(event).__name__}")
         effects.run_timers()
+        if self._operators is not None:
+            self._operators.follow_owners()
         self._startup.release_due()
         if effects.community is not None and effects.community.changes != self._changes:
             self._changes = effects.community.changes
@@ -515,6 +517,11 @@ class OrchestratorMachine:
             case _:
                 return await self._clients.answer(request, message)
 
+    def _standing_changed(self, peer: PeerId) -> None:
+        node = self._effects.nodes[peer]
+        if node.operator or node.person:
+            self._sessions.place_if_waiting()
+
     def _charter_changed(self) -> None:
         """Suspend the sessions that the new charter does not allow. It may name other operators, too."""
         if self._operators is not None:
@@ -532,8 +539,8 @@ class OrchestratorMachine:
         if admissions is None or operators is None or response_audits is None:
             raise UsageError(NO_COMMUNITY)
         match message:
-            case m.Join():
-                return await admissions.join(message)
+            case m.Join() if (machines := self._clients.people.machines) is not None:
+                return await machines.join(message)
             case m.CreateInvite():
                 return await admissions.create(message)
             case m.CreateCopyInvite():

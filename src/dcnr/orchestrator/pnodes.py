@@ -507,6 +507,7 @@ class PNodes:
             responses_checked=self.effects.nodes.responses_checked[peer],
             responses_wrong=self.effects.nodes.responses_wrong[peer],
             operator=node.operator,
+            person="" if excluded else node.person,
             untrusted=excluded or not trusts(self.effects, node),
             excluded=excluded,
             servings=node.servings,

@@ -1,4 +1,4 @@
-"""The directory of people: their names, the hashes of their keys, their invites, the join links, and the address at which they reach a gateway."""
+"""The directory of people: their names, the hashes of their keys, their invites and machines, the join links, and the address at which they reach a gateway."""
 
 from __future__ import annotations
 
@@ -24,12 +24,20 @@ _SUFFIX_DIGITS = 6
 """Digits of a person's id that tell two equal names apart."""
 REQUESTED, BEGUN, ERASED = "requested", "begun", "erased"
 """The stages of a person's erasure."""
+PROPOSED, OWNED, DECLINED = "proposed", "owned", "declined"
+"""The states of a machine's ownership."""
+_SHA256_DIGITS = 64
 UNKNOWN_KEY = "this personal key is unknown, or its person was removed: ask for a new link"
 
 
 def key_sha256(key: str) -> str:
     """The hash that is stored in place of a personal key. Keys have 192 random bits, so it needs no salt."""
     return hashlib.sha256(key.encode(errors="replace")).hexdigest()
+
+
+def no_key(person: str) -> str:
+    """Returns the value that stands for the hash of a person who has no valid key. No key has this hash."""
+    return person.rjust(_SHA256_DIGITS, "0")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -41,7 +49,9 @@ class Person:
     named: bool = False
     """Whether the person agrees to be named in the provenance of releases."""
     invites: tuple[str, ...] = ()
-    """Ids of the invites whose machines belong to the person."""
+    """Ids of the invites whose machines are proposed to the person, who gets their credit."""
+    open_lending: str = ""
+    """Id of the person's own invite that waits for her machine; '' = there is none."""
     link: str = ""
     """Id of the join link that the person has used; '' = a producer has added the person."""
     unconfirmed: bool = False
@@ -53,6 +63,11 @@ class Person:
     """Id of the label that has the name; '' = an older version has written the name into the log, or it is erased."""
     erasure: str = ""
     """The stage of the person's erasure; '' = nobody wants one."""
+
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether the person was removed, or got a new key, in a history that a takeover has lost."""
+        return self.key_sha256 == no_key(self.id)
 
     def to_entry(self) -> Entry:
         """Returns the log entry that adds this person."""
@@ -75,6 +90,23 @@ class JoinLink:
     uses: int
     until_unix_s: float
     revoked: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Ownership:
+    """The newest decision about whose a machine is. :mod:`~.machines` has the rules."""
+
+    person: str
+    state: str
+
+
+@dataclass(slots=True, kw_only=True)
+class Lending:
+    """A person's own invite for one machine."""
+
+    person: str
+    machine: str = ""
+    """Id of the machine that has used the invite."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,6 +134,9 @@ class Directory(LogState):
         """The removed people by id, so that their submissions can still be withdrawn. Their keys are invalid."""
         self.owner = Person(id=OWNER, name=OWNER)
         self.links: dict[str, JoinLink] = {}
+        self.machines: dict[str, Ownership] = {}
+        self.lendings: dict[str, Lending] = {}
+        """The lendings by the ids of their invites."""
         self.changes: list[Change] = []
         """The changes whose entries say who has decided them, the oldest first."""
         self._urls = {True: "", False: ""}
@@ -205,7 +240,7 @@ class Directory(LogState):
         return {"do": "remove", "person": id} if id in self.people else None
 
     def tie(self, name: str, invite: str) -> Entry | None:
-        """Makes the machines that join with an invite those of a person."""
+        """Proposes the machines that join with an invite to a person, and credits her with their work."""
         person = self.find(name)
         if any(invite in one.invites for one in self.people.values()):
             return None
@@ -266,6 +301,11 @@ class Directory(LogState):
             if one.id in self.removed:
                 entries.append({"do": "remove"})
             yield from (entry | {"person": one.id} for entry in entries)
+        for invite, lending in self.lendings.items():
+            person = self.present_or_removed(lending.person)
+            is_open = person is not None and person.open_lending == invite
+            yield {"do": "lending", "invite": invite, "lending": asdict(lending), "open": is_open}
+        yield from ({"do": "machine", "machine": id} | asdict(one) for id, one in self.machines.items())
         yield from ({"do": "change", "change": asdict(change)} for change in self.changes)
         yield {"do": "erased_at", "position": self.erased_at}
 
@@ -288,6 +328,7 @@ class Directory(LogState):
                     self._remove(id, entry)
             case "renew" if person:
                 person.key_sha256, person.barred_vote = str(entry["key_sha256"]), int(entry.get("barred_vote", 0))
+                person.open_lending = ""  # Whoever had the old key may know it.
                 self._record("renew", person.id, entry)
             case "remove":
                 self._remove(entry["person"], entry)
@@ -302,6 +343,18 @@ class Directory(LogState):
                 self.changes.append(Change(**entry["change"]))
             case "tie" if person:
                 person.invites += (str(entry["invite"]),)
+            case "lend" if person:
+                person.open_lending = str(entry["invite"])
+                self.lendings[person.open_lending] = Lending(person=person.id)
+            case "lending":  # Only in a snapshot.
+                lending = self.lendings[entry["invite"]] = Lending(**entry["lending"])
+                if entry["open"] and (lender := self.present_or_removed(lending.person)):
+                    lender.open_lending = entry["invite"]
+            case "machine":
+                machine = str(entry["machine"])
+                self.machines[machine] = Ownership(person=str(entry["person"]), state=str(entry["state"]))
+                if person and "invite" in entry:
+                    self.lendings[entry["invite"]].machine, person.open_lending = machine, ""
             case "consent" if person:
                 person.named = bool(entry["named"])
             case "gateway":

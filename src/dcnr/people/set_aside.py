@@ -13,15 +13,14 @@ from typing import Any
 from dcnr.documents.content.editions import Details
 from dcnr.errors import Refused, UnknownName
 from dcnr.model.graph import json_bytes
-from dcnr.people import joining, moderation, versions
-from dcnr.people.directory import NAME_CHARACTERS, Directory, Person
+from dcnr.people import joining, machines, moderation, versions
+from dcnr.people.directory import DECLINED, NAME_CHARACTERS, Directory, Person, no_key
 from dcnr.people.log import Entry, LogState, checked_time
 from dcnr.people.organizers import Actor
 from dcnr.people.submission import Submission
 from dcnr.people.submissions import Submissions
 
 _ID_DIGITS = 24
-_SHA256_DIGITS = 64
 _SUFFIX_DIGITS = 6
 
 
@@ -88,22 +87,19 @@ def needs_no_governor(decision: Entry, named: Collection[str]) -> bool:
     """Whether a decision is signed, or only takes access away. ``named``: the ids of the charter's keys, which nobody may lock out so."""
     if decision["log"] == "excluded":
         return bool(decision["invite"] or not (decision["undo"] or decision["peer"] in named))
-    return decision["log"] == "certificates" or (decision["log"], decision.get("do")) == ("directory", "revoke")
+    if decision["log"] == "directory":
+        return bool(decision["do"] == "revoke" or (decision["do"], decision.get("state")) == ("machine", DECLINED))
+    return bool(decision["log"] == "certificates")
 
 
 # --- the directory ------------------------------------------------------------------------------------------
 
 
-def _no_key(person: str) -> str:
-    """Returns the value that stands for the hash of a person who has no valid key. No key has this hash."""
-    return person.rjust(_SHA256_DIGITS, "0")
-
-
 def lock_out(directory: Directory, key_sha256: str) -> Entry | None:
     """Invalidates a key. Its person stays, and needs a renewal."""
     for person in directory.people.values():
-        if person.key_sha256 == key_sha256 != _no_key(person.id):
-            return {"do": "renew", "person": person.id, "key_sha256": _no_key(person.id)}
+        if person.key_sha256 == key_sha256 != no_key(person.id):
+            return {"do": "renew", "person": person.id, "key_sha256": no_key(person.id)}
     return None
 
 
@@ -133,7 +129,7 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
     id = str(decision["person"])
     if id in directory.removed:
         return None
-    key_sha256 = _no_key(id) if decision.get("key_sha256") in refused else decision.get("key_sha256", "")
+    key_sha256 = no_key(id) if decision.get("key_sha256") in refused else decision.get("key_sha256", "")
     if decision["do"] in ("add", "join") and id not in directory.people:
         entry = directory.add(free_name(directory, id, decision["name"]), key_sha256, checked_time(decision["unix_s"]))
         return entry and entry | {"do": decision["do"], "person": id, "link": str(decision.get("link", ""))}
@@ -141,12 +137,14 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
     match decision["do"]:
         case "add":
             return joining.confirm(directory, person.name)
-        case "renew" if person.key_sha256 == _no_key(id):
+        case "renew" if person.key_sha256 == no_key(id):
             return directory.renew(person.name, key_sha256)
-        case "renew" if key_sha256 not in (person.key_sha256, _no_key(id)):
+        case "renew" if key_sha256 not in (person.key_sha256, no_key(id)):
             raise Refused("the person has got another key since")
         case "tie":
             return directory.tie(person.name, str(decision["invite"]))
+        case "machine":
+            return machines.redo(directory, person, str(decision["machine"]), str(decision["state"]))
         case "consent":
             return directory.consent(person, bool(decision["named"]))
     return None

@@ -25,3 +25,16 @@ class Refusal(Message):
     kind: str
     reason: str
     reason_code: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reader(Message):
+    """The standing of an admitted machine, which decides what it may read. One that is neither trusted nor a person's is a guest's."""
+
+    trusted: bool = False
+    person: str = ""
+    """Id of the confirmed person who owns the machine; '' = nobody does."""
+
+
+CallerReader = Annotated[Reader | None, "caller's or forwarded standing"]
+"""The caller's standing, or that of the machine whose request a standby forwards; ``None`` = there is no community."""

@@ -151,6 +151,8 @@ class CommunityNews(Message):
     """Whether the orchestrator knows yet if the PNode is trusted: ``operator`` is valid only after it has read the certificates."""
     trusted_until_unix_s: int = 0
     """When the trust in the PNode expires or has expired; 0 = it has no certificate, or the orchestrator is older."""
+    person: str = ""
+    """Id of the confirmed person who owns the PNode; '' = nobody does. It is valid together with ``operator``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

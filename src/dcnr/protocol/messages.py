@@ -23,6 +23,7 @@ from dcnr.protocol.health import *
 from dcnr.protocol.heartbeats import *
 from dcnr.protocol.hosting import *
 from dcnr.protocol.inference import *
+from dcnr.protocol.machines import *
 from dcnr.protocol.models import *
 from dcnr.protocol.organizers import *
 from dcnr.protocol.passing import *

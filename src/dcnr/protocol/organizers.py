@@ -11,6 +11,7 @@ from dcnr.protocol.base import CallerKey, Message
 from dcnr.protocol.documents import AddDocument, KeepAddressing, ModerateSubmission, SearchSubmissions, SetDocumentDate
 from dcnr.protocol.erasure import ErasePerson, GetErasurePlan, ListErasable
 from dcnr.protocol.health import CleanUp, PlanCleanup
+from dcnr.protocol.machines import ListMachines, ProposeMachine
 from dcnr.protocol.people import ChangePerson, CloseVote, CreateJoinLink, ListJoinLinks, ListPeople, RevokeJoinLink
 from dcnr.protocol.releases import PromoteSession, RollBackModel
 from dcnr.protocol.trainings import CancelTraining, GetTraining, RequestTraining
@@ -59,6 +60,8 @@ class AsOrganizer(Message):
     clean_up: CleanUp | None = None
     list_people: ListPeople | None = None
     change_person: ChangePerson | None = None
+    list_machines: ListMachines | None = None
+    propose_machine: ProposeMachine | None = None
     list_erasable: ListErasable | None = None
     get_erasure_plan: GetErasurePlan | None = None
     erase_person: ErasePerson | None = None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.protocol.base import CallerKey, Message
+from dcnr.protocol.base import CallerKey, CallerReader, Message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +40,9 @@ class ListPeople(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListPersonalKeys(Message):
-    """Asks for all people without their names, as a gateway needs them."""
+    """Asks for all people without their names, as a gateway needs them. An untrusted machine is only told of its owner."""
+
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,6 +4,7 @@ from dcnr.protocol import people
 from dcnr.protocol.documents import CorrectionRequest, DocumentRequest, ModerationRequest
 from dcnr.protocol.erasure import ErasureRequest
 from dcnr.protocol.health import CleanupRequest
+from dcnr.protocol.machines import MachineRequest
 from dcnr.protocol.organizers import OrganizerRequest
 from dcnr.protocol.trainings import TrainingRequest
 
@@ -34,5 +35,6 @@ PeopleRequest = (
     | ErasureRequest
     | ModerationRequest
     | CorrectionRequest
+    | MachineRequest
     | OrganizerRequest
 )

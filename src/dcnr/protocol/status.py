@@ -42,6 +42,8 @@ class NodeInfo(Message):
     """Key of the operator who certifies the PNode as trusted."""
     untrusted: bool = False
     """Whether the PNode is untrusted in its community: no operator certifies it, or it is excluded."""
+    person: str = ""
+    """Id of the confirmed person who owns the PNode. An untrusted PNode without one is a guest's."""
     excluded: bool = False
     """Whether the community refuses the PNode's connections (``dcnr nodes block``, ``dcnr invite revoke --members``)."""
     servings: tuple[ServingState, ...] = ()

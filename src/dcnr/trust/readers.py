@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from dcnr.protocol.base import Reader as Reader
 from dcnr.trust.charter import Charter
 
 
@@ -19,15 +20,6 @@ class Audience(StrEnum):
     MEMBERS = "members"
     PUBLIC = "public"
     """Every admitted machine, also those of guests."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Reader:
-    """The standing of an admitted machine. One that is neither trusted nor a person's is a guest's."""
-
-    trusted: bool = False
-    person: str = ""
-    """Id of the confirmed person who owns the machine; '' = nobody does."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

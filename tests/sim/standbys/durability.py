@@ -8,10 +8,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from dcnr.devtools.sim.violation import Violation
-from dcnr.people.directory import Directory, key_sha256
+from dcnr.people.directory import Directory, key_sha256, no_key
 from dcnr.people.labels import text_of
 from dcnr.people.log import PREFIX, LogState, text_key
-from dcnr.people.set_aside import _no_key
 from dcnr.people.submissions import Submissions, texts_of
 from dcnr.session.standby import QUEUE
 from tests.sim.standbys.site import Site
@@ -56,7 +55,7 @@ def replaced_key(objects: Objects, name: str, new_key: str) -> str:
         person, entry = directory.by_name(name), json.loads(objects[key])
         is_meant = entry["do"] == "remove" if not new_key else entry.get("key_sha256") == key_sha256(new_key)
         if person and entry.get("person") == person.id and is_meant:
-            return "" if person.key_sha256 == _no_key(person.id) else person.key_sha256
+            return "" if person.key_sha256 == no_key(person.id) else person.key_sha256
         directory.take(objects[key])
     return ""
 

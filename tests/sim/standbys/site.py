@@ -17,7 +17,8 @@ from dcnr.devtools.sim.run import capabilities_of
 from dcnr.devtools.sim.store import Store, StoreQuirks
 from dcnr.devtools.sim.store_port import AsyncStore
 from dcnr.ids import Sha256
-from dcnr.membership.community import Caller, Community
+from dcnr.membership.callers import Caller
+from dcnr.membership.community import Community
 from dcnr.membership.identity import peer_of
 from dcnr.orchestrator.standby.copy_age import AGE
 from dcnr.protocol import messages as m
@@ -27,6 +28,8 @@ from dcnr.store.mirror import continuing, markers
 from dcnr.store.standby.changes import Changes
 from dcnr.store.standby.follower import Follower
 from dcnr.store.standby.served import ServedMirror
+from dcnr.transport.grpc.client import _METHODS
+from dcnr.trust.readers import TRUSTED
 from dcnr.trust.takeover import has_taken_over
 from tests.sim.standbys.loop import ProcessLoop, elapse
 
@@ -147,7 +150,8 @@ class Site(Process):
     def admit(self, caller: Site, call: str) -> None:
         """Raises :class:`Refused` unless the charter that this site knows allows the call."""
         known, key = self.world.communities[self], caller.signer.key
-        known.check_call(Caller(peer=caller.peer, key=key, roles=known.roles(caller.peer, key, ())), call)
+        roles = known.roles(caller.peer, key, ())
+        known.check_call(Caller(peer=caller.peer, key=key, roles=roles, reader=TRUSTED), call)
 
     def connect(self, address: str) -> Connection:
         return Connection(self, self.world.by_peer[peer_of(community.signer_of(address).key)])
@@ -193,7 +197,7 @@ class Connection:
         async def serve() -> None:
             try:
                 if caller is not server:
-                    server.admit(caller, type(message).__name__)
+                    server.admit(caller, _METHODS[type(message)].name)
                 if unary:
                     replies.put_nowait(await server.calls.call(message))
                     return

@@ -8,14 +8,15 @@ from types import SimpleNamespace
 import pytest
 
 from dcnr.config import Limits
-from dcnr.membership.community import BALLOT_CALLS, MEMBER_CALLS
+from dcnr.membership.callers import ACCESS, BALLOTS, MACHINE_CALLS
 from dcnr.protocol import messages as m
 from dcnr.store.standby.calls import FORWARDED, StandbyCalls
 from tests.client.test_inference import Network, news, replica
 
 
 def test_a_standby_forwards_all_requests_of_members_and_ballots_except_those_about_itself():
-    permitted = {getattr(m, name) for name in MEMBER_CALLS | BALLOT_CALLS if hasattr(m, name)}
+    names = MACHINE_CALLS | {name for name, access in ACCESS.items() if access is BALLOTS}
+    permitted = {getattr(m, name) for name in names if hasattr(m, name)} | {m.SessionQuery}
     assert set(FORWARDED) == permitted - {m.Register, m.GetStatus}
 
 

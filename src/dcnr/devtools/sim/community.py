@@ -4,13 +4,14 @@ Signatures are hashes, which is fast and suffices where nobody forges them."""
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from dcnr.devtools.sim.process import StartArguments
 from dcnr.ids import Instance, PeerId, SessionId, Sha256
-from dcnr.membership.community import ORCHESTRATOR, Community
+from dcnr.membership.callers import ORCHESTRATOR
+from dcnr.membership.community import Community
 from dcnr.membership.discovery import REMEMBERED
 from dcnr.membership.gossip import Presence
 from dcnr.membership.identity import RECORD, PeerRecord, sign
@@ -18,6 +19,7 @@ from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.community.admissions import member_key
 from dcnr.orchestrator.community.ledger import entry_key, seal
 from dcnr.orchestrator.community.operators import certificate_key
+from dcnr.people.directory import OWNED, Directory, Person, key_sha256
 from dcnr.trust.charter import Charter, Charters, id_of, read_charter
 from dcnr.trust.ledger import LedgerEntry, SettledWork
 from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
@@ -89,6 +91,13 @@ def passed_audits(peers: Iterable[PeerId], count: int) -> dict[str, bytes]:
 def members(peers: Iterable[PeerId]) -> dict[str, bytes]:
     """Return store objects with the keys of these PNodes, as if they had joined."""
     return {member_key(peer): f"{signer_of(peer).key.hex()} ".encode() for peer in peers}
+
+
+def owners(people: Mapping[PeerId, str]) -> dict[str, bytes]:
+    """Return store objects with a directory in which each of these PNodes belongs to a person. Her id, name and key are the given text."""
+    entries = [Person(id=id, name=id, key_sha256=key_sha256(id)).to_entry() for id in dict.fromkeys(people.values())]
+    entries += [{"do": "machine", "machine": peer, "person": id, "state": OWNED} for peer, id in people.items()]
+    return {Directory.key(number): json_bytes(entry) for number, entry in enumerate(entries, start=1)}
 
 
 def member(start: StartArguments) -> dict[str, Any]:

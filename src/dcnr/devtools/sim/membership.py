@@ -17,7 +17,8 @@ from dcnr.config import LIMITS, Limits
 from dcnr.devtools.sim.wire import FRAMING_BYTES, wire_bytes
 from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.machine import Close, Dial, Effect, Instant, LinkDown, LinkUp, Persist, Received, Send
-from dcnr.membership.community import ORCHESTRATOR, Community
+from dcnr.membership.callers import ORCHESTRATOR
+from dcnr.membership.community import Community
 from dcnr.membership.discovery import REMEMBERED, DialTarget, remembered_bytes
 from dcnr.membership.gossip import Gossip, Presence
 from dcnr.membership.identity import RECORD, PeerRecord, Signer, Verify, peer_of, sign

@@ -165,6 +165,7 @@ class Admissions:
                 with_trust = replace(
                     news,
                     operator=node.operator,
+                    person=node.person,
                     operator_known=node.operator_known,
                     trusted_until_unix_s=node.trusted_until_unix_s,
                 )
@@ -295,6 +296,16 @@ class Admissions:
         terms = {"uses": 1, "copy_secret": message.secret, "standby": message.standby}
         return await self._store_invite(message.join_key, message.valid_s, terms)
 
+    async def create_single(self, join_key: str, valid_s: float) -> m.InviteCreated:
+        """Stores an invite for one machine with the caller's join key, unless it exists. Raises :class:`Refused` if that is for more."""
+        if not is_hexadecimal(join_key, SECRET_CHARACTERS):
+            raise ProtocolError(f"a join key has {SECRET_CHARACTERS} hexadecimal characters")
+        created = await self._store_invite(join_key, valid_s, {"uses": 1})
+        stored = _parse_invite(await self._effects.read(invite_key(created.invite)))
+        if stored.uses != 1 or not stored.has_key(join_key):
+            raise Refused("only an invite for one machine can be a person's own")
+        return created
+
     async def _store_invite(self, join_key: str, valid_s: float, terms: dict[str, Any]) -> m.InviteCreated:
         if not 0 < valid_s < 100 * 366 * 86400:
             raise UsageError(f"an invite is valid for a time above 0, found {valid_s:g} s")
@@ -317,6 +328,22 @@ class Admissions:
         await self.append({"peer": "*" if message.members else "", "invite": invite, "undo": False})
         return m.InviteRevoked(invite=invite)
 
+    async def exclude_members(self, invite: str) -> None:
+        """Revokes an invite, and excludes the machines that have joined by it."""
+        await self.append({"peer": "*", "invite": invite, "undo": False})
+
+    async def _closed(self) -> frozenset[str]:
+        """The invites that admit no further machine: the revoked ones, and those that a blocked machine could use with a new key."""
+        of_blocked = [(await self.member(peer))[1] for peer in sorted(self._community.blocked)]
+        return self._community.closed.union(of_blocked)
+
+    async def joined_by(self, invite: str) -> list[PeerId]:
+        """Returns the machines that have used an invite, oldest first."""
+        peers: list[PeerId] = []
+        while (data := await self._effects.read(_slot_key(invite, len(peers) + 1))) is not None:
+            peers.append(PeerId(data.decode(errors="replace")))
+        return peers
+
     async def list_invites(self, beginning: str = "") -> m.InviteList:
         """Lists all invites, or the one whose id starts with ``beginning``, with the machines that have joined by it."""
         event = await self._effects.asked(lambda id: StoreList(id=id, prefix=_INVITES))
@@ -330,13 +357,14 @@ class Admissions:
                 f"expected the id of an invite, or its beginning, which `dcnr invite list` shows, found {beginning!r}"
             )
         terms = map(_parse_invite, await self._read_all([invite_key(id) for id in ids]))
+        closed = await self._closed()
         infos = [
             m.InviteInfo(
                 invite=id,
                 until_unix_s=stored.until_unix_s,
                 uses=stored.uses,
                 joined=joined[id],
-                revoked=id in self._community.closed,
+                revoked=id in closed,
                 standby=stored.standby,
             )
             for id, stored in zip(ids, terms, strict=True)
@@ -345,9 +373,7 @@ class Admissions:
         if beginning:
             if not infos:
                 raise UnknownName(f"invite {beginning!r} is damaged in the store: make a new one")
-            slot_keys = [_slot_key(ids[0], number) for number in range(1, infos[0].joined + 1)]
-            machines = [PeerId((data or b"").decode(errors="replace")) for data in await self._read_all(slot_keys)]
-            infos = [replace(infos[0], machines=tuple(machines))]
+            infos = [replace(infos[0], machines=tuple(await self.joined_by(ids[0])))]
         return m.InviteList(unix_s=self._effects.unix_s(), invites=tuple(infos))
 
     async def _read_all(self, keys: Sequence[str]) -> list[bytes | None]:
@@ -368,7 +394,7 @@ class Admissions:
             raise ProtocolError("a machine joins with its own key")
         key, invite = await self.member(message.peer)
         if key != message.key.hex():
-            invite = await self._take_slot(message)
+            invite = await self.take_slot(message)
             await self._bind(message, invite)
         signer = self._effects.signer
         assert signer is not None
@@ -383,7 +409,7 @@ class Admissions:
         if not stored.copy_secret or not stored.has_key(message.join_key):
             return ""
         if await self._effects.read(_slot_key(invite, 1)) != message.peer.encode():
-            await self._take_slot(message)
+            await self.take_slot(message)
         return "" if invite in self._community.closed else stored.copy_secret
 
     async def member(self, peer: PeerId) -> tuple[str, str]:
@@ -397,7 +423,7 @@ class Admissions:
                 return key, invite
             number, revoked = number + 1, invite
 
-    async def _take_slot(self, message: m.Join) -> str:
+    async def take_slot(self, message: m.Join) -> str:
         """Finds the machine's slot in its invite or takes the first free one, so that a retry costs no second slot. Returns the invite's
         id; '' = the community is open."""
         if not message.join_key:
@@ -407,8 +433,8 @@ class Admissions:
                 "this community admits machines by invite only: ask one of its producers or governors for one"
             )
         invite = invite_id(message.join_key)
-        if invite in self._community.closed:
-            raise NotAdmitted("this invite was revoked: ask for a new one")
+        if invite in await self._closed():
+            raise NotAdmitted("this invite was revoked, or a machine that had used it was excluded: ask for a new one")
         stored = _parse_invite(await self._effects.read(invite_key(invite)))
         if not stored.has_key(message.join_key):
             raise NotAdmitted("this community does not know the invite's join key: copy the whole invite")

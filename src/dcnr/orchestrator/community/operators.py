@@ -4,7 +4,7 @@
 
     community/certificates/<n>               a certificate or revocation, with its signature
 
-Every orchestrator reads all of them, and keeps :attr:`~dcnr.membership.roster.Node.operator` of its PNodes current. The rules are in
+Every orchestrator reads all of them and the owners of machines, and keeps the standing of its PNodes and callers current. The rules are in
 :mod:`dcnr.trust.operators`.
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
+from typing import Protocol
 
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.ids import PeerId
@@ -26,6 +27,7 @@ from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.trust.expiry import charter_warning, trust_warning
 from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate, check_operator, read_certificate
+from dcnr.trust.readers import Reader
 
 
 def certificate_key(number: int) -> str:
@@ -38,16 +40,30 @@ def parse_certificate(value: Mapping[str, str]) -> m.Signed:
     return m.Signed(body=value["certificate"].encode(), key=key, signature=signature)
 
 
-class Operators:
-    """Stores the certificates of operators, and derives from them which PNodes are trusted."""
+class Owners(Protocol):
+    """The people who own machines, as far as their directory has been read."""
 
-    def __init__(self, effects: Effects, community: Community, admissions: Admissions) -> None:
+    async def read(self) -> None: ...
+
+    @property
+    def position(self) -> int:
+        """A number that grows with each change of the directory."""
+
+    def owner_of(self, peer: PeerId) -> str: ...
+
+
+class Operators:
+    """Stores the certificates of operators, and derives from them and from ``owners`` the standing of each machine."""
+
+    def __init__(self, effects: Effects, community: Community, admissions: Admissions, owners: Owners) -> None:
+        self._owners, self._owners_position = owners, 0
         self._effects = effects
         self._community = community
         self._admissions = admissions
         self._certificates = Certificates()
-        self.on_trusted: Callable[[], None] = lambda: None
-        """Called when a PNode turns out to be trusted."""
+        self.on_standing_changed: list[Callable[[PeerId], None]] = []
+        """Called for a PNode whose trust or owner has changed, or has become known."""
+        self.on_owners_changed: Callable[[], None] = lambda: None
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._poll = Poll(effects.pace)
         self.complete = False
@@ -62,13 +78,27 @@ class Operators:
     async def _read(self) -> None:
         if self._poll.is_due():
             await self._shared_log.read()
+            await self._owners.read()
         if not self.complete:
-            self.complete = True
+            self.complete, self._community.standing = True, self._standing
             for peer in self._effects.nodes:
                 self.registered(peer)
         if not self._judged_unix_s <= self._effects.unix_s() < self._next_end_unix_s:
             self.judge()
         self._effects.after(self._effects.limits.community_interval_s, self.begin)
+
+    def follow_owners(self) -> None:
+        """Applies the directory's changes since the last call, so that a removal takes effect before it is acknowledged."""
+        if self.complete and self._owners_position != self._owners.position:
+            self._owners_position = self._owners.position
+            self.judge()
+            self.on_owners_changed()
+
+    def _standing(self, peer: PeerId, invite: str) -> Reader:
+        operator = self._certificates.operator_of(
+            peer, invite, self._community.charter.operators, self._effects.unix_s()
+        )
+        return Reader(trusted=bool(operator), person=self._owners.owner_of(peer))
 
     def _take(self, data: bytes) -> None:
         """Applies the next certificate in the store. A damaged or forged one is skipped."""
@@ -117,28 +147,34 @@ class Operators:
         return bool(key and self._certificates.operator_of(peer, invite, operators, now_unix_s))
 
     def judge(self) -> None:
-        """Recomputes which PNodes are trusted: after a certificate or revocation, when one expires, and under a new charter."""
+        """Recomputes the standing of machines: after a certificate or revocation, when one expires, for a new owner or charter."""
+        self._community.changes += 1
         self._judged_unix_s = self._effects.unix_s()
         self._next_end_unix_s = self._certificates.next_end_unix_s(self._judged_unix_s)
         self._judge([peer for peer, node in self._effects.nodes.items() if node.operator_known])
 
     def _judge(self, peers: Iterable[PeerId]) -> None:
         operators, now_unix_s = frozenset(self._community.charter.operators), self._effects.unix_s()
-        news = []
+        news, changed = [], []
         for peer in peers:
             node = self._effects.nodes[peer]
             operator = self._certificates.operator_of(peer, node.invite, operators, now_unix_s)
             last = self._certificates.last_to_expire(peer, node.invite, operators)
             until_unix_s = last.until_unix_s if last else 0
-            if node.operator_known and (operator, until_unix_s) == (node.operator, node.trusted_until_unix_s):
+            person = self._owners.owner_of(peer)
+            if not node.operator_known or (operator, person) != (node.operator, node.person):
+                changed.append(peer)
+            elif until_unix_s == node.trusted_until_unix_s:
                 continue
             if node.operator_known and operator != node.operator:
                 self._effects.emit("trust_changed", None, {"peer": peer, "operator": operator})
             node.operator, node.operator_known, node.trusted_until_unix_s = operator, True, until_unix_s
+            node.person = person
             news.append(peer)
         self._admissions.tell(news)
-        if any(self._effects.nodes[peer].operator for peer in news):
-            self.on_trusted()
+        for peer in changed:
+            for callback in self.on_standing_changed:
+                callback(peer)
 
     def in_use(self) -> dict[OperatorCertificate, list[PeerId]]:
         """Groups the known PNodes that are not excluded by the certificate with which the trust in them ends."""

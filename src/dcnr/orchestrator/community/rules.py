@@ -8,7 +8,7 @@ from dcnr.membership.roster import Node
 from dcnr.orchestrator.effects import Effects
 from dcnr.session.audit_facts import AuditFacts
 from dcnr.trust.charter import LIMITS
-from dcnr.trust.readers import Privacy, Reader, may_read
+from dcnr.trust.readers import GUEST, Privacy, Reader, may_read
 from dcnr.trust.signatures import peer_of
 
 
@@ -33,6 +33,8 @@ def trusts(effects: Effects, node: Node) -> bool:
 
 def reader_of(effects: Effects, node: Node) -> Reader:
     """The standing of a PNode, which decides what it may read."""
+    if effects.community is not None and effects.community.has_excluded(node.descriptor.peer, node.invite):
+        return GUEST
     return Reader(trusted=trusts(effects, node), person=node.person)
 
 

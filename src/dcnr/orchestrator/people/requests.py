@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -14,6 +14,7 @@ from typing import Any
 from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
+from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.names import invented
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
@@ -28,6 +29,7 @@ from dcnr.orchestrator.people.erasure import Erasure
 from dcnr.orchestrator.people.erasure_plans import ErasurePlans
 from dcnr.orchestrator.people.gateways import announcement, link_url, server_urls
 from dcnr.orchestrator.people.join_links import JoinLinks
+from dcnr.orchestrator.people.machines import Machines
 from dcnr.orchestrator.people.moderation import Moderation
 from dcnr.orchestrator.people.promotion import Promoter, PromotionRule
 from dcnr.orchestrator.people.rebinding import Rebinding
@@ -40,11 +42,13 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
 from dcnr.people.log import checked_id, checked_time
+from dcnr.people.machines import owner_of
 from dcnr.people.organizers import Actor, check_organizer
 from dcnr.people.submission import approvals_needed
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
 from dcnr.session.standby import RETRACT, SUBMIT
+from dcnr.trust.readers import TRUSTED, Audience, Privacy, may_read
 
 
 class People:
@@ -79,6 +83,9 @@ class People:
         plans = ErasurePlans(effects, self.directory, self.submissions, rule.votes, releases, sessions)
         self.erasure = Erasure(plans, self._changes, self._person)
         self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
+        self.machines: Machines | None = None
+        if effects.community is not None and admissions is not None:
+            self.machines = Machines(effects, effects.community, admissions, self.directory, self._confirmed)
         self.voting = Voting(effects, rule.votes, self.directory, self.submissions, releases)
         self.trainings = Trainings(effects, self.voting, sessions, promotion)
         self._invites: dict[str, str] = {}
@@ -144,9 +151,20 @@ class People:
             case m.ListPeopleChanges(key=key, before=before):
                 await self._confirmed(key)
                 return await self._changes.history(before)
-            case m.ListPeople() | m.ListPersonalKeys():
-                people = list((await self.directory.fresh()).people.values())
-                return await self._list(people, names=isinstance(message, m.ListPeople))
+            case m.ListPeople():
+                return await self._list(list((await self.directory.fresh()).people.values()))
+            case m.ListPersonalKeys(reader=reader):
+                # A gateway sees the questions of those whose keys it accepts.
+                people = [
+                    person
+                    for person in (await self.directory.fresh()).people.values()
+                    if may_read(reader or TRUSTED, Privacy(audience=Audience.TRUSTED, person=person.id))
+                ]
+                return await self._list(people, names=False)
+            case _ if isinstance(message, m.MachineRequest):
+                if self.machines is None:
+                    raise UsageError(NO_COMMUNITY)
+                return await self.machines.answer(message, actor)
             case m.CreateJoinLink():
                 return await self._links.create(message, actor)
             case m.ListJoinLinks():
@@ -350,17 +368,18 @@ class People:
             links=tuple(self.directory.state.links),
         )
 
-    async def _owners(self, peers: Iterable[str]) -> dict[str, str]:
-        """Returns the id of the person to whom each PNode belongs, as far as it belongs to one."""
+    async def _owners(self, peers: Collection[str]) -> dict[str, str]:
+        """Returns the id of the person who gets each PNode's credit, if there is one: its owner, or else the one whose invite it has used."""
         if (admissions := self._admissions) is None:
             return dict.fromkeys(peers, OWNER)
         owners = {invite: person.id for person in self.directory.state.people.values() for invite in person.invites}
+        owned = {peer: owner for peer in peers if (owner := owner_of(self.directory.state, peer))}
         peers = list(peers) if owners else []
         revoked = self._revoked
         unknown = [peer for peer in peers if peer not in self._invites or self._invites[peer] in revoked]
         members = await concurrently(self._effects, lambda peer: admissions.member(PeerId(peer)), unknown)
         self._invites |= {peer: invite for peer, (_, invite) in zip(unknown, members, strict=True)}
-        return {peer: owners[self._invites[peer]] for peer in peers if self._invites[peer] in owners}
+        return {peer: owners[self._invites[peer]] for peer in peers if self._invites[peer] in owners} | owned
 
     @property
     def _revoked(self) -> frozenset[str]:

@@ -13,6 +13,8 @@ _ADDING = (
     | m.AddEncoderPiece
     | m.CreateJoinLink
     | m.JoinByLink
+    | m.LendMachine
+    | m.ProposeMachine
     | m.RecordDataset
     | m.RequestTraining
     | m.CreateSession
@@ -37,6 +39,8 @@ def adds_data(request: m.Message) -> bool:
             return request.action == "add"
         case m.ReviewSubmission():
             return request.approve
+        case m.DecideMachine():
+            return request.own
         case m.SetConsent():
             return request.named
         case m.RequestErasure():

@@ -29,7 +29,7 @@ _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrec
 _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally, m.ListPeopleChanges),
-    *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions, m.GetOwnData),
+    *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions, m.GetOwnData, m.ListOwnMachines),
     *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),
 )
 """The requests that a standby answers unless its copy is stale."""
@@ -44,6 +44,7 @@ _DECISIONS: dict[str, tuple[type, ...]] = {
     "a change of the current model": (m.PromoteSession, m.RollBackModel),
     "training": (m.CreateNetwork, m.CreateSession, m.ControlSession, m.SessionQuery, m.FollowSession, m.ListApproved),
     "an organizer's request": (m.AsOrganizer,),
+    "lending a computer": (m.LendMachine, m.DecideMachine, m.ProposeMachine, m.ListMachines),
     "freeing space": (m.PlanCleanup, m.CleanUp),
     "recording a verification": (m.RecordVerification,),
     "admitting a new member": (m.Join, m.CreateInvite, m.CreateCopyInvite, m.JoinByLink, m.CreateJoinLink),

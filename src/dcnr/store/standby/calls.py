@@ -25,7 +25,7 @@ FORWARDED = (
     *(m.ListNetworks, m.GetNetwork, m.ListReleases, m.SessionQuery, m.ReadSession, m.FollowSession, m.Locate),
     *(m.FollowReplicas, m.ReportAnswer, m.CheckFit, m.Generate, m.Forward),
     *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.JoinByLink, m.GetProvenance),
-    *(m.GetOwnData, m.RequestErasure),
+    *(m.GetOwnData, m.RequestErasure, m.LendMachine, m.DecideMachine, m.ListOwnMachines),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
     *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece, m.SubmitQuestion, m.ListCorrections),
     *(m.GetTally, m.PrepareBallot, m.CastBallot),

@@ -21,7 +21,8 @@ import grpc
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import ProtocolError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId, Sha256
-from dcnr.membership.community import LOCAL, MEMBER_CALLS, ORCHESTRATOR, STANDBY, Caller, Community, prove
+from dcnr.membership.callers import MACHINE_CALLS, ORCHESTRATOR, STANDBY, Caller
+from dcnr.membership.community import LOCAL, Community, prove
 from dcnr.membership.identity import TLS_NAME, PeerRecord, Signer
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import Descriptor, Introduce, Introduced, Proof, Signed
@@ -31,6 +32,7 @@ from dcnr.transport.grpc.channel import Channel, Metadata
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
 from dcnr.transport.grpc.generated import messages_pb2, services_pb2
 from dcnr.transport.grpc.status import with_privacy_advice
+from dcnr.trust.readers import TRUSTED
 
 METADATA = "dcnr-proof-bin"
 _INTRODUCE = services_pb2.DESCRIPTOR.services_by_name["Membership"].methods_by_name["Introduce"]
@@ -40,7 +42,7 @@ _PROOF_BYTES = 4096
 """Largest authentication proof that a server accepts in a call's metadata. One with an admission has less than 1 KB."""
 _NETWORK_BITS = 64
 """Prefix length by which IPv6 callers are rate-limited: whoever has one address has the whole prefix."""
-_LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL)
+_LOCAL = Caller(peer=PeerId(""), key=b"", roles=LOCAL, reader=TRUSTED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,7 +113,7 @@ class Security:
         certificate = pin.sha256
 
         def prove(call: str) -> Metadata:
-            caller = self.machine if self.machine is not None and call in MEMBER_CALLS else self
+            caller = self.machine if self.machine is not None and call in MACHINE_CALLS else self
             return caller._proof(certificate)
 
         channel = self._channel(target, receive_bytes, pin.certificate, http_proxy)

@@ -23,6 +23,7 @@ from grpc_reflection.v1alpha import reflection
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
 from dcnr.machine import Instant
+from dcnr.membership.callers import ACCESS
 from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
@@ -304,6 +305,7 @@ def _handler(service: ServiceDescriptor, methods: dict[str, Callable[..., Any]],
     """Returns the gRPC handler of a service from its ``methods``. ``admit`` authorizes each call, and errors become gRPC statuses."""
 
     def bound(method: MethodDescriptor) -> Any:
+        assert method.name in ACCESS, f"{method.name} does not declare its callers"
         kind = call_kind(method)
         guard = _guarded_stream if kind == "unary_stream" else status.guarded
         return getattr(grpc, f"{kind}_rpc_method_handler")(

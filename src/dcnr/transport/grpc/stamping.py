@@ -6,8 +6,9 @@ from dataclasses import replace
 from functools import cache
 from typing import Any, get_type_hints
 
-from dcnr.membership.community import STANDBY, Caller
-from dcnr.protocol.base import CallerKey, CallerPeer, ForwardedPeer
+from dcnr.errors import Unavailable
+from dcnr.membership.callers import STANDBY, STARTING, Caller
+from dcnr.protocol.base import CallerKey, CallerPeer, CallerReader, ForwardedPeer, Reader
 
 
 @cache
@@ -15,7 +16,9 @@ def identity_fields(message_class: type) -> dict[str, Any]:
     """The name and type of each field that holds the caller's identity, or a message with such a field."""
     fields = {}
     for name, hint in get_type_hints(message_class, include_extras=True).items():
-        if hint in (CallerKey, CallerPeer, ForwardedPeer) or (isinstance(hint, type) and identity_fields(hint)):
+        if hint in (CallerKey, CallerPeer, CallerReader, ForwardedPeer) or (
+            isinstance(hint, type) and identity_fields(hint)
+        ):
             fields[name] = hint
     return fields
 
@@ -29,7 +32,17 @@ def stamped(message: Any, caller: Caller | None) -> Any:
             values[name] = stamped(claimed, caller)
         elif hint == CallerKey:
             values[name] = "" if caller is None else caller.key.hex()
+        elif hint == CallerReader:
+            values[name] = None if caller is None else _standing(caller, claimed)
         elif caller is not None:
             forwarded = hint == ForwardedPeer and claimed and STANDBY in caller.roles
             values[name] = claimed if forwarded else caller.peer
     return replace(message, **values)
+
+
+def _standing(caller: Caller, claimed: Reader | None) -> Reader:
+    if claimed is not None and STANDBY in caller.roles:
+        return claimed
+    if caller.reader is None:
+        raise Unavailable(STARTING)
+    return caller.reader

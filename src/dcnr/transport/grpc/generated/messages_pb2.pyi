@@ -314,20 +314,22 @@ class PeerBlocked(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., undo: bool = ..., single_copy: bool = ...) -> None: ...
 
 class CommunityNews(_message.Message):
-    __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known", "trusted_until_unix_s")
+    __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known", "trusted_until_unix_s", "person")
     CHARTERS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
     OPERATOR_FIELD_NUMBER: _ClassVar[int]
     OPERATOR_KNOWN_FIELD_NUMBER: _ClassVar[int]
     TRUSTED_UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     blocked: _containers.RepeatedScalarFieldContainer[str]
     revoked: _containers.RepeatedScalarFieldContainer[str]
     operator: str
     operator_known: bool
     trusted_until_unix_s: int
-    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ..., trusted_until_unix_s: _Optional[int] = ...) -> None: ...
+    person: str
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ..., trusted_until_unix_s: _Optional[int] = ..., person: _Optional[str] = ...) -> None: ...
 
 class PublishCharter(_message.Message):
     __slots__ = ("charters",)
@@ -1556,7 +1558,7 @@ class ListNodes(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked", "responses_wrong", "budget", "next_turn", "disk", "home_problem", "trusted_until_unix_s", "sent_bytes_per_s", "route_problem")
+    __slots__ = ("descriptor", "capabilities", "colour", "silent_s", "memory_free_bytes", "vnodes", "tasks_done", "leaving", "unreachable", "quarantine", "quarantine_s", "operator", "untrusted", "excluded", "servings", "contributions", "paused", "upload_bytes_per_s", "upload_source", "computed_flops", "idle", "packed", "distrust", "distrust_s", "kept_bytes", "responses_reported", "responses_checked", "responses_wrong", "budget", "next_turn", "disk", "home_problem", "trusted_until_unix_s", "sent_bytes_per_s", "route_problem", "person")
     DESCRIPTOR_FIELD_NUMBER: _ClassVar[int]
     CAPABILITIES_FIELD_NUMBER: _ClassVar[int]
     COLOUR_FIELD_NUMBER: _ClassVar[int]
@@ -1592,6 +1594,7 @@ class NodeInfo(_message.Message):
     TRUSTED_UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     SENT_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
     ROUTE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
     descriptor: Descriptor
     capabilities: Capabilities
     colour: str
@@ -1627,7 +1630,8 @@ class NodeInfo(_message.Message):
     trusted_until_unix_s: int
     sent_bytes_per_s: float
     route_problem: str
-    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., home_problem: _Optional[str] = ..., trusted_until_unix_s: _Optional[int] = ..., sent_bytes_per_s: _Optional[float] = ..., route_problem: _Optional[str] = ...) -> None: ...
+    person: str
+    def __init__(self, descriptor: _Optional[_Union[Descriptor, _Mapping]] = ..., capabilities: _Optional[_Union[Capabilities, _Mapping]] = ..., colour: _Optional[str] = ..., silent_s: _Optional[float] = ..., memory_free_bytes: _Optional[int] = ..., vnodes: _Optional[_Iterable[str]] = ..., tasks_done: _Optional[int] = ..., leaving: bool = ..., unreachable: _Optional[_Iterable[_Union[CannotReach, _Mapping]]] = ..., quarantine: _Optional[str] = ..., quarantine_s: _Optional[float] = ..., operator: _Optional[str] = ..., untrusted: bool = ..., excluded: bool = ..., servings: _Optional[_Iterable[_Union[ServingState, _Mapping]]] = ..., contributions: _Optional[_Iterable[_Union[ContributorState, _Mapping]]] = ..., paused: bool = ..., upload_bytes_per_s: _Optional[float] = ..., upload_source: _Optional[str] = ..., computed_flops: _Optional[float] = ..., idle: _Optional[str] = ..., packed: _Optional[_Iterable[_Union[PackedWeights, _Mapping]]] = ..., distrust: _Optional[str] = ..., distrust_s: _Optional[float] = ..., kept_bytes: _Optional[int] = ..., responses_reported: _Optional[int] = ..., responses_checked: _Optional[int] = ..., responses_wrong: _Optional[int] = ..., budget: _Optional[_Iterable[_Union[MemoryGrant, _Mapping]]] = ..., next_turn: _Optional[str] = ..., disk: _Optional[_Union[DiskSpace, _Mapping]] = ..., home_problem: _Optional[str] = ..., trusted_until_unix_s: _Optional[int] = ..., sent_bytes_per_s: _Optional[float] = ..., route_problem: _Optional[str] = ..., person: _Optional[str] = ...) -> None: ...
 
 class RecallStates(_message.Message):
     __slots__ = ("session", "objects", "token")
@@ -3101,9 +3105,79 @@ class ListPeople(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class Reader(_message.Message):
+    __slots__ = ("trusted", "person")
+    TRUSTED_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    trusted: bool
+    person: str
+    def __init__(self, trusted: bool = ..., person: _Optional[str] = ...) -> None: ...
+
 class ListPersonalKeys(_message.Message):
+    __slots__ = ("reader",)
+    READER_FIELD_NUMBER: _ClassVar[int]
+    reader: Reader
+    def __init__(self, reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+
+class LendMachine(_message.Message):
+    __slots__ = ("key", "join_key")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    JOIN_KEY_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    join_key: str
+    def __init__(self, key: _Optional[str] = ..., join_key: _Optional[str] = ...) -> None: ...
+
+class DecideMachine(_message.Message):
+    __slots__ = ("key", "machine", "own")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
+    OWN_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    machine: str
+    own: bool
+    def __init__(self, key: _Optional[str] = ..., machine: _Optional[str] = ..., own: bool = ...) -> None: ...
+
+class ListOwnMachines(_message.Message):
+    __slots__ = ("key",)
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    def __init__(self, key: _Optional[str] = ...) -> None: ...
+
+class ProposeMachine(_message.Message):
+    __slots__ = ("machine", "name")
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    machine: str
+    name: str
+    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+
+class ListMachines(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class MachineInfo(_message.Message):
+    __slots__ = ("machine", "name", "connected", "trusted", "owner", "proposed_to")
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CONNECTED_FIELD_NUMBER: _ClassVar[int]
+    TRUSTED_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    PROPOSED_TO_FIELD_NUMBER: _ClassVar[int]
+    machine: str
+    name: str
+    connected: bool
+    trusted: bool
+    owner: str
+    proposed_to: str
+    def __init__(self, machine: _Optional[str] = ..., name: _Optional[str] = ..., connected: bool = ..., trusted: bool = ..., owner: _Optional[str] = ..., proposed_to: _Optional[str] = ...) -> None: ...
+
+class MachineList(_message.Message):
+    __slots__ = ("machines", "single_copy")
+    MACHINES_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    machines: _containers.RepeatedCompositeFieldContainer[MachineInfo]
+    single_copy: bool
+    def __init__(self, machines: _Optional[_Iterable[_Union[MachineInfo, _Mapping]]] = ..., single_copy: bool = ...) -> None: ...
 
 class AnnounceGateway(_message.Message):
     __slots__ = ("url", "public", "server")
@@ -4012,7 +4086,7 @@ class ListPeopleChanges(_message.Message):
     def __init__(self, key: _Optional[str] = ..., before: _Optional[int] = ...) -> None: ...
 
 class AsOrganizer(_message.Message):
-    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_erasable", "get_erasure_plan", "erase_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
+    __slots__ = ("key", "get_training", "request_training", "cancel_training", "close_vote", "promote_session", "roll_back_model", "check_organizer", "plan_cleanup", "clean_up", "list_people", "change_person", "list_machines", "propose_machine", "list_erasable", "get_erasure_plan", "erase_person", "list_join_links", "create_join_link", "revoke_join_link", "add_document", "set_document_date", "keep_addressing", "search_submissions", "moderate_submission")
     KEY_FIELD_NUMBER: _ClassVar[int]
     GET_TRAINING_FIELD_NUMBER: _ClassVar[int]
     REQUEST_TRAINING_FIELD_NUMBER: _ClassVar[int]
@@ -4025,6 +4099,8 @@ class AsOrganizer(_message.Message):
     CLEAN_UP_FIELD_NUMBER: _ClassVar[int]
     LIST_PEOPLE_FIELD_NUMBER: _ClassVar[int]
     CHANGE_PERSON_FIELD_NUMBER: _ClassVar[int]
+    LIST_MACHINES_FIELD_NUMBER: _ClassVar[int]
+    PROPOSE_MACHINE_FIELD_NUMBER: _ClassVar[int]
     LIST_ERASABLE_FIELD_NUMBER: _ClassVar[int]
     GET_ERASURE_PLAN_FIELD_NUMBER: _ClassVar[int]
     ERASE_PERSON_FIELD_NUMBER: _ClassVar[int]
@@ -4048,6 +4124,8 @@ class AsOrganizer(_message.Message):
     clean_up: CleanUp
     list_people: ListPeople
     change_person: ChangePerson
+    list_machines: ListMachines
+    propose_machine: ProposeMachine
     list_erasable: ListErasable
     get_erasure_plan: GetErasurePlan
     erase_person: ErasePerson
@@ -4059,4 +4137,4 @@ class AsOrganizer(_message.Message):
     keep_addressing: KeepAddressing
     search_submissions: SearchSubmissions
     moderate_submission: ModerateSubmission
-    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_erasable: _Optional[_Union[ListErasable, _Mapping]] = ..., get_erasure_plan: _Optional[_Union[GetErasurePlan, _Mapping]] = ..., erase_person: _Optional[_Union[ErasePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., get_training: _Optional[_Union[GetTraining, _Mapping]] = ..., request_training: _Optional[_Union[RequestTraining, _Mapping]] = ..., cancel_training: _Optional[_Union[CancelTraining, _Mapping]] = ..., close_vote: _Optional[_Union[CloseVote, _Mapping]] = ..., promote_session: _Optional[_Union[PromoteSession, _Mapping]] = ..., roll_back_model: _Optional[_Union[RollBackModel, _Mapping]] = ..., check_organizer: _Optional[_Union[CheckOrganizer, _Mapping]] = ..., plan_cleanup: _Optional[_Union[PlanCleanup, _Mapping]] = ..., clean_up: _Optional[_Union[CleanUp, _Mapping]] = ..., list_people: _Optional[_Union[ListPeople, _Mapping]] = ..., change_person: _Optional[_Union[ChangePerson, _Mapping]] = ..., list_machines: _Optional[_Union[ListMachines, _Mapping]] = ..., propose_machine: _Optional[_Union[ProposeMachine, _Mapping]] = ..., list_erasable: _Optional[_Union[ListErasable, _Mapping]] = ..., get_erasure_plan: _Optional[_Union[GetErasurePlan, _Mapping]] = ..., erase_person: _Optional[_Union[ErasePerson, _Mapping]] = ..., list_join_links: _Optional[_Union[ListJoinLinks, _Mapping]] = ..., create_join_link: _Optional[_Union[CreateJoinLink, _Mapping]] = ..., revoke_join_link: _Optional[_Union[RevokeJoinLink, _Mapping]] = ..., add_document: _Optional[_Union[AddDocument, _Mapping]] = ..., set_document_date: _Optional[_Union[SetDocumentDate, _Mapping]] = ..., keep_addressing: _Optional[_Union[KeepAddressing, _Mapping]] = ..., search_submissions: _Optional[_Union[SearchSubmissions, _Mapping]] = ..., moderate_submission: _Optional[_Union[ModerateSubmission, _Mapping]] = ...) -> None: ...

@@ -1,0 +1,136 @@
+"""Answers the requests of :mod:`dcnr.protocol.machines`, and gives a machine that joins with a member's own invite to her."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+
+from dcnr.errors import Unavailable, UnknownName
+from dcnr.flow import Flow
+from dcnr.ids import PeerId
+from dcnr.membership.community import Community
+from dcnr.membership.identity import is_peer_id
+from dcnr.membership.invite import invite_id
+from dcnr.membership.names import invented, readable
+from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.people.stored_log import StoredLog
+from dcnr.people import machines
+from dcnr.people.directory import Directory, Person
+from dcnr.people.organizers import Actor, check_change
+from dcnr.protocol import messages as m
+from dcnr.trust.readers import GUEST
+
+_LENDING_VALID_S = 7 * 86400
+"""Time for which a member's command admits her machine: enough to get to it, and to install DCNR there."""
+
+
+@dataclass(eq=False, repr=False)
+class Machines:
+    """The owners of a community's machines. ``confirmed`` authenticates a confirmed person by her key."""
+
+    effects: Effects
+    community: Community
+    admissions: Admissions
+    directory: StoredLog[Directory]
+    confirmed: Callable[[str], Flow[Person]]
+
+    # --- for the standing of machines -----------------------------------------------------------------------
+
+    async def read(self) -> None:
+        """Reads the directory's new entries. If too many requests wait for it, they do."""
+        with suppress(Unavailable):
+            await self.directory.fresh()
+
+    @property
+    def position(self) -> int:
+        return self.directory.state.position
+
+    def owner_of(self, peer: PeerId) -> str:
+        return machines.owner_of(self.directory.state, peer)
+
+    async def exclude_removed(self) -> None:
+        """Excludes the machines that a removed person has admitted, unless they have become trusted or another person's."""
+        directory = self.directory.state
+        for invite, lending in list(directory.lendings.items()):
+            if not lending.machine or lending.person not in directory.removed or invite in self.community.revoked:
+                continue
+            if self.community.reader(PeerId(lending.machine), invite) == GUEST:
+                await self.admissions.exclude_members(invite)
+
+    # --- requests -------------------------------------------------------------------------------------------
+
+    async def join(self, message: m.Join) -> m.Joined:
+        """Admits a machine. With a lending, it becomes that person's first, also if it has joined before as a guest's."""
+        invite = invite_id(message.join_key)
+        if invite in (await self.directory.fresh()).lendings:
+            is_admitted = (await self.admissions.member(message.peer))[0] == message.key.hex()
+            # An admitted machine shows its invite at every start, also one that has ended.
+            if not is_admitted or machines.is_open(self.directory.state, invite):
+                machines.arrive(self.directory.state, message.peer, invite)
+                await self.admissions.take_slot(message)
+                await self.directory.commit(lambda directory: machines.arrive(directory, message.peer, invite))
+        return await self.admissions.join(message)
+
+    async def answer(self, message: m.MachineRequest, actor: Actor) -> m.Message:
+        match message:
+            case m.LendMachine():
+                person = await self.confirmed(message.key)
+                created = await self.admissions.create_single(message.join_key, _LENDING_VALID_S)
+                await self.directory.commit(lambda directory: machines.lend(directory, person, created.invite))
+                return created
+            case m.DecideMachine(machine=machine, own=own):
+                person, invite = await self.confirmed(message.key), await self._invite_of(machine)
+                await self.directory.commit(lambda state: machines.decide(state, person, machine, invite, own=own))
+                return await self._own(person)
+            case m.ListOwnMachines():
+                return await self._own(await self.confirmed(message.key))
+            case m.ProposeMachine(machine=machine, name=name):
+                await self._invite_of(machine)
+                check_change(await self.directory.fresh(), actor)
+                await self.directory.commit(lambda directory: machines.propose(directory, machine, name))
+                return await self._all()
+            case m.ListMachines():
+                return await self._all()
+
+    async def _invite_of(self, machine: PeerId) -> str:
+        """Returns the invite with which a machine has joined. Raises :class:`UnknownName` if it has not, or is excluded."""
+        key, invite = await self.admissions.member(machine) if is_peer_id(machine) else ("", "")
+        if not key or machine in self.community.blocked:
+            raise UnknownName(f"no machine of the community has the id {machine[:40]!r}: `dcnr nodes` shows the ids")
+        return invite
+
+    async def _own(self, person: Person) -> m.MachineList:
+        peers = [PeerId(peer) for peer, one in self.directory.state.machines.items() if one.person == person.id]
+        for invite in person.invites:
+            peers += await self.admissions.joined_by(invite)
+        infos = await self._described(peers)
+        return m.MachineList(machines=tuple(one for one in infos if person.name in (one.owner, one.proposed_to)))
+
+    async def _all(self) -> m.MachineList:
+        directory = await self.directory.fresh()
+        return m.MachineList(machines=await self._described([*self.effects.nodes, *map(PeerId, directory.machines)]))
+
+    async def _described(self, peers: Iterable[PeerId]) -> tuple[m.MachineInfo, ...]:
+        """Describes those of the machines that are admitted."""
+        directory, infos = self.directory.state, []
+
+        def name_of(id: str) -> str:
+            return directory.people[id].name if id else ""
+
+        for peer in dict.fromkeys(peers):
+            key, invite = await self.admissions.member(peer)
+            if not key or peer in self.community.blocked:
+                continue
+            node = self.effects.nodes.get(peer)
+            info = m.MachineInfo(
+                machine=peer,
+                name=readable("" if node is None else node.capabilities.name) or invented(peer),
+                connected=node is not None and node.usable,
+                trusted=(self.community.reader(peer, invite) or GUEST).trusted,
+                owner=name_of(machines.owner_of(directory, peer)),
+                proposed_to=name_of(machines.proposed_to(directory, peer, invite)),
+            )
+            infos.append(info)
+        return tuple(infos)
