@@ -199,9 +199,7 @@ async def test_a_client_that_reads_nothing_keeps_no_place():
         return messages.pop() if messages else await stall()
 
     metrics = Metrics(frozenset())
-    entrance = RequestGuard(
-        answer, access=Access(), limits=Limits(client_patience_s=0.01), metrics=metrics, public=frozenset()
-    )
+    entrance = RequestGuard(answer, access=Access(), limits=Limits(client_patience_s=0.01), metrics=metrics, routes=())
     async with asyncio.timeout(10):
         await entrance({"type": "http", "path": CHAT, "headers": []}, receive, stall)
     assert (ended, metrics.registry.get_sample_value("dcnr_http_requests_open")) == ([True], 0)

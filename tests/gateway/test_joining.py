@@ -5,13 +5,16 @@ from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
 import aiohttp
+import pytest
 
 from dcnr import errors
 from dcnr.gateway import joining
+from dcnr.gateway.admission import Admission
+from dcnr.gateway.personal_keys import Caller
 from dcnr.protocol import messages as m
 from tests.gateway.serving import Model, post, served
 from tests.gateway.test_people import CHAT, KEYED, Watched, gateway
-from tests.orchestrator.test_join_links import EVE, MAX, SECRET, club, confirm, join, link, names
+from tests.orchestrator.test_join_links import EVE, MAX, SECRET, club, confirm, link, names
 
 JOIN = "/api/v1/join"
 
@@ -40,7 +43,7 @@ async def visitor(calls):
         yield url, session
 
 
-async def test_a_retry_gets_the_same_key_at_any_gateway_and_the_key_chats_at_once():
+async def test_a_retry_gets_the_same_key_at_any_gateway_and_the_key_chats_once_it_is_confirmed():
     calls, asked = Calls(), {"secret": SECRET, "nonce": "n" * 32}
     async with visitor(calls) as (_, one), visitor(calls) as (_, other):
         assert await post(one, JOIN, **asked) == (200, {"name": "", "key": ""})
@@ -48,6 +51,8 @@ async def test_a_retry_gets_the_same_key_at_any_gateway_and_the_key_chats_at_onc
         assert await post(other, JOIN, **asked, name="Zoe") == await post(other, JOIN, **asked) == joined
         assert (await post(one, JOIN, secret=SECRET, name="Zoe"))[1]["error"]["reason"] == "name_taken"
         one.headers["Authorization"] = f"Bearer {joined[1]['key']}"
+        assert (await post(one, "/v1/chat/completions", **CHAT))[1]["error"]["reason"] == "unconfirmed"
+        calls.orchestrator.ask(confirm("Zoe"))
         assert (await post(one, "/v1/chat/completions", **CHAT))[0] == 200
     assert names(calls.orchestrator) == ["Ana", "Eve", "Max", "Zoe"]
 
@@ -83,13 +88,22 @@ async def test_a_body_that_never_arrives_only_takes_a_slot_for_joining():
         writer.close()
 
 
-async def test_unconfirmed_people_leave_some_of_the_open_requests_to_the_others():
+def test_unconfirmed_people_leave_some_of_the_open_requests_to_the_others():
+    admission = Admission(4)
+    first, second = (Caller(person=name, key="", unconfirmed=True) for name in ("Eve", "Max"))
+    with admission.admitted(first), admission.admitted(Caller(person="Zoe", key="")), pytest.raises(errors.NoCapacity):
+        admission.take(second, 1)
+    admission.take(second, 1)
+
+
+async def test_a_removal_ends_a_running_answer_and_refuses_the_very_next_request():
     calls, model = Calls(), Model(go_on=asyncio.Event())
-    for message in (zoe := join("Zoe"), confirm("Zoe")):
-        calls.orchestrator.ask(message)
-    async with gateway(model, calls, http_people_requests=4) as call:
+    for name in ("Eve", "Max"):
+        calls.orchestrator.ask(confirm(name))
+    async with gateway(model, calls, people_refresh_s=3600, people_stale_s=7200) as call:
         chat = asyncio.create_task(call("/v1/chat/completions", CHAT, EVE))
         await model.computes(1)
-        assert [(await call("/v1/models", key=key))[0] for key in (MAX, zoe.key)] == [429, 200]
-        model.go_on.set()
-        assert [(await chat)[0], (await call("/v1/models", key=MAX))[0]] == [200, 200]
+        calls.orchestrator.ask(m.ChangePerson(action="remove", name="Eve"))
+        assert [(await call("/v1/models", key=key))[0] for key in (EVE, MAX)] == [401, 200]
+        assert (await chat)[0] == 401
+        await model.computes(0)

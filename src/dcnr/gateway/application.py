@@ -8,7 +8,6 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.middleware import Middleware
 from starlette.middleware.errors import ServerErrorMiddleware
-from starlette.routing import Route
 
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.config import LIMITS, Limits
@@ -40,7 +39,8 @@ from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.ports import NetworkState, TextModels
-from dcnr.gateway.static_files import PUBLIC, StaticFiles
+from dcnr.gateway.routes import Route
+from dcnr.gateway.static_files import StaticFiles
 from dcnr.session.release import CURRENT
 
 
@@ -60,7 +60,8 @@ def application(
     ``default_model``: the model for requests that name none; '' = ``current``. ``url``: the address in links; '' = the public URL.
     ``reader_version``: the version of the readers that ``read_document`` uses.
     """
-    personal = [
+    routes = [
+        *monitoring.ROUTES,
         *models.ROUTES,
         *chat_completions.ROUTES,
         *responses_api.ROUTES,
@@ -69,17 +70,16 @@ def application(
         *checks.ROUTES,
     ]
     if people is not None:
-        personal += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
-        personal += trainings.ROUTES
-        personal += [*directory.ROUTES, *erasure.ROUTES, *health.ROUTES, *moderation.ROUTES]
-        personal += documents.routes(read_document, reader_version) if read_document else ()
-    routes = [*personal, *monitoring.ROUTES]
+        routes += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
+        routes += trainings.ROUTES
+        routes += [*directory.ROUTES, *erasure.ROUTES, *health.ROUTES, *moderation.ROUTES]
+        routes += documents.routes(read_document, reader_version) if read_document else ()
     if watched is not None:
         files = StaticFiles("index.html")
         routes += [*dashboard.routes(watched, limits), *dashboard.details(watched)]
         routes += [*files.asset_routes(), *web_app.routes(files, people)]
     keys = people.keys if people else None
-    app, metrics = guarded_app(routes, access, limits, personal=personal, keys=keys)
+    app, metrics = guarded_app(routes, access, limits, keys)
     app.add_middleware(CrossOrigin, access=access, keys=keys)
     grammars = GrammarSandbox(limits, limits.grammar_cpu_s)
     app.state.gateway = Gateway(
@@ -95,21 +95,14 @@ def application(
 
 
 def guarded_app(
-    routes: list[Route],
-    access: Access,
-    limits: Limits,
-    personal: Sequence[Route] = (),
-    keys: PersonalKeys | None = None,
+    routes: Sequence[Route], access: Access, limits: Limits, keys: PersonalKeys | None = None
 ) -> tuple[Starlette, monitoring.Metrics]:
-    """``personal``: the routes that the personal keys in ``keys`` reach."""
+    """Builds an application whose routes only their declared callers reach. ``keys`` knows the personal keys."""
     metrics = monitoring.Metrics(frozenset(route.path for route in routes))
-    public = frozenset(route.path for route in routes if route.name == PUBLIC)
     app = Starlette(
         routes=routes,
         middleware=[
-            Middleware(
-                RequestGuard, access=access, limits=limits, metrics=metrics, public=public, personal=personal, keys=keys
-            ),
+            Middleware(RequestGuard, access=access, limits=limits, metrics=metrics, routes=routes, keys=keys),
             # Starlette's own error middleware is outermost, where the response to a crash would get neither metrics nor CORS headers.
             Middleware(ServerErrorMiddleware, handler=refuse),
         ],

@@ -23,7 +23,6 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from dcnr.answers.library import Library
 from dcnr.answers.ports import TextModel
@@ -45,6 +44,7 @@ from dcnr.gateway.errors import described
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.queue_places import Waiter
+from dcnr.gateway.routes import MEMBERS, Route
 from dcnr.gateway.writing import EventStream, event
 from dcnr.inference.chat.output import OutputFormat, OutputParser
 from dcnr.inference.detokenizer import Detokenizer
@@ -317,7 +317,11 @@ def routes() -> list[Route]:
             )
         return _for(request, await people_of(request).calls.document(replace(ballot, key=key_of(request), pick=pick)))
 
-    return [route("vote", tally), route("vote/pair", draw, post=JSON), route("vote/ballot", cast, post=JSON)]
+    return [
+        route("vote", tally, MEMBERS),
+        route("vote/pair", draw, MEMBERS, post=JSON),
+        route("vote/ballot", cast, MEMBERS, post=JSON),
+    ]
 
 
 def _for(request: Request, tally: dict[str, Any]) -> dict[str, Any]:

@@ -6,11 +6,11 @@ from collections.abc import Collection
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.completions.outputs import Check
 from dcnr.errors import UnknownName
 from dcnr.gateway.generation import Gateway, gateway_of
+from dcnr.gateway.routes import MEMBERS, Route
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG
 
 RESPONSES_KEPT = 10_000
@@ -39,4 +39,4 @@ async def _retrieve(request: Request) -> Response:
     return JSONResponse(check_entry(id, checks), headers={"Cache-Control": "no-store"})
 
 
-ROUTES = (Route("/v1/checks/{id}", _retrieve),)
+ROUTES = (Route("/v1/checks/{id}", _retrieve, MEMBERS),)

@@ -7,7 +7,6 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from dcnr.completions.parameters import TEXT_MAX_TOKENS, read_completions
 from dcnr.completions.ports import Tokenizer
@@ -16,6 +15,7 @@ from dcnr.completions.structured import read_structure
 from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_generation, read_request
 from dcnr.gateway.responding import respond
+from dcnr.gateway.routes import MEMBERS, Route
 from dcnr.gateway.tokenization import finite, token_text
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
 from dcnr.inference_types import TokenLogprobs
@@ -103,4 +103,4 @@ class _Formatter:
         return entries
 
 
-ROUTES = (Route("/v1/completions", _complete, methods=["POST"]),)
+ROUTES = (Route("/v1/completions", _complete, MEMBERS, methods=["POST"]),)

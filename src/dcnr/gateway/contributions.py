@@ -9,13 +9,13 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.completions.fields import Fields
 from dcnr.documents.grounding.injection_hints import addressing_quotes
 from dcnr.errors import InvalidData, Refused, Unavailable
 from dcnr.gateway.generation import gateway_of
 from dcnr.gateway.personal_models import People
+from dcnr.gateway.routes import MEMBERS, PEOPLE, Callers, Route
 from dcnr.inference.chat.output import has_thinking_switch
 from dcnr.people.corrections import unanswered
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
@@ -42,7 +42,7 @@ def key_of(request: Request) -> str:
     return "" if request.state.caller is None else str(request.state.caller.key)
 
 
-def route(path: str, handler: Handler, *, post: str = "", name: str | None = None) -> Route:
+def route(path: str, handler: Handler, callers: Callers, *, post: str = "") -> Route:
     """An endpoint that only the pages of the community's gateways reach, whatever ``--allow-origin`` says.
 
     ``post``: the content type of a POST endpoint, which HTML forms cannot send. The handler gets a JSON body, or else the query, as fields.
@@ -64,7 +64,7 @@ def route(path: str, handler: Handler, *, post: str = "", name: str | None = Non
         reply = await handler(request, fields)
         return reply if isinstance(reply, Response) else JSONResponse(reply, headers={"Cache-Control": "no-store"})
 
-    return Route(f"/api/v1/{path}", endpoint, methods=["POST" if post else "GET"], name=name)
+    return Route(f"/api/v1/{path}", endpoint, callers, methods=["POST" if post else "GET"])
 
 
 async def _me(request: Request, fields: Fields) -> dict[str, Any]:
@@ -212,17 +212,17 @@ async def _provenance(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 ROUTES = (
-    route("me", _me),
-    route("me/consent", _consent, post=JSON),
-    route("serving", _serving),
-    route("submissions", _own),
-    route("submissions", _submit, post=JSON),
-    route("submissions/preview", _read_file, post="application/octet-stream"),
-    route("submissions/withdraw", _withdraw, post=JSON),
-    route("review", _review, post=JSON),
-    route("review/undo", _undo, post=JSON),
-    route("corrections", _to_correct),
-    route("unanswered", _submit_question, post=JSON),
-    route("releases", _provenance),
-    route("releases/{release:path}", _provenance),
+    route("me", _me, PEOPLE),
+    route("me/consent", _consent, MEMBERS, post=JSON),
+    route("serving", _serving, MEMBERS),
+    route("submissions", _own, PEOPLE),
+    route("submissions", _submit, MEMBERS, post=JSON),
+    route("submissions/preview", _read_file, MEMBERS, post="application/octet-stream"),
+    route("submissions/withdraw", _withdraw, PEOPLE, post=JSON),
+    route("review", _review, MEMBERS, post=JSON),
+    route("review/undo", _undo, MEMBERS, post=JSON),
+    route("corrections", _to_correct, MEMBERS),
+    route("unanswered", _submit_question, MEMBERS, post=JSON),
+    route("releases", _provenance, MEMBERS),
+    route("releases/{release:path}", _provenance, MEMBERS),
 )

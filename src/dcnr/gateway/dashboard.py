@@ -10,13 +10,12 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
-from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
 from dcnr.config import Limits
 from dcnr.errors import NoCapacity
 from dcnr.gateway.ports import LiveState, NetworkState
-from dcnr.gateway.static_files import PUBLIC
+from dcnr.gateway.routes import ANYONE, Callers, Route
 
 
 def routes(live: LiveState, limits: Limits) -> list[Route]:
@@ -52,7 +51,7 @@ def routes(live: LiveState, limits: Limits) -> list[Route]:
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         return ViewerStream(patches(request.state.keyed), media_type="text/event-stream", headers=headers)
 
-    return [Route("/api/v1/state", state, name=PUBLIC), Route("/api/v1/events", events, name=PUBLIC)]
+    return [Route("/api/v1/state", state, ANYONE), Route("/api/v1/events", events, ANYONE)]
 
 
 def details(watched: NetworkState) -> list[Route]:
@@ -68,9 +67,9 @@ def details(watched: NetworkState) -> list[Route]:
         return JSONResponse(await watched.samples(request.path_params["dataset"]))
 
     return [
-        Route("/api/v1/sessions/{session}/model", model),
-        Route("/api/v1/datasets", datasets),
-        Route("/api/v1/datasets/{dataset}/samples", samples),
+        Route("/api/v1/sessions/{session}/model", model, Callers.OWNER),
+        Route("/api/v1/datasets", datasets, Callers.OWNER),
+        Route("/api/v1/datasets/{dataset}/samples", samples, Callers.OWNER),
     ]
 
 

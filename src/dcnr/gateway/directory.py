@@ -11,6 +11,7 @@ from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, rou
 from dcnr.gateway.joining import address_in, derived_secret, qr_code
 from dcnr.gateway.links import join_links, personal_links
 from dcnr.gateway.organizers import as_organizer, organizer_route
+from dcnr.gateway.routes import MEMBERS
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256
 from dcnr.people.joining import DAY_S, DAYS, DAYS_MOST, SECRET_BYTES, USES
 from dcnr.protocol import messages as m
@@ -73,7 +74,7 @@ async def _changes(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 ROUTES = (
-    route("people/changes", _changes),
+    route("people/changes", _changes, MEMBERS),
     organizer_route("people", _people),
     organizer_route("people/confirm", _confirm, post=JSON),
     organizer_route("people/renew", _renew, post=JSON),

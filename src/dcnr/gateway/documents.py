@@ -8,7 +8,6 @@ from dataclasses import asdict
 from typing import Any
 
 from starlette.requests import Request
-from starlette.routing import Route
 
 from dcnr.answers.revisions import revised_by
 from dcnr.answers.search.index import shown_label
@@ -20,7 +19,8 @@ from dcnr.documents.grounding.injection import omitted_spans
 from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import addressing_in, key_of, people_of, route
 from dcnr.gateway.generation import gateway_of
-from dcnr.gateway.organizers import as_organizer, require_organizer
+from dcnr.gateway.organizers import as_organizer
+from dcnr.gateway.routes import MEMBERS, Callers, Route, check_caller
 from dcnr.protocol import messages as m
 
 ReadDocument = Callable[[str, bytes], Awaitable[tuple[DocumentText, str]]]
@@ -62,7 +62,7 @@ def routes(read: ReadDocument, reader_version: int) -> tuple[Route, ...]:
         the reply then ``offers`` the documents that it could replace. ``compare`` only reads it."""
         query, people = request.query_params, people_of(request)
         if "organize" in query:  # Only this path has the size limit of files, also in communities' proxies.
-            require_organizer(request)
+            check_caller(request.state.caller_kind, Callers.ORGANIZER, request.url.path)
         async with reading:
             document, note = await read(query.get("name", "").rpartition("/")[2], await request.body())
             date = await asyncio.to_thread(document_date, document)
@@ -77,7 +77,7 @@ def routes(read: ReadDocument, reader_version: int) -> tuple[Route, ...]:
         return await people.calls.document(uploaded) | {"note": note}
 
     return (
-        route("documents", listing),
-        route("documents/text", text),
-        route("documents/upload", upload, post="application/octet-stream"),
+        route("documents", listing, MEMBERS),
+        route("documents/text", text, MEMBERS),
+        route("documents/upload", upload, MEMBERS, post="application/octet-stream"),
     )

@@ -12,6 +12,7 @@ from dcnr.completions.fields import Fields
 from dcnr.errors import Unavailable
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.organizers import as_organizer, organizer_route
+from dcnr.gateway.routes import PEOPLE
 from dcnr.people.erasure import PARTS, lagging_copies
 from dcnr.protocol import messages as m
 
@@ -49,8 +50,8 @@ async def _erase(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 ROUTES = (
-    route("me/data", _own_data),
-    route("me/erasure", _request_erasure, post=JSON),
+    route("me/data", _own_data, PEOPLE),
+    route("me/erasure", _request_erasure, PEOPLE, post=JSON),
     organizer_route("erasure", _erasable),
     organizer_route("erasure/plan", _plan, post=JSON),
     organizer_route("erasure", _erase, post=JSON),

@@ -9,13 +9,12 @@ from typing import Any
 
 import segno
 from starlette.requests import Request
-from starlette.routing import Route
 
 from dcnr.completions.fields import Fields
 from dcnr.errors import NoCapacity, Refused, Unavailable
 from dcnr.gateway.contributions import JSON, key_of, people_of, route
 from dcnr.gateway.links import personal_links
-from dcnr.gateway.static_files import PUBLIC
+from dcnr.gateway.routes import ANYONE, PEOPLE, Route
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
 from dcnr.people.joining import link_id, unknown_link
@@ -77,4 +76,4 @@ def routes() -> list[Route]:
             raise Unavailable(str(error), reason_code="join_waits") from error
         return reply | {"key": key if reply["name"] else ""}
 
-    return [route("join", join, post=JSON, name=PUBLIC), route("me/link", _device_link, post=JSON)]
+    return [route("join", join, ANYONE, post=JSON), route("me/link", _device_link, PEOPLE, post=JSON)]

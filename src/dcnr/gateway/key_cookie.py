@@ -9,11 +9,10 @@ import re
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import key_of
-from dcnr.gateway.static_files import PUBLIC
+from dcnr.gateway.routes import ANYONE, Route
 from dcnr.people.directory import KEY_PREFIX
 
 _LIFETIME_S = 400 * 24 * 3600
@@ -47,4 +46,4 @@ async def _key_cookie(request: Request) -> Response:
     return response
 
 
-ROUTE = Route("/api/v1/cookie/key", _key_cookie, methods=["PUT", "POST", "DELETE"], name=PUBLIC)
+ROUTE = Route("/api/v1/cookie/key", _key_cookie, ANYONE, methods=["PUT", "POST", "DELETE"])

@@ -16,15 +16,15 @@ from urllib.parse import urlsplit
 from starlette.datastructures import Headers
 from starlette.middleware.cors import CORSMiddleware
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Match, Route
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, NoCapacity, NotAdmitted, Refused
+from dcnr.errors import DCNRError, NoCapacity, NotAdmitted
 from dcnr.gateway.admission import Admission, OpenRequest
-from dcnr.gateway.errors import body, path_advice, refusal
+from dcnr.gateway.errors import body, refusal
 from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
+from dcnr.gateway.routes import Callers, Route, admitted_callers, check_caller
 from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
 
 _DOCUMENT_UPLOAD = "/api/v1/documents/upload"
@@ -121,6 +121,13 @@ def _bearer(headers: Headers) -> str:
     return content.strip() if scheme.lower() == "bearer" else ""
 
 
+def _caller_kind(access: Access, headers: Headers, caller: Caller | None) -> Callers:
+    """Classifies a request whose key, if it has one, is valid."""
+    if caller is not None:
+        return caller.kind
+    return Callers.VISITOR if access.needs_key(headers) and "authorization" not in headers else Callers.OWNER
+
+
 def _is_sibling(origin: str, access: Access, keys: PersonalKeys | None) -> bool:
     """Whether an origin is that of another gateway of the community. A gateway without API keys would give its pages the owner's rights."""
     return bool(access.keys) and keys is not None and origin in keys.siblings.values()
@@ -198,19 +205,18 @@ class RequestGuard:
         access: Access,
         limits: Limits,
         metrics: Metrics,
-        public: frozenset[str],
-        personal: Sequence[Route] = (),
+        routes: Sequence[Route],
         keys: PersonalKeys | None = None,
     ) -> None:
-        """``public``: paths that need no key. ``personal``: the other routes that personal keys reach, which ``keys`` knows.
+        """``routes`` declare who may call them, and ``keys`` knows the personal keys.
 
-        Endpoints find in ``request.state`` whether everything may be shown (``keyed``), the person (``caller``), and ``same_origin``;
+        Endpoints find in ``request.state`` whether everything may be shown (``keyed``), the person (``caller``), ``caller_kind``, and ``same_origin``;
         also whether the request has a key of the gateway (``own_key``), and whether only this machine reaches that (``private``).
         ``same_origin`` includes the pages of the community's other gateways, and ``own_origin`` does not.
         ``open_request`` is the :class:`~dcnr.gateway.admission.OpenRequest` of a person, or ``None``.
         """
-        self._personal, self._keys = personal, keys
-        self._app, self._access, self._limits, self._metrics, self._public = app, access, limits, metrics, public
+        self._routes, self._keys = routes, keys
+        self._app, self._access, self._limits, self._metrics = app, access, limits, metrics
         self._limits_by_kind = {
             _Kind.KEYED: limits,
             _Kind.PERSONAL: replace(limits, http_requests=limits.http_people_requests),
@@ -236,13 +242,17 @@ class RequestGuard:
             return
         admission = contextlib.ExitStack()
         response = _TrackedSend(send, self._limits.client_patience_s, admission.close)
-        headers = Headers(scope=scope)
+        headers, admitted = Headers(scope=scope), admitted_callers(self._routes, scope)
+        public = Callers.VISITOR in admitted
         try:
-            access = await self._access_to(scope["path"], headers)
-            refused, caller = await self._authorize(access, scope, headers, admission)
+            access = await self._access_to(scope["path"], headers, public=public)
+            refused, caller = await self._authorize(access, headers, admission, public=public)
+            if refused is None:
+                caller_kind = _caller_kind(access, headers, caller)
+                check_caller(caller_kind, admitted, scope["path"])
         except DCNRError as error:
             refused, caller = refusal(error), None
-        keyed = refused is None and (not access.needs_key(headers) or "authorization" in headers)
+        keyed = refused is None and caller_kind is not Callers.VISITOR
         kind = _kind_of(scope["path"], keyed=keyed, personal=caller is not None)
         limits = self._limits_by_kind[kind]
         self._open[kind] += 1
@@ -255,12 +265,12 @@ class RequestGuard:
                 same_origin = own_origin or (self._is_of_sibling(headers) and not own_key)
                 scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
                 scope["state"] |= {"own_key": own_key, "private": access.hosts is not None and not access.public_url}
-                scope["state"]["own_origin"] = own_origin
+                scope["state"] |= {"own_origin": own_origin, "caller_kind": caller_kind}
                 content = await self._admitted_body(scope, receive, kind, caller, admission)
                 if content is None:
                     return
                 if isinstance(content, bytes):
-                    await self._run_app(scope, content, receive, response)
+                    await self._run_app(scope, content, receive, response, None if public else caller)
                     return
                 refused = content
             await refused(scope, receive, response)
@@ -274,18 +284,18 @@ class RequestGuard:
     def _is_of_sibling(self, headers: Headers) -> bool:
         return _is_sibling(headers.get("origin", ""), self._access, self._keys)
 
-    async def _access_to(self, path: str, headers: Headers) -> Access:
+    async def _access_to(self, path: str, headers: Headers, *, public: bool) -> Access:
         """Returns the access policy with its keys. The dashboard's files do not wait for them, so that the page can say what is wrong."""
-        is_file = path in self._public and not path.startswith("/api/") and "authorization" not in headers
+        is_file = public and not path.startswith("/api/") and "authorization" not in headers
         if self._access.later_keys is None or is_file:
             return self._access
         return replace(self._access, keys=await self._access.later_keys(), later_keys=None)
 
     async def _authorize(
-        self, access: Access, scope: Scope, headers: Headers, admission: contextlib.ExitStack
+        self, access: Access, headers: Headers, admission: contextlib.ExitStack, *, public: bool
     ) -> tuple[Response | None, Caller | None]:
         """Returns the request's refusal, or its person, for whom it stays open until ``admission`` closes. Raises :class:`DCNRError`."""
-        key, public = _bearer(headers), scope["path"] in self._public
+        key = _bearer(headers)
         keys = self._keys if key.startswith(KEY_PREFIX) and not access.has_key(key) else None
         if self._is_of_sibling(headers):
             access = replace(access, origins=frozenset({headers["origin"]}))
@@ -295,8 +305,6 @@ class RequestGuard:
         if (caller := await keys.authenticate(key)) is None:
             raise NotAdmitted(UNKNOWN_KEY)
         admission.enter_context(keys.admitted(caller))
-        if not public and all(route.matches(scope)[0] is Match.NONE for route in self._personal):
-            raise Refused(f"a personal key does not reach {scope['path'][:100]!r}. {path_advice(scope['path'])}")
         return None, caller
 
     async def _admitted_body(
@@ -354,8 +362,10 @@ class RequestGuard:
             why = f"the body did not arrive within {limits.request_timeout_s:g} s"
             return JSONResponse(body(why, "invalid_request_error"), 408)
 
-    async def _run_app(self, scope: Scope, content: bytes, receive: Receive, response: _TrackedSend) -> None:
-        """Runs the application, and cancels it if the client disconnects."""
+    async def _run_app(
+        self, scope: Scope, content: bytes, receive: Receive, response: _TrackedSend, caller: Caller | None
+    ) -> None:
+        """Runs the application, and cancels it if the client disconnects, or if the key of ``caller`` is revoked."""
         bodies = [content]
 
         async def replay_body() -> Message:
@@ -364,18 +374,21 @@ class RequestGuard:
             return {"type": "http.request", "body": bodies.pop()}
 
         work = asyncio.ensure_future(self._app(scope, replay_body, response))
-        gone = asyncio.create_task(_disconnect(receive))
+        revoked = asyncio.create_task(self._keys.revoked(caller)) if caller and self._keys else None
+        tasks = {work, asyncio.create_task(_disconnect(receive))} | ({revoked} if revoked else set())
         try:
-            await asyncio.wait({work, gone}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             if response.complete:  # The server reports this as an end, too.
                 await asyncio.wait({work})
         finally:
-            for task in (work, gone):
+            for task in tasks:
                 task.cancel()
-            await asyncio.wait({work, gone})
-        if not work.cancelled():
-            with contextlib.suppress(_Stalled):
+            await asyncio.wait(tasks)
+        with contextlib.suppress(_Stalled):
+            if not work.cancelled():
                 work.result()
+            elif revoked and not revoked.cancelled() and not response.status:
+                await refusal(NotAdmitted(UNKNOWN_KEY))(scope, receive, response)
 
 
 async def _disconnect(receive: Receive) -> None:

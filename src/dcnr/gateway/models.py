@@ -7,10 +7,10 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.gateway.generation import DOCUMENTS_SUFFIX, gateway_of
 from dcnr.gateway.ports import Listed
+from dcnr.gateway.routes import MEMBERS, Route
 
 
 async def _list(request: Request) -> Response:
@@ -40,4 +40,4 @@ def _entry(model: Listed) -> dict[str, Any]:
     return entry | {"max_model_len": model.context, "context_length": model.context}
 
 
-ROUTES = (Route("/v1/models", _list), Route("/v1/models/{name:path}", _retrieve))
+ROUTES = (Route("/v1/models", _list, MEMBERS), Route("/v1/models/{name:path}", _retrieve, MEMBERS))

@@ -11,7 +11,8 @@ from dcnr.answers.corrections.unanswered import GROUPED_MOST, frequent_questions
 from dcnr.completions.fields import Fields
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
-from dcnr.gateway.organizers import as_organizer, organizer_route, require_organizer
+from dcnr.gateway.organizers import as_organizer, organizer_route
+from dcnr.gateway.routes import MODERATORS
 from dcnr.people.submission import UNANSWERED
 from dcnr.protocol import messages as m
 
@@ -22,7 +23,6 @@ async def _as_moderator(request: Request, message: m.Message) -> dict[str, Any]:
     Only a private gateway outside of a community needs no key: an old community's may be behind a proxy that adds no header.
     """
     if key_of(request):
-        require_organizer(request)
         return await as_organizer(request, message)
     calls, state = people_of(request).calls, request.state
     if not state.own_key and (not state.private or (await calls.expect(m.GetStatus(), m.Status)).community):
@@ -67,8 +67,8 @@ async def _summary(request: Request, fields: Fields) -> dict[str, Any]:
 ROUTES = (
     organizer_route("documents", _summary),
     organizer_route("documents/date", _set_date, post=JSON),
-    route("moderation", _moderate, post=JSON),
-    route("moderation/search", _search, post=JSON),
-    route("unanswered/search", _unanswered, post=JSON),
-    route("documents/keep", _keep_addressing, post=JSON),
+    route("moderation", _moderate, MODERATORS, post=JSON),
+    route("moderation/search", _search, MODERATORS, post=JSON),
+    route("unanswered/search", _unanswered, MODERATORS, post=JSON),
+    route("documents/keep", _keep_addressing, MODERATORS, post=JSON),
 )

@@ -8,7 +8,8 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, gene
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
+
+from dcnr.gateway.routes import ANYONE, Callers, Route
 
 HEALTH = "/healthz"
 
@@ -49,4 +50,4 @@ async def _metrics(request: Request) -> Response:
     return Response(generate_latest(metrics.registry), media_type=CONTENT_TYPE_LATEST)
 
 
-ROUTES = (Route(HEALTH, _health), Route("/metrics", _metrics))
+ROUTES = (Route(HEALTH, _health, ANYONE), Route("/metrics", _metrics, Callers.OWNER))

@@ -13,6 +13,7 @@ from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, Unavailable
 from dcnr.gateway.errors import described
 from dcnr.gateway.ports import PeopleCalls
+from dcnr.gateway.routes import Callers
 from dcnr.gateway.siblings import siblings_in
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.people.directory import key_sha256
@@ -36,6 +37,12 @@ class Caller:
     """The person's share of the queue: 1 without validated work, and ``person_weight_most`` with the most."""
     unconfirmed: bool = False
     organizer: bool = False
+
+    @property
+    def kind(self) -> Callers:
+        if self.unconfirmed:
+            return Callers.UNCONFIRMED
+        return Callers.ORGANIZER if self.organizer else Callers.MEMBER
 
 
 class PersonalKeys:
@@ -83,6 +90,13 @@ class PersonalKeys:
         return Caller(
             person=info.person, key=key, weight=weight, unconfirmed=info.unconfirmed, organizer=info.organizer
         )
+
+    async def revoked(self, caller: Caller) -> None:
+        """Waits until an orchestrator no longer knows the caller's key. All open requests share its fetches."""
+        pause_s, digest = self._limits.people_refresh_s, key_sha256(caller.key)
+        while digest in self._people:
+            await asyncio.sleep(pause_s)
+            await self._fetched(asyncio.get_running_loop().time() - pause_s / 2, pause_s)
 
     async def knows_link(self, id: str) -> bool:
         """Whether a join link exists. Any number of wrong ones share one fetch. Raises :class:`Unavailable`."""

@@ -10,7 +10,6 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from dcnr.answers.ports import TextModel
 from dcnr.completions.fields import Fields
@@ -23,6 +22,7 @@ from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gateway, gateway_of, read_request
 from dcnr.gateway.responding import respond
+from dcnr.gateway.routes import MEMBERS, Route
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event
@@ -194,4 +194,4 @@ class _ItemWriter(ResponseWriter):
         }
 
 
-ROUTES = (Route("/v1/responses", _create, methods=["POST"]),)
+ROUTES = (Route("/v1/responses", _create, MEMBERS, methods=["POST"]),)

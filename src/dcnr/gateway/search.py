@@ -13,6 +13,7 @@ from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
 from dcnr.documents.calls import list_documents
 from dcnr.gateway.contributions import JSON, people_of, route
+from dcnr.gateway.routes import MEMBERS
 
 _RESULTS_DEFAULT = 3
 _RESULTS_MOST = 20
@@ -62,4 +63,8 @@ async def _suggestions(request: Request, fields: Fields) -> dict[str, Any]:
     }
 
 
-ROUTES = route("search", _search, post=JSON), route("passages", _passages), route("suggestions", _suggestions)
+ROUTES = (
+    route("search", _search, MEMBERS, post=JSON),
+    route("passages", _passages, MEMBERS),
+    route("suggestions", _suggestions, MEMBERS),
+)

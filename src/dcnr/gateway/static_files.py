@@ -8,10 +8,9 @@ from pathlib import Path
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
-PUBLIC = "public"
-"""The Starlette route name that marks a route as public: requests to it need no API key."""
+from dcnr.gateway.routes import ANYONE, Route
+
 STATIC = Path(__file__).with_name("static")
 _TYPES = {
     ".html": "text/html",
@@ -57,7 +56,7 @@ def file_route(address: str, content: bytes, headers: Mapping[str, str]) -> Rout
     async def send(request: Request) -> Response:
         return file_response(request, content, headers)
 
-    return Route(address, send, name=PUBLIC)
+    return Route(address, send, ANYONE)
 
 
 def file_response(request: Request, content: bytes, headers: Mapping[str, str]) -> Response:

@@ -7,13 +7,13 @@ from typing import Any
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.completions.messages import read_conversation
 from dcnr.completions.ports import Tokenizer
 from dcnr.completions.prompts import read_tokens
 from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_request
+from dcnr.gateway.routes import MEMBERS, Route
 
 _LEAST_LOGPROB = -9999.0
 """The logprob that is reported for impossible tokens."""
@@ -86,7 +86,7 @@ async def _tokenizer_info(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("/tokenize", _tokenize, methods=["POST"]),
-    Route("/detokenize", _detokenize, methods=["POST"]),
-    Route("/tokenizer_info", _tokenizer_info),
+    Route("/tokenize", _tokenize, MEMBERS, methods=["POST"]),
+    Route("/detokenize", _detokenize, MEMBERS, methods=["POST"]),
+    Route("/tokenizer_info", _tokenizer_info, MEMBERS),
 )

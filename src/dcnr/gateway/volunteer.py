@@ -9,7 +9,6 @@ from typing import Any, Protocol
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.config import LIMITS
 from dcnr.errors import Refused, UsageError
@@ -17,6 +16,7 @@ from dcnr.gateway import dashboard
 from dcnr.gateway.application import guarded_app
 from dcnr.gateway.middleware import Access
 from dcnr.gateway.ports import LiveState
+from dcnr.gateway.routes import Callers, Route
 from dcnr.gateway.static_files import StaticFiles
 
 
@@ -51,6 +51,6 @@ def application(machine: VolunteerPNode) -> Starlette:
     routes = [
         *StaticFiles("volunteer.html").routes(),
         *dashboard.routes(machine, LIMITS),
-        Route("/api/v1/settings", change, methods=["POST"]),
+        Route("/api/v1/settings", change, Callers.OWNER, methods=["POST"]),
     ]
     return guarded_app(routes, Access(hosts=frozenset()), LIMITS)[0]

@@ -9,11 +9,11 @@ import json
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from dcnr.gateway import key_cookie
 from dcnr.gateway.personal_models import People
-from dcnr.gateway.static_files import PUBLIC, StaticFiles, file_response
+from dcnr.gateway.routes import ANYONE, Route
+from dcnr.gateway.static_files import StaticFiles, file_response
 
 _WORKER = "service-worker.js"
 _MANIFEST = {
@@ -61,9 +61,9 @@ def routes(files: StaticFiles, people: People | None) -> list[Route]:
         return JSONResponse(names | _MANIFEST, headers=files.headers, media_type="application/manifest+json")
 
     return [
-        Route("/", page, name=PUBLIC),
-        Route("/manifest.webmanifest", manifest, name=PUBLIC),
-        Route(f"/{_WORKER}", worker, name=PUBLIC),
-        Route(f"/{offline}", page, name=PUBLIC),
+        Route("/", page, ANYONE),
+        Route("/manifest.webmanifest", manifest, ANYONE),
+        Route(f"/{_WORKER}", worker, ANYONE),
+        Route(f"/{offline}", page, ANYONE),
         key_cookie.ROUTE,
     ]

@@ -43,6 +43,13 @@ def unknown_link() -> Refused:
     return Refused("this join link is unknown: check that it is complete", reason_code="link_unknown")
 
 
+def not_confirmed() -> Refused:
+    return Refused(
+        "you have joined by a link, and can use the community once an organizer has confirmed you",
+        reason_code="unconfirmed",
+    )
+
+
 def _skeleton(name: str) -> str:
     """Returns what names that look alike have in common."""
     letters = unicodedata.normalize("NFD", fold_case(name).translate(_INVISIBLE))

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
-from starlette.routing import Route
 
+from dcnr.gateway.routes import ANYONE, Route
 from dcnr.roles.https.domain import HTTP_PORT, everywhere
 from dcnr.roles.https.self_check import PROBE_PATH, PROBE_PREFIX
 from dcnr.roles.web import listening, server_of
@@ -29,7 +29,7 @@ async def serving_challenges(name: str, challenges: Mapping[str, str]) -> AsyncI
         return RedirectResponse(f"https://{name}/{path.removeprefix('/')}" + (query and f"?{query}"), 308)
 
     # Only GET is redirected, so that a program that posts its key in the clear fails instead of working unnoticed.
-    server = server_of(Starlette(routes=[Route("/{path:path}", respond)]))
+    server = server_of(Starlette(routes=[Route("/{path:path}", respond, ANYONE)]))
     with listening(everywhere(HTTP_PORT)) as listener:
         serving = asyncio.create_task(server.serve(sockets=[listener]))
         try:

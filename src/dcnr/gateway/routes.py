@@ -1,0 +1,75 @@
+"""The route of all web servers, which declares who may call it. :class:`~dcnr.gateway.middleware.RequestGuard` enforces that."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from enum import Flag, auto
+
+from starlette import routing  # noqa: TID251
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.types import Scope
+
+from dcnr.errors import Refused
+from dcnr.gateway.errors import path_advice
+from dcnr.people.joining import not_confirmed
+from dcnr.people.organizers import not_an_organizer
+
+
+class Callers(Flag):
+    """Kinds of callers. A request has exactly one, and a route admits a set of them."""
+
+    VISITOR = auto()
+    """Somebody without a key, at a server that needs one."""
+    UNCONFIRMED = auto()
+    """A person who has joined by a link, and whom nobody has confirmed yet."""
+    MEMBER = auto()
+    """A confirmed person who is no organizer."""
+    ORGANIZER = auto()
+    OWNER = auto()
+    """The holder of one of the server's API keys, or a caller who needs none."""
+
+
+ANYONE = ~Callers(0)
+MODERATORS = Callers.ORGANIZER | Callers.OWNER
+MEMBERS = Callers.MEMBER | MODERATORS
+"""Those who may read the community's data."""
+PEOPLE = Callers.UNCONFIRMED | MEMBERS
+"""The callers of the routes that only have a person's own data."""
+
+
+class Route(routing.Route):
+    """An endpoint with the ``callers`` that it admits."""
+
+    def __init__(
+        self,
+        path: str,
+        endpoint: Callable[[Request], Awaitable[Response]],
+        callers: Callers,
+        methods: Collection[str] = ("GET",),
+    ) -> None:
+        super().__init__(path, endpoint, methods=methods)
+        self.callers = callers
+
+
+def admitted_callers(routes: Iterable[Route], scope: Scope) -> Callers:
+    """Returns who may send a request. A path that no route declares is the owner's."""
+    with_other_method = None
+    for route in routes:
+        match, _ = route.matches(scope)
+        if match is routing.Match.FULL:
+            return route.callers
+        if match is routing.Match.PARTIAL:
+            with_other_method = with_other_method or route
+    return with_other_method.callers if with_other_method else Callers.OWNER
+
+
+def check_caller(caller: Callers, admitted: Callers, path: str) -> None:
+    """Raises :class:`Refused`, with what the caller lacks, unless a route admits the caller."""
+    if caller in admitted:
+        return
+    if Callers.MEMBER in admitted:
+        raise not_confirmed()
+    if Callers.ORGANIZER in admitted:
+        raise not_an_organizer()
+    raise Refused(f"a personal key does not reach {path[:100]!r}. {path_advice(path)}")
