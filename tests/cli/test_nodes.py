@@ -133,10 +133,10 @@ def test_the_list_fits_a_terminal_with_whole_ids(
     context: Any = SimpleNamespace(invoked_subcommand=None)
     nodes(context)
     assert [line.split() for line in capsys.readouterr().out.splitlines()] == [
-        ["pnode", "name", "state", "vnodes", "trusted"],
-        ["a" * 40, "my", "laptop", "green,", "1", "no"],
+        ["pnode", "name", "state", "vnodes", "whose"],
+        ["a" * 40, "my", "laptop", "green,", "1", "guest"],
         ["leaving"],
-        ["b" * 40, invented("b" * 40), "green", "0", "yes"],
+        ["b" * 40, invented("b" * 40), "green", "0", "trusted"],
     ]
 
 

@@ -40,8 +40,9 @@ def test_gradients_for_others_are_work_too() -> None:
 
 
 def test_the_owner_learns_who_has_certified_the_machine() -> None:
-    assert trust("a" * 64) == f"trusted: operator {'a' * 12} of the community has certified this machine"
-    assert trust("").startswith("untrusted")
+    assert trust("a" * 64, "") == f"trusted: operator {'a' * 12} of the community has certified this machine"
+    assert trust("", "ana").startswith("untrusted, and a member's")
+    assert "Lend a computer" in trust("", "")
 
 
 def test_computing_for_an_audit_is_not_shown_as_a_session() -> None:

@@ -67,7 +67,7 @@ def invite(
         typer.Option(
             "--for",
             metavar="NAME",
-            help="Credit this person with the work of the machines that join. `dcnr people add` comes first.",
+            help="Propose the machines that join to this person, and credit her with their work. `dcnr people add` comes first.",
         ),
     ] = "",
     network: NetworkOption = None,
@@ -125,7 +125,11 @@ def invite(
     if copy:
         warn(f"Whoever uses it first can read {CONTENTS}. A machine that has joined already can use it too.")
     if person:
-        warn(f"The machines that join with it belong to {person}: `dcnr people list` counts them.")
+        warn(f"A machine that joins with it becomes {person}'s once she accepts it under Settings › Lend a computer.")
+    elif not trusted and not copy:
+        warn(
+            "They join as guests, and only help with public data. A member's page has the command for her own machine."
+        )
     warn(f"To end it:  dcnr invite revoke {created.invite}")
     if trusted:
         renewal = f"dcnr trust issue {created.invite} --days {max(days, VALID_DAYS):g}"

@@ -17,10 +17,11 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.invite_copy import warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
+from dcnr.cli.show.guests import standing
 from dcnr.cli.show.health import print_disks
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, moment, print_json, print_table, printable, say, size, warn
-from dcnr.cli.trust import is_operator
+from dcnr.cli.trust import find_subject, is_operator
 from dcnr.errors import UsageError
 
 if TYPE_CHECKING:
@@ -50,12 +51,12 @@ def nodes(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """List the PNodes with their states, or drain or block one. It shows their versions and disks; --verbose adds their addresses and resources.
+    """List the PNodes with their states, or drain, propose or block one. It shows their versions and disks; --verbose adds their addresses and resources.
 
     States: green (responds), yellow (silent for a moment), unreachable (connected, but clients cannot reach it), gone (lost or ended), leaving (hands over its VNodes), paused (by its
     volunteer or their limits), distrusted (gets no inference requests, because a trusted PNode has contradicted it), quarantined (gets no
     work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke --members`).
-    In a community, also shows whether they are trusted (`dcnr trust`).
+    In a community, also shows whether they are trusted (`dcnr trust`), and otherwise a member's or a guest's.
     """
     if has_subcommand(context):
         return
@@ -116,6 +117,7 @@ def nodes(
                     "responses_wrong": info.responses_wrong,
                     "contributions": [asdict(contribution) for contribution in info.contributions],
                     "trusted": not info.untrusted,
+                    "standing": standing(info),
                     "excluded": info.excluded,
                     "operator": info.operator,
                     "version": info.capabilities.version or None,
@@ -130,7 +132,7 @@ def nodes(
     print_table(
         (
             *("pnode", "name", "state", "vnodes"),
-            *(("trusted",) if community else ()),
+            *(("whose",) if community else ()),
             *("address", "threads", "memory free", "GFLOP/s", "class", "tasks"),
         ),
         (
@@ -139,7 +141,7 @@ def nodes(
                 name_of(info),
                 node_state(info),
                 len(info.vnodes),
-                *((("no" if info.untrusted else "yes"),) if community else ()),
+                *((standing(info),) if community else ()),
                 in_words(info.descriptor.addresses),
                 info.capabilities.threads,
                 size(info.memory_free_bytes),
@@ -158,7 +160,7 @@ def nodes(
             if may_certify
             else "An operator of the community can certify one."
         )
-        warn(f"No PNode is trusted, so a wrong result would stay in a session. {advice}")
+        warn(f"No PNode is trusted, so nobody answers or trains. {advice}")
 
     def remark(text: str) -> None:
         say(printable(names.in_text(text)))
@@ -311,13 +313,30 @@ def drain(
     say(_drained(before.get(peer_id), name, undo=undo))
 
 
+@app.command("propose")
+def propose(
+    peer: PeerArgument,
+    person: Annotated[str, typer.Argument(metavar="NAME", help="The confirmed person who may own the machine.")],
+    network: NetworkOption = None,
+) -> None:
+    """Ask a person whether a machine is hers. Once she accepts it on her page, it reads what she may, and helps with the community's data."""
+    from dcnr.membership.names import Names
+
+    with open_client(network) as net:
+        infos = net.nodes()
+        peer_id = find_subject(peer, infos)
+        net.propose_machine(peer_id, person)
+    name = Names(infos, ids=True).of(peer_id[:12])
+    say(f"PNode {name} is proposed to {person}, who accepts it under Settings › Lend a computer")
+
+
 @app.command("block")
 def block(
     peer: PeerArgument,
     undo: Annotated[bool, typer.Option("--undo", help="Admit the PNode again.")] = False,
     network: NetworkOption = None,
 ) -> None:
-    """Exclude a PNode from the community. Its connections end, and no member accepts it any more."""
+    """Exclude a PNode from the community. Its connections end, no member accepts it any more, and its invite admits nobody else."""
     from dcnr.membership.names import Names
 
     with open_client(network) as net:
@@ -325,6 +344,8 @@ def block(
         peer_id = net.block(pnode_argument.named_id(peer, infos), not undo)
         name = Names(infos, ids=True).of(peer_id[:12])
         say(f"PNode {name} is {'admitted again' if undo else 'excluded: its VNodes are placed elsewhere'}")
+        if not undo:
+            warn("Its invite admits no further machine. Other volunteers need a new one:  dcnr invite")
         tell_mirrored(net, "community")
         for invite in () if undo else net.invites().invites:
             if invite.standby and peer_id in net.invites(invite.invite).invites[0].machines:

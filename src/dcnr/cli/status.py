@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show import health, standbys
+from dcnr.cli.show import guests, health, standbys
 from dcnr.cli.show.invitations import organizer_warnings, unconfirmed_warnings
 from dcnr.cli.show.mirror import lag
 from dcnr.cli.show.output import Verbose, duration, moment, print_fields, print_json, printable, size, warn
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
     """Show the orchestrator's state, and why sessions wait.
 
-    Also shows its version and disk, the addresses of the other orchestrators on its store, and the state of each standby.
+    Also shows its version and disk, the addresses of the other orchestrators on its store, the state of each standby, and the guests' machines.
     """
     from dcnr.client.requests import ENDED_STATES
     from dcnr.membership.health import domains as domains_of
@@ -51,6 +51,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         for info in nodes
         if any(replica.is_auditor and replica.state == "ready" for replica in info.servings)
     ]
+    guest_peers = guests.guests_among(nodes)
     fields = {
         "orchestrator": now.descriptor.peer,
         "addresses": now.descriptor.addresses,
@@ -75,6 +76,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         "set_aside": now.set_aside,
         "domains": [asdict(domain) for domain in domains],
         "auditors": auditors,
+        "guests": guest_peers,
         "unaudited": [asdict(model) for model in now.unaudited],
         "warnings": warnings,
     }
@@ -95,12 +97,15 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | ({} if now.store.startswith("s3:") else {"disk": health.described_disk(now.disk)})
             | ({"mirror": f"{now.mirror[0].url}, {lag(now.mirror[0])}"} if now.mirror else {})
             | ({"auditors": ", ".join(map(names.of, auditors))} if auditors else {})
+            | ({"guests": ", ".join(map(names.of, guest_peers))} if guest_peers else {})
             | ({"others": " ".join(now.others)} if now.others else {})
             | ({"waits for": now.waits_for} if now.waits_for else {})
             | {f"standby {standby.peer[:12]}": _described(standby) for standby in now.standbys}
             | {printable(domain.name): f"certificate until {moment(domain.expires_unix_s)}" for domain in domains}
             | {f"session {session[:8]}": names.in_text(reason) for session, reason in problems.items()}
         )
+        if guest_peers:
+            warn(guests.ADVICE)
         standbys.warn_of(warnings)
 
 

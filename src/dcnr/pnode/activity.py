@@ -84,11 +84,16 @@ class Activity:
         ]
 
 
-def trust(operator: str) -> str:
-    """Returns the sentence that says whether this PNode is trusted. ``operator`` is the key of its certifier; '' = there is none."""
+def trust(operator: str, person: str) -> str:
+    """Returns the sentence about this PNode's standing. ``operator`` is the key of its certifier, and ``person`` its owner; '' = none."""
     if operator:
         return f"trusted: operator {operator[:12]} of the community has certified this machine"
-    return "untrusted: no operator of the community has certified this machine, so its results are checked more often"
+    if person:
+        return "untrusted, and a member's: this machine reads what its owner may, and its results are checked"
+    return (
+        "untrusted, and a guest's: this machine only helps with public models and datasets. If you are a member, your page has the "
+        "command that makes it yours, under Settings › Lend a computer"
+    )
 
 
 def _purpose(session: SessionId) -> str:

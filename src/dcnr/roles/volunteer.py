@@ -82,7 +82,7 @@ class Narrator:
         self._status: m.Status | None = None
         self._reason, self._asked_at = "", 0.0
         """The error of the last status request to the orchestrator, and the monotonic time of that request."""
-        self._operator: str | None = None
+        self._standing = ""
         self._mentioned: set[str] = set()
 
     async def ask(self, message: m.Message) -> Any:
@@ -128,9 +128,11 @@ class Narrator:
             if occasional not in self._mentioned:
                 self._mentioned.add(occasional)
                 self._tell(occasional)
-        if self.security is not None and self.security.community.operator not in (None, self._operator):
-            self._operator = self.security.community.operator
-            self._tell(trust(self._operator))
+        community = self.security and self.security.community
+        if community and community.operator is not None:
+            before, self._standing = self._standing, trust(community.operator, community.person)
+            if self._standing != before:
+                self._tell(self._standing)
         if self._tell_member is not None:
             for address, computes in activity.members.items():
                 self._tell_member(address, "" if computes else member_sentence(activity, self._status))
@@ -212,7 +214,7 @@ class VolunteerDashboard:
             "community": community.charter.name,
             "trust": ""
             if community.operator is None
-            else _expiry_warning(peer, community) or trust(community.operator),
+            else _expiry_warning(peer, community) or trust(community.operator, community.person),
             "doing": narrator.doing,
             "doing_unix_s": narrator.since_unix_s,
             "working": activity.linked and bool(activity.hosted or activity.contributes or activity.servings),

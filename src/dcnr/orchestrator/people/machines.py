@@ -66,8 +66,9 @@ class Machines:
         invite = invite_id(message.join_key)
         if invite in (await self.directory.fresh()).lendings:
             is_admitted = (await self.admissions.member(message.peer))[0] == message.key.hex()
-            # An admitted machine shows its invite at every start, also one that has ended.
-            if not is_admitted or machines.is_open(self.directory.state, invite):
+            is_trusted = (self.community.reader(message.peer, invite) or GUEST).trusted
+            # An ended lending refuses only those who need it: a machine shows its invite at every start, and an operator's outlasts it.
+            if not (is_admitted or is_trusted) or machines.is_open(self.directory.state, invite):
                 machines.arrive(self.directory.state, message.peer, invite)
                 await self.admissions.take_slot(message)
                 await self.directory.commit(lambda directory: machines.arrive(directory, message.peer, invite))

@@ -1,0 +1,26 @@
+"""Shows which machines of a community are guests', and what makes them members'."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dcnr.protocol.messages import NodeInfo
+
+ADVICE = (
+    "A guest's machine gets no questions, documents or examples of the community, and only helps with public models and datasets. "
+    "If it is a member's, propose it to her under Organize › Health, or with `dcnr nodes propose PNODE NAME`. She accepts with one tap."
+)
+
+
+def standing(info: NodeInfo) -> str:
+    """Returns ``trusted``, ``member`` or ``guest``."""
+    if not info.untrusted:
+        return "trusted"
+    return "member" if info.person else "guest"
+
+
+def guests_among(nodes: Iterable[NodeInfo]) -> list[str]:
+    """Returns the ids of the admitted PNodes that are guests'."""
+    return [info.descriptor.peer for info in nodes if standing(info) == "guest" and not info.excluded]
