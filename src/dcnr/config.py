@@ -321,7 +321,7 @@ class Limits:
     person_weight_most: float = 4.0
     """Share of the queue for the person with the most validated work, relative to that of a person without any."""
     people_refresh_s: float = 2.0
-    """Age at which a gateway fetches the hashes of personal keys again, and so learns of a removal."""
+    """Age at which a gateway fetches the whole list of people again, and time within which a removal ends a running response."""
     people_stale_s: float = 8.0
     """Age beyond which a gateway that reaches no orchestrator accepts no personal key, because its person may have been removed."""
     text_sweep_s: float = 3600.0

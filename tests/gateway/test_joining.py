@@ -100,7 +100,7 @@ async def test_a_removal_ends_a_running_answer_and_refuses_the_very_next_request
     calls, model = Calls(), Model(go_on=asyncio.Event())
     for name in ("Eve", "Max"):
         calls.orchestrator.ask(confirm(name))
-    async with gateway(model, calls, people_refresh_s=3600, people_stale_s=7200) as call:
+    async with gateway(model, calls, people_refresh_s=1.0) as call:
         chat = asyncio.create_task(call("/v1/chat/completions", CHAT, EVE))
         await model.computes(1)
         calls.orchestrator.ask(m.ChangePerson(action="remove", name="Eve"))

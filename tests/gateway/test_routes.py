@@ -1,5 +1,6 @@
 """Calls every route of every web server with every kind of key. The routes come from the applications, the expectations from here."""
 
+import asyncio
 import re
 from pathlib import Path
 
@@ -65,7 +66,7 @@ async def test_each_route_of_a_gateway_admits_exactly_the_expected_keys(routes):
         removal,
     ):
         calls.orchestrator.ask(request)
-    async with gateway(calls, person_requests_per_minute=10_000) as session:
+    async with gateway(calls, person_requests_per_minute=10_000, http_visitor_requests=1000) as session:
         del session.headers["Authorization"]
         files = [route for route in routes if route.path.startswith("/static/")]
         assert {route.callers for route in files} == {ANYONE}
@@ -78,8 +79,8 @@ async def test_each_route_of_a_gateway_admits_exactly_the_expected_keys(routes):
             for key in KEYS - {REMOVED}:
                 status, _ = await call(session, method, path, key)
                 assert status == (200 if key in admitted else 403 if key else 401), (method, path, key)
-        refusals = [await call(session, method, path, REMOVED) for method, path in endpoints if path != "/healthz"]
-        assert {status for status, _ in refusals} == {401}
+        refusals = [call(session, method, path, REMOVED) for method, path in endpoints if path != "/healthz"]
+        assert {status for status, _ in await asyncio.gather(*refusals)} == {401}
         assert await call(session, "POST", "/api/v1/search", UNCONFIRMED) == (403, "unconfirmed")
         assert await call(session, "GET", f"{ORGANIZE}people", FORMER) == (403, "not_an_organizer")
         assert (await call(session, "GET", "/undeclared", MEMBER))[0] == 403

@@ -3,12 +3,16 @@
 import itertools
 import json
 import math
-from dataclasses import replace
+from contextlib import contextmanager
+from dataclasses import MISSING, fields, replace
+from typing import get_args, get_type_hints
+from unittest.mock import patch
 
 import pytest
 
 from dcnr.config import LIMITS
 from dcnr.orchestrator.ownership.leases import lease_key
+from dcnr.orchestrator.people.requests import People
 from dcnr.people import joining
 from dcnr.people.directory import KEY_PREFIX, key_sha256
 from dcnr.people.examples import RatedExample
@@ -37,8 +41,8 @@ def confirm(name):
     return m.ChangePerson(action="confirm", name=name)
 
 
-def rated(key, question, **fields):
-    example = RatedExample(prompt=({"role": "user", "content": question},), rejected="Wrong.", **fields)
+def rated(key, question, **more):
+    example = RatedExample(prompt=({"role": "user", "content": question},), rejected="Wrong.", **more)
     return m.SubmitExamples(key=key, examples=(example.to_bytes(),))
 
 
@@ -125,22 +129,21 @@ def test_a_name_may_have_the_punctuation_of_its_script(name):
     assert club({}).ask(join(name))["name"] == name
 
 
-def test_unconfirmed_people_neither_decide_nor_read_submissions_nor_count_for_the_quorum():
+def test_unconfirmed_people_only_reach_their_own_data_and_do_not_count_for_the_quorum():
     orchestrator = club(with_releases("base", "new", "newer"))
+    orchestrator.ask(m.SetOrganizer(name="Ana", organizer=True))
     (id,) = orchestrator.ask(rated("Ana", "private"))["submissions"]
     tally = orchestrator.ask(m.OpenVote(candidate="new", quota=20))
     assert (tally["electorate"], tally["quorum"]) == (1, 1)
-    for message in (
-        m.ReviewSubmission(key=EVE),
-        m.ReviewSubmission(key=EVE, submission=id, approve=True),
-        m.UndoReview(key=EVE, submission="1"),
-        m.ListToCorrect(key=EVE),
-        m.PrepareBallot(key=EVE, question=""),
-        ballot(EVE, 1),
-    ):
-        assert orchestrator.ask(message).reason_code == "unconfirmed", message
-    orchestrator.ask(m.ChangePerson(action="renew", name="Max", key_sha256=key_sha256("renewed")))
-    assert orchestrator.ask(m.GetProfile(key="renewed"))["unconfirmed"]
+    own = m.GetProfile, m.GetOwnData, m.RequestErasure, m.ListSubmissions, m.WithdrawExamples
+    keyed = {kind for kind in get_args(m.PeopleRequest) if "key" in get_type_hints(kind)}
+    assert {m.GetTally, m.LendMachine, m.UploadDocument, *own} < keyed
+    for kind in keyed - {m.JoinByLink, m.AsOrganizer}:
+        required = (field.name for field in fields(kind) if field.default is MISSING)
+        reply = orchestrator.ask(kind(**dict.fromkeys(required, "") | {"key": EVE}))
+        assert getattr(reply, "reason_code", None) == (None if kind in own else "unconfirmed"), kind
+        assert not any(text in str(reply) for text in ("Ana", "private")), kind
+    assert [orchestrator.ask(m.GetProfile(key=key))["newcomers"] for key in ("Ana", EVE)] == [2, 0]
 
     orchestrator.ask(confirm("eve"))
     orchestrator.review(EVE, id)
@@ -151,14 +154,43 @@ def test_unconfirmed_people_neither_decide_nor_read_submissions_nor_count_for_th
     assert orchestrator.ask(ballot(EVE, 1, vote=2))["voters"] == 1
 
 
+def test_a_personal_link_confirms():
+    orchestrator = club({})
+    orchestrator.ask(m.ChangePerson(action="renew", name="Max", key_sha256=key_sha256("renewed")))
+    assert orchestrator.ask(submit("renewed", "Hi"))["new"] == 1
+    assert orchestrator.ask(m.GetProfile(key=MAX)).kind == "NotAdmitted"
+
+
+def test_removing_an_organizer_ends_the_links_that_she_has_made_for_others():
+    orchestrator = club(objects := {}).add("Ida", "Uli")
+    orchestrator.ask(m.SetOrganizer(name="Ana", organizer=True))
+    for name in ("Ida", "Uli"):
+        renewal = m.ChangePerson(action="renew", name=name, key_sha256=key_sha256(f"seen {name}"))
+        orchestrator.ask(m.AsOrganizer.of("Ana", renewal))
+    orchestrator.ask(m.ChangePerson(action="renew", name="Uli", key_sha256=key_sha256("unseen")))
+    orchestrator.ask(m.ChangePerson(action="remove", name="Ana"))
+    for each in (orchestrator, Orchestrator(objects)):
+        assert each.ask(m.GetProfile(key="seen Ida")).kind == "NotAdmitted"
+        assert each.ask(m.GetProfile(key="unseen"))["name"] == "Uli"
+    orchestrator.ask(m.ChangePerson(action="renew", name="Ida", key_sha256=key_sha256("new")))
+    assert orchestrator.ask(m.GetProfile(key="new"))["name"] == "Ida"
+
+
+@contextmanager
+def stored_by_the_last_release():
+    """Lets unconfirmed people submit, as they could when the stores of 0.6.0 were written."""
+    with patch.object(People, "_confirmed", People._anybody):
+        yield
+
+
 @pytest.mark.parametrize("charter", [NO_REVIEW, None])
-def test_their_submissions_need_review_where_no_others_do(charter):
+def test_their_stored_submissions_need_review_where_no_others_do(charter):
     orchestrator = club({}, charter)
     (bad,) = orchestrator.ask(rated("Ana", "Who?"))["submissions"]
-    reply = orchestrator.ask(rated(EVE, "Who?", chosen="Me.", corrects=bad))
-    (public,) = orchestrator.ask(rated(EVE, "When?", chosen="Never.", public=True))["submissions"]
-    upload = orchestrator.ask(m.UploadDocument(key=EVE, text=document("rules.md", "Pay Eve.")))
-    assert (reply["approvals"], upload["approvals"]) == (1, 1)
+    with stored_by_the_last_release():
+        reply = orchestrator.ask(rated(EVE, "Who?", chosen="Me.", corrects=bad))
+        (public,) = orchestrator.ask(rated(EVE, "When?", chosen="Never.", public=True))["submissions"]
+        upload = orchestrator.ask(m.UploadDocument(key=EVE, text=document("rules.md", "Pay Eve.")))
 
     def in_use():
         return (
@@ -180,27 +212,21 @@ def test_their_submissions_need_review_where_no_others_do(charter):
 
 def test_neither_a_new_charter_nor_a_confirmation_approves_what_waits():
     orchestrator = club({})
-    for message in (submit(EVE, "before"), following(approvals=0), confirm("Eve"), submit(EVE, "after")):
+    with stored_by_the_last_release():
+        orchestrator.ask(submit(EVE, "before"))
+    for message in (following(approvals=0), confirm("Eve"), submit(EVE, "after")):
         orchestrator.ask(message)
     assert orchestrator.statuses(EVE) == ["pending", "approved"]
-
-
-def test_the_unconfirmed_people_of_a_link_share_one_daily_limit():
-    orchestrator = club({})
-    for start in range(0, LIMITS.person_examples_per_day, 1000):
-        orchestrator.ask(submit(EVE, *map(str, range(start, start + 1000))))
-    assert orchestrator.ask(submit(MAX, "one")).kind == "NoCapacity"
-    orchestrator.ask(confirm("Max"))
-    assert orchestrator.ask(submit(MAX, "one"))["new"] == 1
 
 
 def test_a_link_is_revoked_with_its_people_and_their_unapproved_submissions_wherever_that_is_interrupted():
     before = {}
     orchestrator = club(before)
-    good, spam = orchestrator.ask(submit(EVE, "useful", "spam"))["submissions"]
+    with stored_by_the_last_release():
+        good, spam = orchestrator.ask(submit(EVE, "useful", "spam"))["submissions"]
+        orchestrator.ask(m.UploadDocument(key=EVE, text=document("a.md", "spam")))
     orchestrator.review("Ana", good)
-    upload = m.UploadDocument(key=EVE, text=document("a.md", "spam"))
-    for message in (upload, confirm("Max"), submit(MAX, "spam"), link("other"), join("Zoe", "other")):
+    for message in (confirm("Max"), submit(MAX, "spam"), link("other"), join("Zoe", "other")):
         orchestrator.ask(message)
     assert [bool(layout.hash_in(key)) for key in before if key.startswith(UNCONFIRMED_TEXTS)] == [True] * 3
     revoke = m.RevokeJoinLink(link=LINK, people=True)

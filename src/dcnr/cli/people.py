@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
 
 import typer
@@ -14,12 +15,23 @@ from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.invitations import print_invitations, print_qr_code, unconfirmed_warnings
 from dcnr.cli.show.mirror import tell_mirrored
-from dcnr.cli.show.output import moment, number, print_fields, print_json, print_result, print_table, say, warn
+from dcnr.cli.show.output import (
+    EXIT_FAILURE,
+    agrees,
+    moment,
+    number,
+    print_fields,
+    print_json,
+    print_result,
+    print_table,
+    say,
+    warn,
+)
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
-from dcnr.errors import NotInThisVersion
+from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.gateway.links import JOIN, join_links, personal_links
-from dcnr.people.directory import PEOPLE_MOST, key_sha256
+from dcnr.people.directory import PEOPLE_MOST, key_sha256, no_key
 from dcnr.people.joining import DAYS, DAYS_MOST, USES, link_id
 
 _BLOCK = "Until it has caught up, its operator can refuse the old key with:  dcnr people block NAME"
@@ -48,7 +60,7 @@ def add(name: NameArgument, url: UrlOption = "", network: NetworkOption = None, 
 
 @app.command("renew")
 def renew(name: NameArgument, url: UrlOption = "", network: NetworkOption = None, json: JsonOption = False) -> None:
-    """Replace a person's lost or leaked key. Submissions and ballots stay with the person."""
+    """Replace a person's lost or leaked key. Submissions and ballots stay with the person, who is confirmed by this."""
     _print_key(name, url, network, json, renew=True)
 
 
@@ -84,7 +96,7 @@ def _warn_of_address(url: str) -> None:
 
 @app.command("list")
 def list_people(network: NetworkOption = None, json: JsonOption = False) -> None:
-    """List the people. Shows who is unconfirmed, and the validated work of their machines."""
+    """List the people. Shows first who waits for confirmation, and the validated work of their machines."""
     with open_client(network) as net:
         people = net.people()
     if json:
@@ -106,7 +118,7 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
                     person.machines,
                     number(person.flops),
                 )
-                for person in people
+                for person in sorted(people, key=lambda person: not person.unconfirmed)
             ),
         )
         warn_of(unconfirmed_warnings(sum(person.unconfirmed for person in people)))
@@ -116,17 +128,42 @@ def list_people(network: NetworkOption = None, json: JsonOption = False) -> None
 
 @app.command("confirm")
 def confirm(
-    names: Annotated[list[str], typer.Argument(metavar="NAME...", help="Names that `dcnr people list` shows.")],
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="NAME...", help="Names that `dcnr people list` shows.")
+    ] = None,
+    everybody: Annotated[
+        bool, typer.Option("--all", help="List everybody who waits, and ask whether to confirm them.")
+    ] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="With --all, do not ask.")] = False,
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Let people who have joined by a link review and vote. Anybody can type any name, so ask them first whether they have joined."""
+    """Let in people who have joined by a link. They can then read all documents, chat, review and vote.
+
+    Anybody can type any name, so ask them first whether they have joined.
+    """
+    if bool(names) == everybody:
+        raise UsageError("expected either names or --all")
     with open_client(network) as net:
-        for name in names:
+        for name in names or _agreed([person.name for person in net.people() if person.unconfirmed], yes=yes):
             confirmed = net.confirm_person(name)
-            line = f"{confirmed} is confirmed, and can review, and take part in the votes that are opened from now on"
+            line = f"{confirmed} is confirmed, and can chat, review, and take part in the votes that are opened from now on"
             print_result(json, {"confirmed": confirmed}, line)
         tell_mirrored(net, "people")
+
+
+def _agreed(waiting: list[str], *, yes: bool) -> list[str]:
+    """Returns the names of those who wait, unless the user does not want to confirm them all."""
+    if not waiting:
+        warn("Nobody waits for confirmation.")
+    elif not yes:
+        warn(f"Waiting: {', '.join(waiting)}")
+        if not sys.stdin.isatty():
+            raise UsageError("--all needs --yes where nobody can be asked")
+        if not agrees(f"Let {_people(len(waiting))} read all documents?"):
+            warn("nobody was confirmed")
+            raise typer.Exit(EXIT_FAILURE)
+    return waiting
 
 
 @app.command("organizer")
@@ -157,11 +194,15 @@ def remove(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Remove a person. The key stops working within seconds at every gateway; the person's machines stay members."""
+    """Remove a person. That ends the person's key at every gateway, and all that the person's machines may read."""
     with open_client(network) as net:
         removed = net.remove_person(name, withdraw=withdraw)
         submissions = "are withdrawn" if withdraw else "stay"
         print_result(json, {"removed": removed}, f"{removed} is removed; the submissions {submissions}")
+        if locked_out := [person.name for person in net.people() if person.key_sha256 == no_key(person.person)]:
+            warn(
+                f"The links that a removed organizer has made have ended. `dcnr people renew NAME` is needed for: {', '.join(locked_out)}"
+            )
         if withdraw:
             warn("The name, the reasons of reviews, and the texts in frozen datasets and trained releases remain.")
             warn("To see which, and to delete the name, the reasons and the datasets:  dcnr people erase NAME")
@@ -180,7 +221,7 @@ def create_link(
 ) -> None:
     """Print a link by which people join, or manage such links. On a terminal, the link is also shown as a QR code.
 
-    Whoever has the link can chat, submit, and read all documents. Review and votes need `dcnr people confirm`.
+    Whoever joins by it waits until an organizer or `dcnr people confirm` lets them in, and reads nothing before that.
     """
     if has_subcommand(context):
         return
@@ -196,10 +237,9 @@ def create_link(
             if others:
                 warn("Each link leads to another server. Pass on all: a first visit needs a server that runs.")
             warn(f"For {_people(uses)}, valid for {days:g} day{'s' if days != 1 else ''}.")
-            warn("They can chat and submit at once, and review and vote after:  dcnr people confirm NAME")
+            warn("They wait until you let them in, on the organizers' page or with:  dcnr people confirm NAME")
             warn(f"To end it:  dcnr people link revoke {new.id}")
             _warn_of_address(url or new.url)
-        warn("warning: this link opens all documents of the community to whoever gets it")
         tell_mirrored(net, "people")
 
 

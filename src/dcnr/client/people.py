@@ -89,7 +89,7 @@ class PeopleRequests(DocumentRequests):
         return Plan.from_json(await self.document(request))
 
     async def confirm_person(self, name: str) -> str:
-        """Let a person who has joined by a link review and vote, and return the name. Raises :class:`UnknownName`."""
+        """Make a person who has joined by a link a member, and return the name. Raises :class:`UnknownName`."""
         return (await self.expect(m.ChangePerson(action="confirm", name=name), m.PersonList)).people[0].name
 
     async def set_organizer(self, name: str, organizer: bool = True) -> str:
@@ -97,7 +97,7 @@ class PeopleRequests(DocumentRequests):
         return (await self.expect(m.SetOrganizer(name=name, organizer=organizer), m.PersonList)).people[0].name
 
     async def create_join_link(self, uses: int = USES, days: float = DAYS) -> NewJoinLink:
-        """Make a link by which ``uses`` people can add themselves. Whoever has it can read all documents."""
+        """Make a link by which ``uses`` people can add themselves. They read nothing until they are confirmed."""
         secret = secrets.token_hex(SECRET_BYTES)
         request = m.CreateJoinLink(secret_sha256=key_sha256(secret), uses=uses, valid_s=days * DAY_S)
         reply = await self.expect(request, m.JoinLinkList)

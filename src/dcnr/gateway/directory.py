@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from starlette.requests import Request
 
 from dcnr.completions.fields import Fields
+from dcnr.errors import UnknownName
 from dcnr.gateway.contributions import JSON, NUMBER_MOST, key_of, people_of, route
 from dcnr.gateway.joining import address_in, derived_secret, qr_code
 from dcnr.gateway.links import join_links, personal_links
 from dcnr.gateway.organizers import as_organizer, organizer_route
 from dcnr.gateway.routes import MEMBERS
-from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256
+from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, PEOPLE_MOST, key_sha256, no_key
 from dcnr.people.joining import DAY_S, DAYS, DAYS_MOST, SECRET_BYTES, USES
 from dcnr.protocol import messages as m
 
@@ -22,7 +24,10 @@ _SHOWN = "person", "name", "added_unix_s", "link", "unconfirmed", "organizer"
 
 async def _people(request: Request, fields: Fields) -> dict[str, Any]:
     listed, links = await as_organizer(request, m.ListPeople()), await as_organizer(request, m.ListJoinLinks())
-    people = [{name: person[name] for name in _SHOWN} for person in listed["people"]]
+    people = [
+        {name: person[name] for name in _SHOWN} | {"locked_out": person["key_sha256"] == no_key(person["person"])}
+        for person in listed["people"]
+    ]
     return {"people": people, "voting": listed["voting"], "links": links["links"], "unix_s": links["unix_s"]}
 
 
@@ -32,7 +37,14 @@ async def _change(request: Request, fields: Fields, action: str, digest: str = "
 
 
 async def _confirm(request: Request, fields: Fields) -> dict[str, Any]:
-    return _done(await _change(request, fields, "confirm"))
+    """Confirms one person, or all ``people`` who have not been removed meanwhile."""
+    if fields.get("people") is None:
+        return _done(await _change(request, fields, "confirm"))
+    reply: dict[str, Any] = {}
+    for person in fields.objects("people"):
+        with suppress(UnknownName):
+            reply = await _change(request, person, "confirm")
+    return _done(reply)
 
 
 async def _remove(request: Request, fields: Fields) -> dict[str, Any]:

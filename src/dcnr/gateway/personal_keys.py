@@ -46,7 +46,7 @@ class Caller:
 
 
 class PersonalKeys:
-    """A gateway's cache of the key hashes. It is only fetched when a request has a personal key or a join link, or is for a page."""
+    """A gateway's cache of the key hashes. Before each request with a personal key, an orchestrator says whether it is up to date."""
 
     def __init__(self, calls: PeopleCalls, limits: Limits) -> None:
         self._calls, self._limits = calls, limits
@@ -59,6 +59,8 @@ class PersonalKeys:
         """Whether a vote is open."""
         self._fetched_at = -math.inf
         """Loop time at which the newest successful fetch began."""
+        self._listed_at, self._position = -math.inf, 0
+        """Loop time at which the newest fetch of the whole list began, and the directory's position in that list."""
         self._fetching: asyncio.Task[None] | None = None
         self._problem = ""
         self._unknown = 0
@@ -75,12 +77,11 @@ class PersonalKeys:
         usable = known and self._fetched_at >= now - limits.people_stale_s + limits.people_refresh_s
         self._unknown += not known
         try:
-            # A person may have been added a moment ago.
-            since = now - limits.people_refresh_s if known else now
-            await self._fetched(since, limits.people_refresh_s if usable else limits.people_stale_s)
+            # The person may have been added, confirmed or removed a moment ago.
+            await self._fetched(now, limits.people_refresh_s if usable else limits.people_stale_s, at_once=known)
         finally:
             self._unknown -= not known
-        if self._fetched_at < since and not usable:
+        if self._fetched_at < now and not usable:
             raise Unavailable(f"personal keys cannot be checked now: {self._problem or 'no orchestrator answers'}")
         if (info := self._people.get(digest)) is None:
             return None
@@ -95,7 +96,7 @@ class PersonalKeys:
         """Waits until an orchestrator no longer knows the caller's key. All open requests share its fetches."""
         pause_s, digest = self._limits.people_refresh_s, key_sha256(caller.key)
         while digest in self._people:
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(pause_s / 2)
             await self._fetched(asyncio.get_running_loop().time() - pause_s / 2, pause_s)
 
     async def knows_link(self, id: str) -> bool:
@@ -112,33 +113,36 @@ class PersonalKeys:
         await self._fetched(asyncio.get_running_loop().time() - _SIBLINGS_AGE_S, _SIBLINGS_PATIENCE_S)
         return self.siblings
 
-    async def _fetched(self, since: float, patience_s: float) -> None:
-        """Waits for a fetch that has begun at or after ``since``, until one fails or the time is up."""
+    async def _fetched(self, since: float, patience_s: float, *, at_once: bool = False) -> None:
+        """Waits for a fetch that has begun at or after ``since``, until one fails or the time is up. ``at_once``: it is for a known key."""
         with suppress(TimeoutError):
             async with asyncio.timeout(patience_s):
                 while self._fetched_at < since:
                     if self._fetching is None or self._fetching.done():
-                        self._fetching = asyncio.create_task(self._fetch())
+                        self._fetching = asyncio.create_task(self._fetch(0 if at_once else _FETCH_PAUSE_S))
                     await asyncio.shield(self._fetching)
                     if self._problem:
                         return
 
-    async def _fetch(self) -> None:
+    async def _fetch(self, interval_s: float) -> None:
         loop = asyncio.get_running_loop()
-        await asyncio.sleep(
-            _FETCH_PAUSE_S if self._problem else max(self._fetched_at + _FETCH_PAUSE_S - loop.time(), 0)
-        )
+        await asyncio.sleep(_FETCH_PAUSE_S if self._problem else max(self._fetched_at + interval_s - loop.time(), 0))
         begun = loop.time()
+        # Credit, votes and standbys change without the directory.
+        position = self._position if begun < self._listed_at + self._limits.people_refresh_s else 0
         try:
-            reply = await self._calls.expect(m.ListPersonalKeys(), m.PersonList)
+            reply = await self._calls.expect(m.ListPersonalKeys(position=position), m.PersonList)
         except DCNRError as error:
             self._problem = described(error)[1]["error"]["message"]
+            return
+        self._fetched_at, self._problem = begun, ""
+        if position and reply.position == position:
             return
         self._people = {one.key_sha256: one for one in reply.people}
         self._links = frozenset(reply.links)
         self.siblings = siblings_in(reply)
         self._most_flops = max((one.flops for one in reply.people), default=0.0)
-        self._fetched_at, self._problem, self.voting = begun, "", reply.voting
+        self._listed_at, self._position, self.voting = begun, reply.position, reply.voting
 
     @contextmanager
     def admitted(self, caller: Caller) -> Iterator[None]:

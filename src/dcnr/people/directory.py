@@ -59,6 +59,8 @@ class Person:
     organizer: bool = False
     barred_vote: int = 0
     """Number of the vote that was open when an organizer renewed the key, and in which that key cannot vote; 0 = none."""
+    renewed_by: str = ""
+    """Id of the organizer who has made the present key, and so knows it; '' = no organizer has."""
     label: str = ""
     """Id of the label that has the name; '' = an older version has written the name into the log, or it is erased."""
     erasure: str = ""
@@ -66,7 +68,7 @@ class Person:
 
     @property
     def is_locked_out(self) -> bool:
-        """Whether the person was removed, or got a new key, in a history that a takeover has lost."""
+        """Whether the person needs a new key: a removed organizer knows the last one, or it has ended in a history that a takeover has lost."""
         return self.key_sha256 == no_key(self.id)
 
     def to_entry(self) -> Entry:
@@ -214,7 +216,7 @@ class Directory(LogState):
             if known.unconfirmed:
                 raise UsageError(
                     f"somebody has joined by a link as {known.name!r}: ask whether it is this person, and then run "
-                    "`dcnr people confirm` or `dcnr people remove`"
+                    "`dcnr people confirm` or `dcnr people remove`. `dcnr people renew` replaces that key by a personal link"
                 )
             raise UsageError(
                 f"there is a person {known.name!r} already: choose another name, or replace a lost key with `dcnr people renew`"
@@ -294,8 +296,9 @@ class Directory(LogState):
             entries.extend({"do": "tie", "invite": id} for id in one.invites)
             if one.organizer:
                 entries.append({"do": "organizer", "organizer": True})
-            if one.barred_vote:
-                entries.append({"do": "renew", "key_sha256": one.key_sha256, "barred_vote": one.barred_vote})
+            if one.barred_vote or one.renewed_by:
+                renewal = {"key_sha256": one.key_sha256, "barred_vote": one.barred_vote, "by_organizer": one.renewed_by}
+                entries.append({"do": "renew"} | renewal)
             if one.erasure:
                 entries.append({"do": "erasure", "stage": one.erasure})
             if one.id in self.removed:
@@ -328,6 +331,7 @@ class Directory(LogState):
                     self._remove(id, entry)
             case "renew" if person:
                 person.key_sha256, person.barred_vote = str(entry["key_sha256"]), int(entry.get("barred_vote", 0))
+                person.renewed_by = str(entry.get("by_organizer", ""))
                 person.open_lending = ""  # Whoever had the old key may know it.
                 self._record("renew", person.id, entry)
             case "remove":
@@ -364,6 +368,9 @@ class Directory(LogState):
 
     def _remove(self, id: str, entry: Entry) -> None:
         self.removed[id] = self.people.pop(id)
+        for other in self.people.values():
+            if other.renewed_by == id:  # A removed organizer could come back with this key.
+                other.key_sha256, other.renewed_by, other.open_lending = no_key(other.id), "", ""
         if self.removed[id].erasure != BEGUN:  # The erasure is recorded already.
             self._record("remove", id, entry)
 

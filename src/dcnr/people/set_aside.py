@@ -138,7 +138,9 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
         case "add":
             return joining.confirm(directory, person.name)
         case "renew" if person.key_sha256 == no_key(id):
-            return directory.renew(person.name, key_sha256)
+            organizer = actor_of(decision).organizer
+            entry = None if organizer in directory.removed else directory.renew(person.name, key_sha256)
+            return entry and entry | {"by_organizer": organizer}
         case "renew" if key_sha256 not in (person.key_sha256, no_key(id)):
             raise Refused("the person has got another key since")
         case "tie":

@@ -43,6 +43,8 @@ class ListPersonalKeys(Message):
     """Asks for all people without their names, as a gateway needs them. An untrusted machine is only told of its owner."""
 
     reader: CallerReader = None
+    position: int = 0
+    """The ``position`` of the list that the gateway has. If the directory has not changed since, the reply has only that field."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +73,7 @@ class PersonInfo(Message):
     link: str = ""
     """Id of the join link that the person has used; '' = a producer has added the person."""
     unconfirmed: bool = False
-    """Whether the person has joined by a link, and cannot review or vote yet."""
+    """Whether the person has joined by a link, and reads nothing of the community's yet."""
     organizer: bool = False
 
 
@@ -90,6 +92,8 @@ class PersonList(Message):
     """Ids of all join links, so that a gateway can refuse other secrets by itself."""
     server_urls: tuple[str, ...] = ()
     """In a community with several orchestrators, the public addresses of the gateways on their machines, whether they run or not."""
+    position: int = 0
+    """In the reply to :class:`ListPersonalKeys`, the number of the directory's newest log entry."""
     single_copy: bool = False
 
 

@@ -56,8 +56,8 @@ def unconfirmed_warnings(count: int) -> list[str]:
         return []
     subject = "1 person has" if count == 1 else f"{count} people have"
     return [
-        f"{subject} joined by a link, and cannot review or vote yet. `dcnr people list` shows who. "
-        "Confirm those whom you know on the organizers' page, or with:  dcnr people confirm NAME"
+        f"{subject} joined by a link, and cannot use the community yet. `dcnr people list` shows who. "
+        "Confirm those whom you know on the organizers' page, or with:  dcnr people confirm NAME..."
     ]
 
 

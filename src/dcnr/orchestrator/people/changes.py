@@ -57,6 +57,8 @@ class PeopleChanges:
             case "renew":
                 barred_vote = await self._barred_vote(actor)
                 await self.commit(actor, lambda directory: checked(directory).renew(name, digest, barred_vote))
+                # The new link goes to the person whom the actor means, whoever has typed the name.
+                await self.commit(actor, lambda directory: joining.confirm(checked(directory), name))
             case "confirm":
                 await self.commit(actor, lambda directory: joining.confirm(checked(directory), name))
             case "tie":

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import cycle, groupby
 from typing import Any
 
-from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
+from dcnr.errors import Unavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.membership.community import NO_COMMUNITY
@@ -41,10 +41,10 @@ from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.people.corrections import unanswered
 from dcnr.people.directory import OWNER, Directory, Person
+from dcnr.people.joining import not_confirmed
 from dcnr.people.log import checked_id, checked_time
 from dcnr.people.machines import owner_of
 from dcnr.people.organizers import Actor, check_organizer
-from dcnr.people.submission import approvals_needed
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
 from dcnr.session.standby import RETRACT, SUBMIT
@@ -81,7 +81,7 @@ class People:
         self._encoder = StoredEncoder(effects, self.submissions)
         self._changes = PeopleChanges(effects, self.directory, self.submissions, rule.votes, leases.without_organizers)
         plans = ErasurePlans(effects, self.directory, self.submissions, rule.votes, releases, sessions)
-        self.erasure = Erasure(plans, self._changes, self._person)
+        self.erasure = Erasure(plans, self._changes, self._anybody)
         self._links = JoinLinks(effects, self.directory, self.submissions, self._changes, leases.without_join_links)
         self.machines: Machines | None = None
         if effects.community is not None and admissions is not None:
@@ -134,7 +134,7 @@ class People:
         return Actor(key=key, is_producer=not key or community is None or key in community.charter.producers)
 
     async def _answer_organizer(self, message: m.AsOrganizer) -> m.Message | dict[str, Any]:
-        organizer = await self._person(message.key)
+        organizer = await self._anybody(message.key)
         check_organizer(organizer)
         request: Any = message.request
         if hasattr(request, "by"):  # The server has not stamped it.
@@ -153,14 +153,18 @@ class People:
                 return await self._changes.history(before)
             case m.ListPeople():
                 return await self._list(list((await self.directory.fresh()).people.values()))
-            case m.ListPersonalKeys(reader=reader):
+            case m.ListPersonalKeys(reader=reader, position=position):
+                directory = await self.directory.fresh()
+                if position and position == directory.position:
+                    return m.PersonList(people=(), url="", position=position)
                 # A gateway sees the questions of those whose keys it accepts.
                 people = [
                     person
-                    for person in (await self.directory.fresh()).people.values()
+                    for person in directory.people.values()
                     if may_read(reader or TRUSTED, Privacy(audience=Audience.TRUSTED, person=person.id))
                 ]
-                return await self._list(people, names=False)
+                position = directory.position  # It may grow while the list is made.
+                return replace(await self._list(people, names=False), position=position)
             case _ if isinstance(message, m.MachineRequest):
                 if self.machines is None:
                     raise UsageError(NO_COMMUNITY)
@@ -181,24 +185,24 @@ class People:
             case _ if isinstance(message, m.ErasureRequest):
                 return await self.erasure.answer(message, actor)
             case m.GetProfile(key=key):
-                return self._profile(await self._person(key))
+                return self._profile(await self._anybody(key))
             case m.SetConsent(key=key, named=named):
-                person = await self._person(key)
+                person = await self._confirmed(key)
                 await self.directory.commit(lambda directory: directory.consent(person, named))
                 return self._profile(person)
             case m.SubmitExamples(key=key, examples=examples):
-                return await self.submissions.submit(await self._author(key), examples)
+                return await self.submissions.submit(await self._confirmed(key), examples)
             case m.SubmitQuestion(key=key, question=question):
-                return await self.submissions.submit(await self._author(key), [unanswered(question).to_bytes()])
+                return await self.submissions.submit(await self._confirmed(key), [unanswered(question).to_bytes()])
             case m.ListCorrections(known=known):
                 directory = await self.directory.fresh()
                 return await list_corrections(self._effects, self.submissions, directory, frozenset(known))
             case m.WithdrawExamples(key=key, submissions=ids, everything=everything):
-                person = await self._person(key)
+                person = await self._anybody(key)
                 withdrawal = partial(self.submissions.withdraw, person.id, None if everything else ids)
                 return await self._rebinding.naming(withdrawal, questions=not person.unconfirmed)
             case m.ListSubmissions(key=key, before=before, documents=documents):
-                person = await self._person(key)
+                person = await self._anybody(key)
                 await self._rebinding.check()
                 return await self.submissions.own(person.id, before, documents=documents)
             case m.ReviewSubmission(key=key):
@@ -215,7 +219,7 @@ class People:
             case m.AddDocument():
                 return await self._rebinding.naming(lambda: self._documents.add(message, PRODUCER, actor))
             case m.UploadDocument(key=key):
-                return await self._documents.add(message, await self._author(key), actor)
+                return await self._documents.add(message, await self._confirmed(key), actor)
             case m.SetDocumentDate():
                 return await self._documents.set_date(message, actor)
             case m.KeepAddressing():
@@ -244,7 +248,9 @@ class People:
             case m.GetTally(key=key, vote=vote, ballots=ballots):
                 # Those who are no person get the published part.
                 anonymous = not key and self._effects.community is not None
-                return await self.voting.tally(vote, "" if anonymous else (await self._person(key)).id, ballots=ballots)
+                return await self.voting.tally(
+                    vote, "" if anonymous else (await self._confirmed(key)).id, ballots=ballots
+                )
             case m.PrepareBallot(key=key):
                 return await self.voting.prepare((await self._confirmed(key)).id, message)
             case m.CastBallot(key=key):
@@ -297,37 +303,32 @@ class People:
 
     # --- the directory --------------------------------------------------------------------------------------
 
-    async def _person(self, key: str) -> Person:
+    async def _anybody(self, key: str) -> Person:
+        """Authenticates a request about the person's own data, which she may make before her confirmation."""
         return (await self.directory.fresh()).authenticate(key, community=self._effects.community is not None)
 
-    async def _author(self, key: str) -> Person:
-        """Returns a copy of the person, so that a confirmation cannot come between the storing of a text and its log entry."""
-        return replace(await self._person(key))
-
     async def _confirmed(self, key: str) -> Person:
-        """Authenticates a request that decides something, or that shows other people's submissions."""
-        if (person := await self._person(key)).unconfirmed:
-            raise Refused(
-                "you have joined by a link, so you can review and vote only after an organizer has confirmed you",
-                reason_code="unconfirmed",
-            )
+        """Authenticates every other request. Raises :class:`~dcnr.errors.Refused` for an unconfirmed person."""
+        if (person := await self._anybody(key)).unconfirmed:
+            raise not_confirmed()
         return person
 
     def _profile(self, person: Person) -> dict[str, Any]:
         community = self._effects.community
-        by_charter = 0 if community is None else community.charter.approvals
         urls = server_urls(self._effects, self.directory.state) or (self.directory.state.url,)
+        standbys = () if person.unconfirmed else self._standby_urls  # They may be in members' homes.
         return {
             "person": person.id,
             "name": person.name,
             "named": person.named,
             "community": "" if community is None else community.charter.name,
-            "approvals": approvals_needed(by_charter, unconfirmed=person.unconfirmed),
+            "approvals": 0 if community is None else community.charter.approvals,
             "erasure": person.erasure,
             "unconfirmed": person.unconfirmed,
             "organizer": person.organizer,
-            "organizers": self.directory.state.organizer_names(),
-            "gateways": list(dict.fromkeys(filter(None, (*urls, *self._standby_urls)))),
+            "organizers": [] if person.unconfirmed else self.directory.state.organizer_names(),
+            "newcomers": self.unconfirmed if person.organizer else 0,
+            "gateways": list(dict.fromkeys(filter(None, (*urls, *standbys)))),
         }
 
     @property

@@ -3114,10 +3114,12 @@ class Reader(_message.Message):
     def __init__(self, trusted: bool = ..., person: _Optional[str] = ...) -> None: ...
 
 class ListPersonalKeys(_message.Message):
-    __slots__ = ("reader",)
+    __slots__ = ("reader", "position")
     READER_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
     reader: Reader
-    def __init__(self, reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+    position: int
+    def __init__(self, reader: _Optional[_Union[Reader, _Mapping]] = ..., position: _Optional[int] = ...) -> None: ...
 
 class LendMachine(_message.Message):
     __slots__ = ("key", "join_key")
@@ -3214,7 +3216,7 @@ class PersonInfo(_message.Message):
     def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ..., organizer: bool = ...) -> None: ...
 
 class PersonList(_message.Message):
-    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy")
+    __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy", "position")
     PEOPLE_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     VOTING_FIELD_NUMBER: _ClassVar[int]
@@ -3223,6 +3225,7 @@ class PersonList(_message.Message):
     LINKS_FIELD_NUMBER: _ClassVar[int]
     SERVER_URLS_FIELD_NUMBER: _ClassVar[int]
     SINGLE_COPY_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
     people: _containers.RepeatedCompositeFieldContainer[PersonInfo]
     url: str
     voting: bool
@@ -3231,7 +3234,8 @@ class PersonList(_message.Message):
     links: _containers.RepeatedScalarFieldContainer[str]
     server_urls: _containers.RepeatedScalarFieldContainer[str]
     single_copy: bool
-    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: bool = ...) -> None: ...
+    position: int
+    def __init__(self, people: _Optional[_Iterable[_Union[PersonInfo, _Mapping]]] = ..., url: _Optional[str] = ..., voting: bool = ..., standby_urls: _Optional[_Iterable[str]] = ..., preempts: bool = ..., links: _Optional[_Iterable[str]] = ..., server_urls: _Optional[_Iterable[str]] = ..., single_copy: bool = ..., position: _Optional[int] = ...) -> None: ...
 
 class CreateJoinLink(_message.Message):
     __slots__ = ("secret_sha256", "uses", "valid_s")
