@@ -1,9 +1,9 @@
-"""``dcnr data``: add, list, show and delete datasets."""
+"""``dcnr data``: add, list, show, publish and delete datasets."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -27,11 +27,20 @@ from dcnr.cli.show.progress import progress_bar
 from dcnr.errors import UsageError
 from dcnr.system.addresses import parse_names
 
+if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
+    from dcnr.ids import DatasetId
+
+_READERS = {
+    "public": "all machines (public)",
+    "members": "members' and trusted machines",
+    "trusted": "trusted machines",
+}
 SHOWN_COLUMNS = 20
 """Maximum number of dataset columns that ``dcnr data show`` lists."""
 
 app = typer.Typer(
-    help="Add, list, show, export and delete datasets. Files are read and tokenized on this machine, then uploaded.",
+    help="Add, list, show, export, publish and delete datasets. Files are read and tokenized on this machine, then uploaded.",
     no_args_is_help=True,
 )
 
@@ -39,7 +48,7 @@ app = typer.Typer(
 @app.command("add")
 @headings(
     {
-        "Dataset": "name split like data_from",
+        "Dataset": "name split like data_from public",
         "Text": "tokenizer text_field invalid_utf8 lossy skip_unreadable dask",
         "Chats": "context",
         "Tables and arrays": "only without column classes dtype missing copy",
@@ -120,6 +129,9 @@ def add(
         typer.Option(min=1, help="Leave out examples with more tokens. Default: the length that the model declares."),
     ] = None,
     data_from: DataFromOption = "",
+    public: Annotated[
+        bool, typer.Option("--public", help="Let every admitted machine read the dataset, also those of guests.")
+    ] = False,
     yes: YesOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -155,7 +167,9 @@ def add(
     with open_client(network, data_from) as net:
         like = like and with_hub(net, like, yes)
         with progress_bar() as progress:
-            dataset = net.add_data(paths, **choices, like=like, on_progress=progress, on_understood=print_understood)
+            dataset = net.add_data(
+                paths, **choices, like=like, public=public, on_progress=progress, on_understood=print_understood
+            )
         replaced = Manifest.from_bytes(net.dataset(dataset)[1]).replaced
     if replaced:
         warn(f"replaced {replaced} invalid UTF-8 sequences by U+FFFD")
@@ -216,6 +230,18 @@ def _facts(dataset: str, data: bytes) -> dict[str, Any]:
     return facts
 
 
+def _with_audiences(net: Client, datasets: list[tuple[DatasetId, bytes]]) -> list[dict[str, Any]]:
+    """Returns the fields of datasets, and in a community who may read each."""
+    audiences = net.audiences([dataset for dataset, _ in datasets])
+    return [
+        _facts(dataset, manifest) | (asdict(audiences[dataset]) if audiences else {}) for dataset, manifest in datasets
+    ]
+
+
+def _readers(facts: dict[str, Any]) -> str:
+    return "nobody: a text was withdrawn" if facts["withdrawn"] else _READERS[facts["audience"]]
+
+
 def _amount(facts: dict[str, Any], split: str) -> str:
     return f"{number(facts[split])} {'tokens' if facts['kind'] == 'text' else 'rows'}"
 
@@ -224,12 +250,13 @@ def _amount(facts: dict[str, Any], split: str) -> str:
 def list_datasets(network: NetworkOption = None, json: JsonOption = False) -> None:
     """List the datasets, newest last."""
     with open_client(network) as net:
-        facts = [_facts(dataset, manifest) for dataset, manifest in net.datasets()]
+        facts = _with_audiences(net, net.datasets())
+    has_audiences = any("audience" in f for f in facts)
     if json:
         print_json(*facts)
         return
     print_table(
-        ("dataset", "name", "kind", "train", "validation", "size"),
+        ("dataset", "name", "kind", "train", "validation", "size", *(["read by"] if has_audiences else [])),
         (
             (
                 f["dataset"][:12],
@@ -238,6 +265,7 @@ def list_datasets(network: NetworkOption = None, json: JsonOption = False) -> No
                 _amount(f, "train"),
                 _amount(f, "validation"),
                 size(f["stored_bytes"]),
+                *([_readers(f)] if has_audiences else []),
             )
             for f in facts
         ),
@@ -256,7 +284,7 @@ def show(
 
     with open_client(network) as net:
         dataset, manifest = net.dataset(name)
-    facts = _facts(dataset, manifest)
+        [facts] = _with_audiences(net, [(dataset, manifest)])
     if json:
         print_json(facts)
         return
@@ -268,6 +296,8 @@ def show(
         "validation": _amount(facts, "validation"),
         "stored": f"{size(facts['stored_bytes'])} in {facts['shards']:,} shards",
     }
+    if "audience" in facts:
+        fields["read by"] = _readers(facts)
     if "from" in facts:
         others = len(facts["from"]) - 1
         fields["rows are at"] = facts["from"][0] + (f" and {others:,} other files" if others else "")
@@ -289,6 +319,20 @@ def show(
 
 
 app.command("export")(data_export.export)
+
+
+@app.command("publish")
+def publish(
+    name: Annotated[
+        str, typer.Argument(help="A handle, the beginning of one, or a name (then the newest of that name).")
+    ],
+    network: NetworkOption = None,
+    json: JsonOption = False,
+) -> None:
+    """Let every admitted machine read a dataset, as --public does, until it is deleted. Guests' machines join its running sessions."""
+    with open_client(network) as net:
+        dataset = net.publish_data(name)
+    print_result(json, {"public": dataset}, f"{dataset} is public")
 
 
 @app.command("delete")

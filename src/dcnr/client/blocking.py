@@ -220,6 +220,8 @@ class Client(Blocking[AsyncClient]):
     chat_examples = iterates(AsyncClient.chat_examples)
     dataset = waits(AsyncClient.dataset)
     datasets = waits(AsyncClient.datasets)
+    audiences = waits(AsyncClient.audiences)
+    publish_data = waits(AsyncClient.publish_data)
     delete_data = waits(AsyncClient.delete_data)
 
     def columns(self, ref: RowsRef) -> dict[str, Any]:

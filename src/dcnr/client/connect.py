@@ -126,6 +126,7 @@ class AsyncClient(PeopleRequests):
         copy: bool = False,
         like: str = "",
         context: int = 0,
+        public: bool = False,
         on_progress: Progress | None = None,
         on_understood: Callable[[Understood], None] | None = None,
     ) -> DatasetId:
@@ -146,6 +147,8 @@ class AsyncClient(PeopleRequests):
 
         Chat examples (files, or a list of dicts) need ``like``, whose chat template they go through. ``columns`` names their parts, as in
         ``{"prompt": "Frage"}``. Examples of more than ``context`` tokens are left out; 0 = the length that the model declares.
+
+        ``public``: see :meth:`publish_data`.
 
         ``on_progress`` is called with what is being done, the bytes that are done, and all bytes (0 = not known).
         ``on_understood`` is called before the upload with what was found in the data.
@@ -179,7 +182,8 @@ class AsyncClient(PeopleRequests):
             )
         if on_understood is not None:
             on_understood(prepared.understood)
-        return await upload(await self._orchestrators.answering_data(), prepared, on_progress)
+        dataset = await upload(await self._orchestrators.answering_data(), prepared, on_progress)
+        return await self.publish_data(dataset) if public else dataset
 
     async def chat_examples(
         self,
@@ -258,6 +262,8 @@ class AsyncClient(PeopleRequests):
         learned = await numbering.learned(self, checkpoint_named(init_from)[0]) if init_from else None
         fitter = DataFitter(client=self, written=definition, options=options, learned=learned)
         is_community = isinstance(data, str) and await community_data.means_community(self, data)
+        if is_community and options.public:
+            raise UsageError("public: what members have submitted cannot be public", argument="public")
         if is_community:
             setting = await community_data.served_setting(self, self._toolkit, [learned] if learned else [])
             approved = await community_data.snapshot(self, notify, options.on_progress, setting)
@@ -272,6 +278,8 @@ class AsyncClient(PeopleRequests):
             dataset, choice = await fitter.stored(data)
         manifest = Manifest.from_bytes((await self.dataset(dataset))[1])
         recipe = fitter.recipe(choice, manifest)
+        if options.public:
+            await self.publish_data(dataset)
         if is_community:
             options = community_data.with_learning_rate(options, recipe)
         if recipe.suffers_from_delay and not init_from:

@@ -81,11 +81,8 @@ def describe(event: e.SessionEvent, details: bool = False) -> str | None:
         case e.Suspended():
             return f"suspended at step {event.step}: {event.reason}"
         case e.Stopped():
-            return (
-                f"stopped; the last checkpoint is of step {event.step}"
-                if event.step
-                else "stopped without a checkpoint"
-            )
+            kept = f"; the last checkpoint is of step {event.step}" if event.step else " without a checkpoint"
+            return f"stopped{kept}: {event.reason}" if event.reason else f"stopped{kept}"
         case e.Failed():
             return f"failed: {event.reason}"
         case e.Finished():

@@ -209,6 +209,18 @@ class Requests:
         data = await self._orchestrators.answering_data()
         return [(DatasetId(i), manifest) for i, manifest in await data.list_datasets()]
 
+    async def audiences(self, datasets: Sequence[DatasetId]) -> dict[DatasetId, m.DatasetAudience]:
+        """Who may read these datasets, by id. It is empty without a community."""
+        reply = await self.expect(m.GetAudiences(datasets=tuple(datasets)), m.Audiences)
+        return {one.dataset: one for one in reply.datasets}
+
+    async def publish_data(self, name: str) -> DatasetId:
+        """Lets every admitted machine read a dataset, found as by :meth:`dataset`, so that guests' machines can train on it. That lasts
+        until it is deleted. Raises :class:`UnknownName`, and :class:`Refused` for a dataset of the community's submissions."""
+        dataset, _ = await self.dataset(name)
+        await self.expect(m.PublishDataset(dataset=dataset), m.Audiences)
+        return dataset
+
     async def sessions(self) -> tuple[m.SessionInfo, ...]:
         """All sessions, newest last."""
         return await self.query("")

@@ -307,7 +307,7 @@ def last_event(info: m.SessionInfo) -> SessionEvent:
         case "finished":
             return e.Finished(step=info.step, loss=info.loss)
         case "stopped":
-            return e.Stopped(step=info.committed_step)
+            return e.Stopped(step=info.committed_step, reason=info.reason)
         case "suspended":
             return e.Suspended(step=info.step, reason=info.reason)
         case "failed":

@@ -33,6 +33,7 @@ from dcnr.training.dataset import (
     TEXT_DTYPES,
     Manifest,
     manifest_key,
+    public_key,
     shard_key,
     tokenizer_key,
 )
@@ -317,6 +318,7 @@ class DataService:
                     f"dataset {dataset[:12]} is in use by unfinished sessions ({', '.join(sessions)}): let them "
                     f"finish, or stop them, as with `dcnr session stop {sessions[0]}`"
                 )
+            await self._store.delete(public_key(dataset))
             await self._note_deletion(dataset)
             if sha256_of(data) == dataset:
                 others = (other for id, other in await self.list_datasets() if id != dataset)

@@ -45,6 +45,8 @@ from dcnr.session import tokens
 from dcnr.session.log import Author, Entry
 from dcnr.session.record import Record
 from dcnr.training.dataset import Manifest, manifest_key
+from dcnr.trust.readers import TRUSTED_DATA
+from dcnr.trust.standing import Standing
 
 WallClock = Callable[[Instant], float]
 """Function that returns the Unix time. Only a simulated clock derives it from the monotonic argument: a real one can be set, and runs on
@@ -87,6 +89,8 @@ class Effects:
         self.on_event: Callable[[m.EventRecord], None] = lambda record: None
         self.model_name: Callable[[Record], str] = lambda record: ""
         """Returns the name under which a session's model was imported; '' = it was not imported."""
+        self.session_standing: Callable[[Record], Flow[Standing]] = _trusted_only
+        """Reads from the store who may take part in a session."""
         self.on_phase: OnPhase = lambda session, old, new: None
         self.may_preempt: Callable[[m.ServingState], bool] = lambda replica: replica.preemptible
         """Returns whether a PNode would end a replica to make room for one that this orchestrator places."""
@@ -320,6 +324,10 @@ class Effects:
 
     def token(self, scope: str) -> str:
         return tokens.mint(self._secret, scope, self.now + self.limits.token_ttl_s)
+
+
+async def _trusted_only(record: Record) -> Standing:
+    return Standing(privacy=TRUSTED_DATA)
 
 
 def _check(key: str, id: int) -> Effect:

@@ -38,8 +38,8 @@ def why_idle(
 
 
 def _pnode_reason(owner: Owner, peer: PeerId, node: Node) -> str:
-    if missing := missing_software(owner, node):
-        return missing
+    if obstacle := owner.access.why_barred(peer) or missing_software(owner, node):
+        return obstacle
     if owner.phase is Phase.WAITING:
         return f"the session waits, because {owner.reason}"
     return owner.strategy.why_unused(peer, node) if owner.state.placement and peer not in owner.participants() else ""

@@ -423,6 +423,8 @@ class OrchestratorMachine:
         self._pnodes.tell_others(self._leases.others(), self._pnodes.standbys)
         if not self._sessions.reading:
             self._sessions.check_owners(owned)
+            if self._leases.others():  # Texts are withdrawn and datasets are published there too.
+                self._clients.audiences.check_sessions()
 
     # --- messages of PNodes ---------------------------------------------------------------------------------
 
@@ -532,6 +534,7 @@ class OrchestratorMachine:
                 with suppress(Refused):  # It is ending already.
                     owner.control.suspend()
                 owner.advance()
+        self._clients.audiences.check_sessions()
         self._sessions.place_if_waiting()
 
     async def _govern(self, message: Any) -> m.Message:

@@ -69,7 +69,7 @@ CHANGES: tuple[Change, ...] = (
     ({Phase.RUNNING}, {Phase.FINISHING}, "the last step is stored, evaluated and audited"),
     ({Phase.RUNNING}, {Phase.FAILING}, "a step has failed twice"),
     (ONGOING, {Phase.SUSPENDING}, "a client asks for it, or data cannot be read"),
-    (ONGOING | {Phase.SUSPENDED}, {Phase.STOPPING}, "a client asks for it"),
+    (ONGOING | {Phase.SUSPENDED}, {Phase.STOPPING}, "a client asks for it, or a text of its dataset is withdrawn"),
     (ENDED - {Phase.DELETED}, {Phase.DELETING}, "a client asks for it"),
     ({Phase.FINISHING}, {Phase.FINISHED}, "`Finish`"),
     ({Phase.FAILING}, {Phase.FAILED}, "`Fail`"),

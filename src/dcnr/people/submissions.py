@@ -36,6 +36,11 @@ _UNCONFIRMED = "_unconfirmed"
 """Suffix of the kinds of entries that add an unconfirmed person's submissions."""
 
 
+def is_frozen_name(name: str) -> bool:
+    """Whether a dataset has the name of a frozen version."""
+    return name.startswith(f"{DATASET}-v") and name.removeprefix(f"{DATASET}-v").isdecimal()
+
+
 def authored(entry: Entry | None, author: Person) -> Entry | None:
     """Returns an entry as it is logged for this author. Version 0.4 would approve a submission at once if the charter asks for no
     review, so an unconfirmed person's gets a kind of entry that it skips."""

@@ -36,6 +36,8 @@ class Training:
     outcome: str = ACTIVE
     session: str = ""
     """Id of the session; '' = the examples are not frozen yet."""
+    restarts: int = 0
+    """Number of sessions that were given up, because a text of their dataset was withdrawn."""
     vote: int = 0
     reason_code: str = ""
     failure: str = ""
@@ -43,7 +45,16 @@ class Training:
 
     @property
     def session_name(self) -> str:
-        return self.name + SESSION_SUFFIX
+        return f"{self.name}{self._attempt}{SESSION_SUFFIX}"
+
+    @property
+    def session_nonce(self) -> str:
+        """The nonce with which the session is created, so that a repeated creation finds it."""
+        return self.nonce + self._attempt
+
+    @property
+    def _attempt(self) -> str:
+        return f".{self.restarts + 1}" if self.restarts else ""
 
     @property
     def nonce(self) -> str:
@@ -81,6 +92,13 @@ def check_none_active(trainings: Sequence[Training]) -> None:
 def bind(training: Training, session: str) -> Entry | None:
     """Records the request's session. If two servers have each created one, the first wins."""
     return training.change(session=session) if training.outcome == ACTIVE and not training.session else None
+
+
+def restart(training: Training, session: str) -> Entry | None:
+    """Gives up a request's session, so that the examples are frozen anew for another one."""
+    if training.outcome != ACTIVE or training.session != session:
+        return None
+    return training.change(session="", restarts=training.restarts + 1)
 
 
 def fail(training: Training, reason_code: str, reason: str) -> Entry | None:

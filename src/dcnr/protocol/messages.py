@@ -13,6 +13,7 @@ from dcnr.protocol.auditing import *
 from dcnr.protocol.base import *
 from dcnr.protocol.community import *
 from dcnr.protocol.data_parallel import *
+from dcnr.protocol.datasets import *
 from dcnr.protocol.documents import *
 from dcnr.protocol.domains import *
 from dcnr.protocol.erasure import *

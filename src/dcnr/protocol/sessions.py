@@ -89,6 +89,10 @@ class SessionInfo(Message):
     """Number of the session's steps whose audits are over. 0 with ``audits`` = the orchestrator may be too old to send it."""
     distrusted: tuple[PeerId, ...] = ()
     """The PNodes that are distrusted at present, because a trusted one has contradicted them in this session."""
+    audience: str = ""
+    """Who may take part in an unfinished session, as a value of :class:`~dcnr.trust.readers.Audience`; '' without a community."""
+    left_out: str = ""
+    """Which connected PNodes may not read the session, and what would add them, as a sentence; '' = none."""
 
     @property
     def shown_model(self) -> str:

@@ -239,6 +239,8 @@ class Suspended(SessionEvent):
 class Stopped(SessionEvent):
     kind: ClassVar[str] = "stopped"
     step: int
+    reason: str = ""
+    """Why the session was stopped; '' = a client has asked for it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)

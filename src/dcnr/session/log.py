@@ -400,7 +400,7 @@ def apply_entry(state: SessionState, entry: Entry) -> SessionState:
             case Kind.DELETE:
                 return replace(state, status="deleted")
             case Kind.STOP:
-                return replace(state, status="stopped")
+                return replace(state, status="stopped", reason=str(body.get("reason", "")))
             case Kind.FINISH:
                 return replace(state, status="finished")
             case Kind.FAIL:

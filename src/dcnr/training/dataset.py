@@ -50,6 +50,11 @@ def manifest_key(dataset: str) -> str:
     return f"datasets/{dataset}/manifest.json"
 
 
+def public_key(dataset: str) -> str:
+    """Returns the store key of the empty object that marks a dataset as public. It is not in the manifest, so that the id stays."""
+    return f"datasets/{dataset}/public"
+
+
 def shard_key(sha256: str) -> str:
     return f"datasets/shards/{sha256}.bin"
 

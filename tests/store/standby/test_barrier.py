@@ -18,7 +18,7 @@ from tests.sim.standbys.site import Connection
 UNACKNOWLEDGED = {
     # Sessions, their checkpoints and uploads are copied asynchronously.
     *("CreateNetwork", "CreateSession", "ControlSession", "CollectGarbage", "RecallStates", "FreezeCandidate"),
-    *("PrepareRelease", "CreateRelease", "AddEncoderPiece"),
+    *("PrepareRelease", "CreateRelease", "AddEncoderPiece", "PublishDataset"),
     # Machines repeat these.
     *("AnnounceGateway", "ReportDomain", "ReportAnswer", "ReportStandby", "DeliverQueue", "DeliverSetAside"),
     # These write nothing.

@@ -31,7 +31,7 @@ from dcnr.orchestrator.placement.problem import Candidate, Problem, training_pro
 from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
 from dcnr.protocol.messages import Capabilities
-from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key
+from dcnr.training.dataset import Column, Manifest, Shard, Split, TokenizerRef, manifest_key, public_key
 from dcnr.training.recipe import FEATURES, LORA_INT8
 
 ROWS_TRAIN = 50
@@ -300,6 +300,8 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     world = ScenarioWorld(plan, seed, machines, trace, checks_delays=True)
     network, manifest, oracles, not_finite = world.model, world.manifest, world.oracles, world.not_finite
     world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
+    if plan.community:
+        world.store.objects[public_key(manifest.id)] = b""
     orchestrators = [world.add_orchestrator(number) for number in range(plan.orchestrators)]
     pnodes = [world.add_pnode(number) for number in range(plan.pnodes)]
     older = [world.add_pnode(plan.pnodes + number) for number in range(plan.older)]

@@ -17,7 +17,7 @@ from dcnr.orchestrator.audit.pipeline.recomputing import Recomputation
 from dcnr.orchestrator.audit.pipeline.tolerance_check import ToleranceCheck
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.ledger import StoredLedger
-from dcnr.orchestrator.community.rules import may_audit
+from dcnr.orchestrator.community.rules import may_audit, reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.placement.problem import offer_for
 from dcnr.orchestrator.steps.microbatches import OpenMicrobatches
@@ -28,6 +28,7 @@ from dcnr.session.light_pnodes import lacks_torch
 from dcnr.training.recipe import STREAMED_AUDITS
 from dcnr.trust.draws import Draw
 from dcnr.trust.ledger import SettledWork
+from dcnr.trust.readers import Privacy
 from dcnr.trust.verdict import MEMORY, NOBODY, AuditorOutcome
 
 LATE_MOST = 2
@@ -41,6 +42,8 @@ class AuditorRequirements:
     """What a PNode needs to audit a pipeline stage."""
 
     network: Network
+    privacy: Privacy
+    """The privacy of the audited session."""
     numeric_class: str
     """Numeric class of the audited PNode."""
     excluded: Sequence[PeerId]
@@ -229,6 +232,7 @@ class Auditors:
             if node.available
             and peer not in query.excluded
             and peer not in query.full
+            and reads(self._effects, node, query.privacy)
             and may_audit(self._effects, peer, query.facts)
             and node.capabilities.memory_bytes >= query.memory_bytes
             and node.operator not in operators
@@ -322,6 +326,12 @@ class Auditors:
         for search in [search for search in self._searches if search.query.session == session]:
             self._searches.remove(search)
             search.then(None)
+
+    def dismiss(self, auditor: PeerId, session: SessionId) -> None:
+        """Gives up the recomputations of a PNode that may no longer read their session. Nobody is blamed."""
+        for running in list(self._running.values()):
+            if (running.auditor, running.session) == (auditor, session):
+                running.lost("the auditor may no longer read the session")
 
     def link_up(self, peer: PeerId) -> None:
         """Gives up a reconnected auditor's recomputations, whose messages may be lost. Others can start over, and nobody is blamed."""

@@ -11,6 +11,7 @@ from dcnr.model.network import Network, Segment
 from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.audit.pipeline.audit import audit_window
 from dcnr.orchestrator.audit.wrong_result import WrongResult
+from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import RestorePoint
@@ -87,6 +88,7 @@ class AuditContext:
     peer_snapshots: PeerSnapshots
     excluded: set[PeerId]
     """PNodes that the session does not use, because of wrong results, contradictions or repeated failures. Audits add to the set."""
+    access: SessionAccess
     session: AuditedSession
 
     @property

@@ -132,7 +132,8 @@ class AuditFindings:
     def leave_out(self, peer: PeerId) -> bool:
         """Excludes a PNode that fails repeatedly, unless no other is available. Returns whether it was excluded."""
         left_out = {peer, *self.excluded}
-        if not any(n.available and p not in left_out for p, n in self._effects.nodes.items()):
+        available = (other for other, node in self._effects.nodes.items() if node.available and other not in left_out)
+        if not any(map(self._context.access.admits, available)):
             return False
         self.excluded.add(peer)
         return True

@@ -91,6 +91,8 @@ def updaters_class(session: SessionView) -> str:
 def obstacle(session: TrainingView, peer: PeerId, node: Node) -> str:
     """The reason why a PNode cannot contribute to a session; '' = it can."""
     offered = offer_for(session.network, node.capabilities)
+    if not session.access.admits(peer):
+        return session.access.why_barred(peer) or "it is not known yet whose it is"
     if not node.available and peer not in session.state.updaters:  # An updater goes on if nobody can take its place.
         return "it is in quarantine" if node.quarantine else "it takes nothing new at the moment"
     if peer in session.avoided:

@@ -83,7 +83,7 @@ class ModelSource:
     @property
     def privacy(self) -> Privacy:
         """The privacy of the weights."""
-        return self.fixed_privacy
+        return self.fixed_privacy if self.session is None else self.session.privacy
 
     @property
     def checkpoints(self) -> tuple[Base, ...]:
@@ -102,3 +102,7 @@ class ModelSource:
     async def load_manifests(self) -> None:
         if self.session is not None:
             await self.session.commits.load()
+
+    async def load_privacy(self) -> None:
+        if self.session is not None:
+            await self.session.access.refresh()

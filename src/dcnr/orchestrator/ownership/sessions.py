@@ -340,6 +340,12 @@ class Sessions:
         for owner in self.oldest_first():
             owner.placing.place_if_waiting()
 
+    def standing_changed(self, peer: PeerId) -> None:
+        """Admits a PNode to the sessions that it may read now, and dismisses it from the others."""
+        for owner in self.oldest_first():
+            owner.standing_changed(peer)
+        self.place_if_waiting()
+
     def find(self, name: str) -> Owner:
         """Finds a session by id, name or unique id prefix. Raises :class:`UsageError` if several have the name, else :class:`UnknownName`."""
         if SessionId(name) in self.owners:

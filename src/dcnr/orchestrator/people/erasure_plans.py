@@ -21,12 +21,10 @@ from dcnr.people.directory import Directory, Person
 from dcnr.people.erasure import Plan, is_name_of
 from dcnr.people.set_aside import SetAside
 from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
-from dcnr.people.submissions import DATASET
+from dcnr.people.submissions import is_frozen_name
 from dcnr.people.votes import Votes
 from dcnr.trust.evidence import PREFIX as EVIDENCE
 
-_FROZEN = f"{DATASET}-v"
-"""The name of a frozen dataset, before its number."""
 _ID_DIGITS = 12
 
 
@@ -109,7 +107,7 @@ class ErasurePlans:
         such shards, or a dataset that is not recorded. That counts too, because its examples are unknown."""
         stored, loose_shards = await stored_datasets(self.effects)
         recorded = self.submissions.log.state.datasets
-        unrecorded = (id for id, manifest in stored.items() if id not in recorded and _is_frozen(manifest.name))
+        unrecorded = (id for id, manifest in stored.items() if id not in recorded and is_frozen_name(manifest.name))
         return {id: stored[id].name for id in (*holding, *unrecorded) if id in stored}, loose_shards
 
     def _trained_on(self, datasets: Collection[str]) -> tuple[list[Owner], dict[str, str]]:
@@ -149,10 +147,6 @@ class ErasurePlans:
     async def _evidence(self) -> list[str]:
         parts = (key.removeprefix(EVIDENCE).partition("/") for key in await self.effects.listed(EVIDENCE))
         return sorted({id[:_ID_DIGITS] for id, _, name in parts if name})
-
-
-def _is_frozen(name: str) -> bool:
-    return name.startswith(_FROZEN) and name.removeprefix(_FROZEN).isdecimal()
 
 
 def _session_name(owner: Owner) -> str:

@@ -36,6 +36,9 @@ class QueuedSubmissions(StoredSubmissions):
         """Returns the mirror's newest state. Only the store logs a change of the number of approvals."""
         return await self.log.fresh()
 
+    async def queued_withdrawals(self) -> set[str]:
+        return {key.rpartition("/")[2] for key in await self._effects.listed(queue_key(RETRACT, ""))}
+
     def start_sweeping(self) -> None:
         """Does nothing: the store sweeps its texts, and the mirror follows it."""
 

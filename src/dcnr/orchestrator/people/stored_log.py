@@ -65,6 +65,8 @@ class StoredLog[S: LogState]:
         self._newest: deque[tuple[int, str]] = deque(maxlen=effects.limits.log_reads)
         self._damaged: list[tuple[int, str]] = []
         self._saving = self._encoding = False
+        self.on_entry: Callable[[], None] = lambda: None
+        """Called after each entry that is applied to the state."""
         self.unlabeled: dict[str, list[int]] = {}
         """Numbers of the entries in which older versions have written personal texts, by the ids of :func:`~.labels.unlabeled`."""
 
@@ -148,6 +150,7 @@ class StoredLog[S: LogState]:
             self._damaged.append(self._newest[-1])
         for id in labels.unlabeled(data):
             self.unlabeled.setdefault(id, []).append(self._log.known)
+        self.on_entry()
         self._save_if_due()
 
     def _save_if_due(self) -> None:

@@ -68,6 +68,10 @@ class StoredSubmissions:
                 await self.log.commit(lambda state: state.require(*rule))
         return state
 
+    async def queued_withdrawals(self) -> set[str]:
+        """The ids of the submissions whose withdrawals are not logged yet. Only a standby has any."""
+        return set()
+
     def start_sweeping(self) -> None:
         if not self._sweeping:
             self._sweeping = True

@@ -16,6 +16,7 @@ from dcnr.orchestrator.people.training_examples import estimated_size, has_retra
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.people import trainings
+from dcnr.people.frozen import has_withdrawn_text
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
 from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX, Training
@@ -150,7 +151,11 @@ class Trainings:
         reply: dict[str, Any] = {"training": None, "unix_s": self._effects.unix_s()}
         if votes.trainings:
             newest = votes.trainings[-1]
-            derived = {"session_name": newest.session_name, "nonce": newest.nonce, "active": newest.outcome == ACTIVE}
+            derived = {
+                "session_name": newest.session_name,
+                "nonce": newest.session_nonce,
+                "active": newest.outcome == ACTIVE,
+            }
             reply["training"] = asdict(newest) | derived | progress
         if message.overview:
             reply |= await self._overview(votes)
@@ -169,6 +174,12 @@ class Trainings:
                 training, f"session {training.session} does not exist any more", reason_code="training_lost"
             )
         owner = await self._sessions.fresh(owner)
+        submissions = await self._voting.submissions.fresh()
+        if owner.status != Phase.FINISHED and has_withdrawn_text(submissions, owner.record.dataset):
+            await self._votes.commit(
+                lambda votes: trainings.restart(votes.trainings[training.number - 1], training.session)
+            )
+            return {"phase": PREPARING}
         if owner.status in (Phase.FAILED, Phase.STOPPED):
             reason_code = "training_failed" if owner.status == Phase.FAILED else "training_stopped"
             return await self._fail(training, owner.reason or f"session {owner.id} is {owner.status}", reason_code)

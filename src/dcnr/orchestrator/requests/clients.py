@@ -35,6 +35,7 @@ from dcnr.orchestrator.inference.serving import Serving
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
+from dcnr.orchestrator.people.audiences import Audiences
 from dcnr.orchestrator.people.promotion import PromotionRule
 from dcnr.orchestrator.people.requests import People
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -52,6 +53,7 @@ from dcnr.orchestrator.steps.targets import load_targets
 from dcnr.protocol import messages as m
 from dcnr.session.log import Extension, definition_key
 from dcnr.training import dataset
+from dcnr.trust.standing import WITHDRAWN_TEXT
 
 T = TypeVar("T")
 
@@ -107,6 +109,8 @@ class Clients:
             delete_session=self._delete_session,
         ).answer
         effects.model_name = self.releases.model_of_session
+        self.audiences = Audiences(effects, submissions, self.releases, sessions)
+        effects.session_standing = self.audiences.of_session
         self._creation = Creation(effects, sessions, self.releases)
         self.targets = InferenceTargets(effects, sessions, self.releases)
 
@@ -141,6 +145,7 @@ class Clients:
     def _info(self, owner: Owner) -> m.SessionInfo:
         peer, addresses = self._owner_address(owner)
         state, accrued = owner.state, owner.contributor_trust.accrued()
+        is_restricted = self._effects.community is not None and owner.active and owner.access.is_known
         return m.SessionInfo(
             session=owner.id,
             network=owner.network.id,
@@ -173,6 +178,8 @@ class Clients:
             learning_rate=owner.recipe.newest_rate,
             model_name=self.releases.model_of_session(owner.record),
             init_release=self.releases.init_name(owner.record),
+            audience=owner.privacy.audience.value if is_restricted else "",
+            left_out=owner.access.left_out() if is_restricted else "",
         )
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
@@ -211,6 +218,10 @@ class Clients:
             case m.CreateSession():
                 await sessions.all_fresh()
                 return await self._creation.create(request, message)
+            case m.GetAudiences(datasets=datasets):
+                return await self.audiences.describe(datasets)
+            case m.PublishDataset(dataset=id):
+                return await self.audiences.publish(id)
             case m.SessionQuery(session=""):
                 await self._wait_briefly(sessions.all_fresh())
                 await self._read_missing_releases()
@@ -241,6 +252,7 @@ class Clients:
                 return await self._read(await self._from_log(name))
             case m.ValidateSession(session=name, top_k=k):
                 owner = await self._from_log(name)
+                await _check_dataset(owner)
                 await owner.history.count_targets()
                 self._serving.validate(request, owner, k)
             case m.PromoteSession(session=name, step=step, release=release) if name:
@@ -359,6 +371,7 @@ class Clients:
 
     async def _resume(self, owner: Owner, extension: Extension | None = None) -> None:
         check_charter(self._effects, owner.network.id, owner.record.dataset)
+        await _check_dataset(owner)
         if owner.state.status in ENDED:
             check_limit(self._effects, "sessions", 1 + self._sessions.unfinished)
         if await self._effects.read(dataset.manifest_key(owner.record.dataset)) is None:
@@ -405,6 +418,12 @@ class Clients:
             token=self._effects.token(f"objects/{owner.id}/read"),
             rows_token=self._effects.token(f"rows/{owner.record.dataset}"),
         )
+
+
+async def _check_dataset(owner: Owner) -> None:
+    """Reads who may take part in a session. Raises :class:`Refused` if nobody may get its examples."""
+    if (await owner.access.refresh()).withdrawn:
+        raise Refused(f"its dataset {WITHDRAWN_TEXT}")
 
 
 def _is_extended(owner: Owner, message: m.ControlSession) -> bool:

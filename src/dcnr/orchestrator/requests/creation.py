@@ -11,6 +11,7 @@ from dcnr.errors import (
     NoCapacity,
     NotInThisVersion,
     ProtocolError,
+    Refused,
     StoreUnavailable,
     Unavailable,
     UnknownName,
@@ -44,6 +45,7 @@ from dcnr.training import dataset
 from dcnr.training.columns import reading
 from dcnr.training.fit import context_of, same_weights
 from dcnr.training.recipe import LORA_INT8, PORTABLE, Recipe
+from dcnr.trust.standing import WITHDRAWN_TEXT
 from dcnr.trust.tolerance import why_not_mixed
 
 
@@ -94,6 +96,8 @@ class Creation:
             learned, source = begins
             check_numbers(learned, network.definition, recipe.columns, described)
             record = replace(record, init=source)
+        if effects.community is not None and (await effects.session_standing(record)).withdrawn:
+            raise Refused(f"dataset {described.name!r} {WITHDRAWN_TEXT}")
         targets = await load_targets(effects, reading(network, recipe.columns), record)
         await self._check_room(network, run, record)
         await self._copy_source(record)

@@ -53,6 +53,7 @@ class InferenceTargets:
                 raise NotFound(f"session {source.id[:12]} has no checkpoint yet")
         if reason := why_no_kv_cache(source.served):
             raise NotInThisVersion(f"model {source.record.network_name!r} cannot serve inference requests: {reason}")
+        await source.load_privacy()
         await source.load_manifests()
         manifests = ((base.step, source.manifest(base)) for base in source.checkpoints if base.manifest)
         readable = [(step, manifest) for step, manifest in manifests if manifest]
@@ -85,12 +86,14 @@ class InferenceTargets:
         """The source that ``find`` returns for ``target``, or else the release of that name."""
         await self._sessions.all_fresh()
         try:
-            return await self._sessions.find_new(target, find)
+            source = await self._sessions.find_new(target, find)
         except UnknownName:
             await self._releases.fresh()
             if (release := self._releases.named(target)) is None:
                 raise
             return self._fixed_source(await self._releases.network(release), release)
+        await source.load_privacy()
+        return source
 
     def _trained(self, target: str, missing: type[DCNRError] = Unavailable) -> ModelSource:
         """Finds a session by id or name, or a model's newest session with a checkpoint. Raises ``missing`` if the model has none."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dcnr.orchestrator.phase import ENDED, Phase
+from dcnr.orchestrator.session.control import Control
 from dcnr.orchestrator.session.corrections import replay_verdicts
 from dcnr.orchestrator.session.failures import Failures
 from dcnr.orchestrator.session.placing import Placing
@@ -18,6 +19,9 @@ async def acquire(session: Session, placing: Placing, failures: Failures, report
     if session.state.status in ENDED:  # An earlier process of this orchestrator has written that.
         session.become(Phase(session.state.status))
         session.reason = session.state.reason
+        return
+    if (await session.effects.flows.run(session.access.refresh())).withdrawn:
+        Control(session, placing).stop_for_withdrawal()
         return
     if session.done_step() < session.state.furthest().step:
         await session.effects.flows.run(session.history.load())
@@ -48,8 +52,10 @@ async def _adopt(session: Session, placing: Placing, failures: Failures, reports
     session.become(Phase.ADOPTING)
     session.audits.began(session.hosting.base(), taken_over=session.commits.known())
     adoption = await session.strategy.take_over()
+    if adoption is not None:
+        await session.access.wait_for_standings(session.participants())
     session.takeover = None
-    if adoption is None:
+    if adoption is None or not all(map(session.access.admits, session.participants())):
         return False
     state, base_step = session.state, session.state.base.step
     late = sorted(peer for peer, answer in adoption.answers.items() if answer.instance != state.instance)

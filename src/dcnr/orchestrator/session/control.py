@@ -9,6 +9,7 @@ from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.session import Session
 from dcnr.session import events
 from dcnr.session.log import Extension, Kind
+from dcnr.trust.standing import WITHDRAWN_TEXT
 
 
 class Control:
@@ -17,17 +18,23 @@ class Control:
     def __init__(self, session: Session, placing: Placing) -> None:
         self._session, self._placing = session, placing
 
-    async def stop(self) -> None:
-        """Stop the session, also a suspended one."""
+    async def stop(self, reason: str = "") -> None:
+        """Stop the session, also a suspended one. ``reason``: '' = a client has asked for it."""
         session = self._session
         if session.phase not in ONGOING | {Phase.SUSPENDED, Phase.STOPPING}:
             raise Refused(f"the session is {session.phase}")
         session.become(Phase.STOPPING)
         session.interrupt()
-        await session.log.written(Kind.STOP, lambda index: session.evaluations.logged())
+        why = {"reason": reason} if reason else {}
+        await session.log.written(Kind.STOP, lambda index: {**why, **session.evaluations.logged()})
         if session.phase is Phase.STOPPING:  # After a repeated request it is already stopped, or even resumed.
-            session.end(Phase.STOPPED, "")
-            session.emit(events.Stopped(step=session.state.newest().step))
+            session.end(Phase.STOPPED, reason)
+            session.emit(events.Stopped(step=session.state.newest().step, reason=reason))
+
+    def stop_for_withdrawal(self) -> None:
+        """Stop the session if it is ongoing, because its dataset holds a withdrawn text."""
+        if self._session.phase in ONGOING:
+            self._session.effects.flows.start(self.stop(f"its dataset {WITHDRAWN_TEXT}"))
 
     def suspend(self) -> None:
         """Suspend the session after a checkpoint of its next step, or at its newest checkpoint if it waits. Call ``advance`` afterwards."""

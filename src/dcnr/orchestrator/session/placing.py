@@ -143,6 +143,7 @@ class Placing:
                             session.id,
                             self._refused,
                             session.avoided,
+                            session.access.left_out(),
                         )
                     )
                     return None
@@ -217,7 +218,7 @@ class Placing:
             self._free_bytes,
             last_resort=last_resort,
             together=together,
-            without=session.avoided,
+            without=session.avoided | {peer for peer in session.effects.nodes if not session.access.admits(peer)},
         )
         prefer = max(sorted(set(classes)), key=classes.count, default="")
         problem = replace(problem, prefer_class=prefer, current=session.state.spots())
@@ -286,7 +287,7 @@ class Placing:
         """Append the entry for a placement, then hand out tickets. ``base``: ``None`` = the newest available state."""
         session, nodes = self._session, self._session.effects.nodes
         peers = {*answer.spots.values(), *answer.standbys.values()}
-        usable = {peer: nodes.usable(peer) for peer in peers}
+        usable = {peer: nodes.usable(peer) for peer in peers if session.access.admits(peer)}
         offers = {peer: offer_for(session.network, node.capabilities) for peer, node in usable.items() if node}
         if not all(peer in offers and answer.numeric_class in ("", *offered_classes(offers[peer])) for peer in peers):
             self.place()
@@ -320,7 +321,10 @@ class Placing:
         if self.next_kind is Kind.MOVE and chosen.step < session.done_step():
             self.next_kind = Kind.ROLLBACK  # The PNodes that kept the newest state were lost meanwhile.
         await session.effects.flows.run(self._write(body, before, answer))
-        gone = any(nodes.is_lost(peer, incarnation) for peer, incarnation in session.participants().items())
+        gone = any(
+            nodes.is_lost(peer, incarnation) or not session.access.admits(peer)
+            for peer, incarnation in session.participants().items()
+        )
         if gone or (session.state.on_pnodes() and session.peer_snapshots.gone()):
             self.place()  # A host or snapshot holder was lost while the entry was being written, before it counted as one.
         else:

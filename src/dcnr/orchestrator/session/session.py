@@ -11,6 +11,7 @@ from dcnr.ids import Epoch, Incarnation, PeerId, SessionId, VNodeId
 from dcnr.model.compatibility import required
 from dcnr.model.network import Network
 from dcnr.orchestrator.audit.pipeline.audits import Audits
+from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.phase import ENDED, Phase
 from dcnr.orchestrator.placement.problem import Placement
@@ -32,6 +33,7 @@ from dcnr.session import events
 from dcnr.session.log import Base, Kind, SessionState, extended
 from dcnr.session.record import Record
 from dcnr.training.recipe import Recipe
+from dcnr.trust.readers import Privacy
 
 
 class Session(ABC):
@@ -67,6 +69,7 @@ class Session(ABC):
         self.reason = ""
         self.excluded: set[PeerId] = set()
         """PNodes that the session does not use for some time, because their results were wrong or they failed repeatedly."""
+        self.access = SessionAccess(effects, record)
         self.steps: StepMachine | None = None
         self.times: dict[int, m.SegmentTime] = {}
         """Measured forward and backward times of each segment in the newest placement, for status queries. They outlive the step tracker."""
@@ -140,6 +143,11 @@ class Session(ABC):
     def extended(self) -> Record:
         """The session's record as PNodes get it: without the session's name, and with the steps by which the session was extended."""
         return replace(self.record.unnamed(), recipe=self.recipe)
+
+    @property
+    def privacy(self) -> Privacy:
+        """The privacy of all that the session computes. For a session that is not active here, refresh ``access`` first."""
+        return self.access.standing.privacy
 
     @property
     def epoch(self) -> Epoch:

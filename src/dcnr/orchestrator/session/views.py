@@ -6,6 +6,7 @@ from typing import Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.model.network import Network
+from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.steps.batches import Batches
 from dcnr.orchestrator.steps.checkpoints import Checkpoints
@@ -29,6 +30,7 @@ class SessionView(Protocol):
     batches: Batches
     commits: Commits
     excluded: set[PeerId]
+    access: SessionAccess
     taken_over: bool
 
     @property

@@ -17,9 +17,10 @@ def why_it_waits(
     session: SessionId,
     refused: Mapping[PeerId, tuple[int, str]],
     excluded: Collection[PeerId],
+    left_out: str,
 ) -> str:
     """The reason why a session waits: what the placement lacks (``planned``), which PNodes it cannot use, who holds their memory, and which
-    have refused it. ``excluded``: PNodes that the session has excluded because of their results."""
+    have refused it. ``excluded``: PNodes that the session has excluded because of their results. ``left_out``: which may not read it."""
     limits, partitioned = effects.limits, effects.nodes.weaker_of_parted(excluded, cut_off=False)
     here = {peer: node for peer, node in effects.nodes.items() if node.usable}
     unused = []
@@ -46,6 +47,8 @@ def why_it_waits(
     parts = [*([] if hanging and not here else [planned]), *fewer(unused)]
     if unused:
         parts.append("start another PNode, or wait until this is over")
+    if left_out:
+        parts.append(left_out)
     holding = sorted({other for node in here.values() for other in node.reserved if other != session})
     if holding:
         held = sum(size for node in here.values() for other, size in node.reserved.items() if other != session)

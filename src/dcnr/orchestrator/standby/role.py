@@ -28,6 +28,7 @@ _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrec
 """The requests that a standby answers however old its copy is."""
 _FROM_THE_MIRROR = (
     *(m.FollowReplicas, m.ReportAnswer, m.ListReleases, m.ListCredit, m.ListCertificates, m.GetNetwork),
+    m.GetAudiences,
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally, m.ListPeopleChanges),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions, m.GetOwnData, m.ListOwnMachines),
     *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),

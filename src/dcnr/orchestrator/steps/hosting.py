@@ -7,6 +7,7 @@ from typing import Protocol
 
 from dcnr.ids import Instance, PeerId, VNodeId
 from dcnr.model.network import Network
+from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits, RestorePoint
 from dcnr.orchestrator.steps.peer_snapshots import PeerSnapshots
@@ -25,6 +26,8 @@ class HostedStrategy(Protocol):
 
 class HostedSession(Protocol):
     """The interface of a session to its :class:`Hosting`."""
+
+    access: SessionAccess
 
     @property
     def active(self) -> bool: ...
@@ -76,6 +79,10 @@ class Hosting:
     def holder(self, vnode: VNodeId) -> m.Neighbour | None:
         """The PNode from which the VNode's host gets its state, if that is not in the store."""
         return self._holders.get(vnode)
+
+    def may_hold(self, peer: PeerId) -> bool:
+        """Whether a PNode has VNodes of the session, or states for a host."""
+        return peer in self._holding or peer in self._peer_snapshots.replica_holders
 
     def loads_from(self, peer: PeerId) -> bool:
         """Whether a host may still have to load a state from ``peer``."""
@@ -129,9 +136,10 @@ class Hosting:
         return RestorePoint(step=base.step, states=commits.states(base.manifest), keepers=keepers)
 
     def withdraw(self, peer: PeerId, *, forget: bool = False) -> None:
-        """Withdraws the session from a PNode. With ``forget``, the PNode deletes the session's data as well."""
-        state = self._log.state
-        current = self._session.active and not self.released and not self._session.strategy.was_replaced(peer)
+        """Withdraws the session from a PNode. With ``forget``, or if it may not read the session, it deletes the session's data as well."""
+        state, session = self._log.state, self._session
+        forget = forget or session.access.bars(peer)
+        current = session.active and not (forget or self.released or session.strategy.was_replaced(peer))
         self._effects.send(
             peer,
             m.Withdraw(

@@ -100,9 +100,9 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
 
     def gone(self) -> bool:
         """Whether there is no peer snapshot to recover from: none exists, or all PNodes that held one of its states are lost."""
-        snapshot, lost = self.newest, self._effects.nodes.is_lost
+        snapshot, lost, bars = self.newest, self._effects.nodes.is_lost, self._owner.access.bars
         return snapshot is None or any(
-            all(lost(k.peer, k.incarnation) for k in keepers) for keepers in snapshot.keepers.values()
+            all(lost(k.peer, k.incarnation) or bars(k.peer) for k in keepers) for keepers in snapshot.keepers.values()
         )
 
     async def choose_base(self) -> Base:
@@ -124,7 +124,8 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
 
     def _is_here(self, keeper: m.Neighbour) -> bool:
         node = self._effects.nodes.usable(keeper.peer)
-        return node is not None and node.descriptor.incarnation == keeper.incarnation
+        is_barred = self._owner.access.bars(keeper.peer)  # It is told to delete the states.
+        return node is not None and node.descriptor.incarnation == keeper.incarnation and not is_barred
 
     def _states(self, snapshot: RestorePoint | PeerSnapshot) -> dict[VNodeId, StoredState | None]:
         """All states of a peer snapshot. Those of VNodes that are not trained come from the newest commit."""
@@ -325,6 +326,7 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
             peer
             for peer, node in sorted(effects.nodes.items())
             if node.available
+            and self._owner.access.admits(peer)
             and node.descriptor.addresses
             and peer != host
             and self._avoid_until.get(peer, effects.now) <= effects.now

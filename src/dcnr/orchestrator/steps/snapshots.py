@@ -11,6 +11,7 @@ from typing import Protocol
 
 from dcnr.ids import PeerId, VNodeId
 from dcnr.machine import Instant
+from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.orchestrator.steps.commits import Commits
 from dcnr.orchestrator.steps.evaluation_schedule import EvaluationSchedule
@@ -25,6 +26,7 @@ class SnapshotOwner(Protocol):
     """The interface of the session whose states are copied."""
 
     steps: StepMachine | None
+    access: SessionAccess
 
     @property
     def recipe(self) -> Recipe:

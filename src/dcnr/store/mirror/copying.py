@@ -297,7 +297,7 @@ class Copier:
         deleted = (id for id in self._releases.deleted if not self._releases.adapters_of(id))
         gone += self.mirrored.intersection(map(release.description_key, deleted))
         if gone:
-            parts = await self._named(gone)
+            parts = await self._named(filter(layout.names_others, gone))
             await self._delete(gone)
             parts -= await self._named(key for key in self.mirrored if layout.hash_in(key) and layout.names_others(key))
             await self._delete([key for key in parts if not key.endswith(".json")])  # Tokenizers and models stay.

@@ -66,8 +66,9 @@ def sessions_in(keys: Iterable[str]) -> dict[SessionId, set[str]]:
 
 
 def deleted_datasets(keys: Iterable[str]) -> set[str]:
-    """Returns the manifest keys of the datasets that were deleted on purpose."""
-    return {dataset.manifest_key(key.removeprefix(dataset.DELETED)) for key in keys if key.startswith(dataset.DELETED)}
+    """Returns the keys of the manifests and public marks of the datasets that were deleted on purpose."""
+    ids = [key.removeprefix(dataset.DELETED) for key in keys if key.startswith(dataset.DELETED)]
+    return {*map(dataset.manifest_key, ids), *map(dataset.public_key, ids)}
 
 
 def withdrawn_texts(keys: Iterable[str]) -> set[str]:

@@ -28,7 +28,11 @@ def hosts_without_auditor(context: AuditContext) -> list[dict[str, str]]:
             continue
         needed_bytes = context.auditor_bytes(state, peer)
         same_class = AuditorRequirements(
-            network=context.network, numeric_class=numeric_class, excluded=(peer,), memory_bytes=needed_bytes
+            privacy=context.access.standing.privacy,
+            network=context.network,
+            numeric_class=numeric_class,
+            excluded=(peer,),
+            memory_bytes=needed_bytes,
         )
         widest = replace(same_class, across=comparable)
         if auditors.has_with_room(same_class) or auditors.has_with_room(widest):

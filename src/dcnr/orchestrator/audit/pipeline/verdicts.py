@@ -124,6 +124,7 @@ class Verdicts:
         return AuditorQuery(
             session=self._context.id,
             network=self._context.network,
+            privacy=self._context.access.standing.privacy,
             numeric_class=next(s.numeric_class for s in audit.interval.state.placement.values() if s.peer == peer),
             draw=audit.draws[0],
             excluded=(peer, *twin, *(outcome.auditor for outcome in audit.outcomes if not outcome.no_room)),

@@ -29,6 +29,8 @@ from dcnr.session.release import (
     trained_origin,
     training_key,
 )
+from dcnr.trust.standing import WITHDRAWN_TEXT
+from dcnr.trust.weights import recorded_privacy
 
 LOSS_UNIT = 0.001
 """Unit of the charter's limit on the validation loss. PNodes of different numeric classes differ by less."""
@@ -90,6 +92,8 @@ class CheckpointReleases:
     async def _check_loss(self, owner: Owner, commit: Base) -> int:
         """Let the PNodes of one operator after the other evaluate a checkpoint, until two agree. Returns the loss in the charter's unit.
         Raises :class:`Refused` if none agree, or if the charter does not allow the loss."""
+        if (await owner.access.refresh()).withdrawn:
+            raise Refused(f"the charter limits the validation loss, but the session's dataset {WITHDRAWN_TEXT}")
         await owner.history.count_targets()
         operators = {node.operator: None for _, node in sorted(self._effects.nodes.items()) if node.operator}
         losses: list[float] = []
@@ -148,6 +152,9 @@ class CheckpointReleases:
     ) -> Release:
         record, base = owner.record, self._releases.base(owner.record)
         data = await self._effects.dataset(record.dataset)
+        origin = trained_origin(owner.id, record, step, base, "" if data is None else data.name)
+        if self._effects.community is not None:
+            origin |= recorded_privacy((await owner.access.refresh()).privacy)
         return Release(
             name=name,
             network=owner.written.id,
@@ -160,5 +167,5 @@ class CheckpointReleases:
             chat_template="" if base is None else base.chat_template,
             generation={} if base is None else base.generation,
             licence="" if base is None else base.licence,
-            origin={**trained_origin(owner.id, record, step, base, "" if data is None else data.name), **validated},
+            origin={**origin, **validated},
         )

@@ -1434,7 +1434,7 @@ class SegmentTime(_message.Message):
     def __init__(self, segment: _Optional[int] = ..., peer: _Optional[str] = ..., forward_s: _Optional[float] = ..., backward_s: _Optional[float] = ..., microbatches: _Optional[int] = ...) -> None: ...
 
 class SessionInfo(_message.Message):
-    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release", "settled_steps", "distrusted")
+    __slots__ = ("session", "network", "network_name", "dataset", "state", "reason", "step", "steps", "loss", "committed_step", "epoch", "created_unix_s", "placement", "record", "measured", "owner", "owner_addresses", "name", "validation", "twins", "audits", "unaudited", "faults", "learning_rate", "model_name", "init_release", "settled_steps", "distrusted", "audience", "left_out")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
     NETWORK_NAME_FIELD_NUMBER: _ClassVar[int]
@@ -1463,6 +1463,8 @@ class SessionInfo(_message.Message):
     INIT_RELEASE_FIELD_NUMBER: _ClassVar[int]
     SETTLED_STEPS_FIELD_NUMBER: _ClassVar[int]
     DISTRUSTED_FIELD_NUMBER: _ClassVar[int]
+    AUDIENCE_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     session: str
     network: str
     network_name: str
@@ -1491,7 +1493,9 @@ class SessionInfo(_message.Message):
     init_release: str
     settled_steps: int
     distrusted: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ..., settled_steps: _Optional[int] = ..., distrusted: _Optional[_Iterable[str]] = ...) -> None: ...
+    audience: str
+    left_out: str
+    def __init__(self, session: _Optional[str] = ..., network: _Optional[str] = ..., network_name: _Optional[str] = ..., dataset: _Optional[str] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., step: _Optional[int] = ..., steps: _Optional[int] = ..., loss: _Optional[float] = ..., committed_step: _Optional[int] = ..., epoch: _Optional[int] = ..., created_unix_s: _Optional[float] = ..., placement: _Optional[_Iterable[_Union[Location, _Mapping]]] = ..., record: _Optional[bytes] = ..., measured: _Optional[_Iterable[_Union[SegmentTime, _Mapping]]] = ..., owner: _Optional[str] = ..., owner_addresses: _Optional[_Iterable[str]] = ..., name: _Optional[str] = ..., validation: _Optional[str] = ..., twins: _Optional[_Iterable[_Union[Twin, _Mapping]]] = ..., audits: _Optional[_Iterable[_Union[AuditTally, _Mapping]]] = ..., unaudited: _Optional[_Iterable[_Union[Unaudited, _Mapping]]] = ..., faults: _Optional[_Iterable[_Union[Fault, _Mapping]]] = ..., learning_rate: _Optional[float] = ..., model_name: _Optional[str] = ..., init_release: _Optional[str] = ..., settled_steps: _Optional[int] = ..., distrusted: _Optional[_Iterable[str]] = ..., audience: _Optional[str] = ..., left_out: _Optional[str] = ...) -> None: ...
 
 class SessionList(_message.Message):
     __slots__ = ("sessions",)
@@ -1664,6 +1668,34 @@ class Garbage(_message.Message):
     session: str
     keys: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, session: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PublishDataset(_message.Message):
+    __slots__ = ("dataset",)
+    DATASET_FIELD_NUMBER: _ClassVar[int]
+    dataset: str
+    def __init__(self, dataset: _Optional[str] = ...) -> None: ...
+
+class GetAudiences(_message.Message):
+    __slots__ = ("datasets",)
+    DATASETS_FIELD_NUMBER: _ClassVar[int]
+    datasets: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, datasets: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DatasetAudience(_message.Message):
+    __slots__ = ("dataset", "audience", "withdrawn")
+    DATASET_FIELD_NUMBER: _ClassVar[int]
+    AUDIENCE_FIELD_NUMBER: _ClassVar[int]
+    WITHDRAWN_FIELD_NUMBER: _ClassVar[int]
+    dataset: str
+    audience: str
+    withdrawn: bool
+    def __init__(self, dataset: _Optional[str] = ..., audience: _Optional[str] = ..., withdrawn: bool = ...) -> None: ...
+
+class Audiences(_message.Message):
+    __slots__ = ("datasets",)
+    DATASETS_FIELD_NUMBER: _ClassVar[int]
+    datasets: _containers.RepeatedCompositeFieldContainer[DatasetAudience]
+    def __init__(self, datasets: _Optional[_Iterable[_Union[DatasetAudience, _Mapping]]] = ...) -> None: ...
 
 class CheckFit(_message.Message):
     __slots__ = ("model", "session")
