@@ -104,7 +104,6 @@ def test_the_proposed_laptop_serves_audits_votes_and_trains_without_turns() -> N
         promotes=False,
         recipes=(replace(LORA, lora=adapter, steps=2),),
         step_s=100.0,
-        audited_training=True,
         faults=0,
     )
     simulation = Run(0, plan)

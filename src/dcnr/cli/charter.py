@@ -69,10 +69,6 @@ ValidateOption = Annotated[
     bool | None,
     typer.Option(help="Whether untrusted PNodes' responses are only released after an audit. At first: no."),
 ]
-AuditedOption = Annotated[
-    bool | None,
-    typer.Option(help="Whether untrusted PNodes train only while a trusted one can audit them. `dcnr init` sets it."),
-]
 
 
 # --- commands ------------------------------------------------------------------------------------------------
@@ -81,7 +77,7 @@ AuditedOption = Annotated[
 @app.command("new")
 @headings(
     {
-        "Community": "name open expires test approvals vote validate_responses audited_training",
+        "Community": "name open expires test approvals vote validate_responses",
         "Roles": "governor threshold orchestrator producer operator",
         "What may run": "only_model only_dataset limit",
     }
@@ -123,7 +119,6 @@ def new(
     approvals: ApprovalsOption = None,
     vote: VoteOption = None,
     validate_responses: ValidateOption = None,
-    audited_training: AuditedOption = None,
     output: OutputOption = None,
 ) -> None:
     """Write and sign the first charter of a new community. Options for keys and ids can be repeated.
@@ -151,7 +146,6 @@ def new(
         approvals=APPROVALS if approvals is None else approvals,
         vote=bool(vote),
         validate_responses=bool(validate_responses),
-        audited_training=bool(audited_training),
     )
     draft = signed_draft(founding_charter(wanted, signer.key.hex(), threshold), (), signer)
     path = write_new(output or Path("charter.json"), draft)
@@ -166,7 +160,7 @@ def new(
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
         "add_operator remove_operator add_standby remove_standby standby_hours",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
-        "Community": "name open closed expires end_test approvals vote validate_responses audited_training trusted_documents instructions",
+        "Community": "name open closed expires end_test approvals vote validate_responses trusted_documents instructions",
     }
 )
 def propose(
@@ -225,7 +219,6 @@ def propose(
     approvals: ApprovalsOption = None,
     vote: VoteOption = None,
     validate_responses: ValidateOption = None,
-    audited_training: AuditedOption = None,
     trusted_documents: Annotated[
         bool | None, typer.Option(help="Whether passages of documents are only sent to trusted PNodes. At first: no.")
     ] = None,
@@ -266,7 +259,6 @@ def propose(
         "approvals": approvals,
         "vote": vote,
         "validate_responses": validate_responses,
-        "audited_training": audited_training,
         "trusted_documents": trusted_documents,
         "instructions": instructions and "\n".join(instructions.strip().splitlines()),
         "standby_hours": standby_hours,

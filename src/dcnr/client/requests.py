@@ -522,8 +522,6 @@ def _publication(charters: tuple[bytes, ...]) -> m.Message:
     """The request to publish charters that an orchestrator refuses if it is too old for their rules."""
     with suppress(ValueError, TypeError, LookupError, ProtocolError):  # The orchestrator says what is wrong.
         versions = [read_charter(base64.b64decode(json.loads(envelope)["payload"])) for envelope in charters]
-        if any(version.audited_training for version in versions):
-            return m.PublishAuditCharter(charters=charters)
         if versions[-1].vote:
             return m.PublishVoteCharter(charters=charters)
     return m.PublishCharter(charters=charters)

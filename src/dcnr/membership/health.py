@@ -9,7 +9,7 @@ from dcnr.config import LIMITS, VERSION
 from dcnr.membership.names import name_of, readable
 from dcnr.membership.versions import numbers
 from dcnr.protocol import messages as m
-from dcnr.trust.expiry import is_charter_ending, is_trust_ending
+from dcnr.trust.expiry import NO_TRUSTED_PNODE, is_charter_ending, is_trust_ending
 
 SERVER, STANDBY, PNODE = "server", "standby", "pnode"
 SILENT_S = 15.0
@@ -164,6 +164,8 @@ def _serving_findings(status: m.Status, nodes: Sequence[m.NodeInfo]) -> Iterator
         yield Finding(kind="unreachable", urgent=not serving(nodes), names=names, role=PNODE, details=details)
     if status.community and not status.nodes:
         yield Finding(kind="no_pnode", urgent=True)
+    elif (connected := present(nodes)) and all(info.untrusted for info in connected):
+        yield Finding(kind="no_trusted", urgent=True, details=NO_TRUSTED_PNODE)
     elif status.replica_warnings:
         yield Finding(kind="serving_limited", urgent=not serving(nodes), details=" ".join(status.replica_warnings))
     if status.unaudited:

@@ -58,7 +58,7 @@ from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.community.domains import Domains
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
-from dcnr.orchestrator.community.rules import forbidden, training_warnings
+from dcnr.orchestrator.community.rules import forbidden
 from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.inference.models import ServedModels
@@ -555,9 +555,7 @@ class OrchestratorMachine:
             case m.BlockPeer():
                 return await admissions.block(message)
             case m.PublishCharter() | m.PublishVoteCharter() | m.PublishAuditCharter():
-                return await admissions.publish(
-                    message, self._leases.without_votes, self._leases.without_audited_training
-                )
+                return await admissions.publish(message, self._leases.without_votes)
             case m.Certify():
                 return await operators.certify(message)
             case m.ListCertificates():
@@ -570,10 +568,6 @@ class OrchestratorMachine:
                 return self._ledger.credit(entries=entries)
             case _:
                 raise AssertionError(f"not a request about the community: {type(message).__name__}")
-
-    def _training_warnings(self) -> tuple[str, ...]:
-        advice = training_warnings(self._effects, has_people=self._clients.people.has_people)
-        return *advice, *self._clients.releases.unchecked.warnings()
 
     def _status(self, peer: PeerId) -> m.Status:
         effects = self._effects
@@ -602,5 +596,5 @@ class OrchestratorMachine:
             set_aside=0 if self._set_aside is None else self._set_aside.waiting,
             # Idle PNodes poll the status, and learn of their own expiry from ``CommunityNews``.
             expiry_warnings=self._operators.expiry_warnings() if self._operators and not peer else (),
-            training_warnings=() if peer else self._training_warnings(),
+            training_warnings=() if peer else self._clients.releases.unchecked.warnings(),
         )

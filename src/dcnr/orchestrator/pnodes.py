@@ -16,7 +16,7 @@ from dcnr.orchestrator.community import distrust
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
 from dcnr.orchestrator.community.operators import Operators
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import lacks_trusted, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.idleness import why_idle
 from dcnr.orchestrator.inference.models import ServedModels
@@ -458,6 +458,11 @@ class PNodes:
         node = self.effects.nodes.get(peer)
         if node is None:
             return ""
+        if lacks_trusted(self.effects) and node.usable and not group:
+            return (
+                "not used, because no trusted PNode is connected to check its results. A governor can switch one on, or add one "
+                "with `dcnr invite --trusted`"
+            )
         reason = why_idle(peer, node, self.sessions.owners.values(), self.models.sizes(), group=group)
         if peer in self.effects.nodes.distrusted and not (reason or group or node.quarantine):
             return "not used to serve models at the moment, because its results differ from those of others"

@@ -10,7 +10,6 @@ from typing import Any
 from dcnr.errors import ProtocolError, Refused, UnknownName
 from dcnr.flow import Flow
 from dcnr.ids import Sha256
-from dcnr.orchestrator.community.rules import demands_auditor
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -111,20 +110,15 @@ class UncheckedWeights:
         return (f"in the current release, {describe_unchecked(steps)}",) if steps else ()
 
     def check(self, name: str, steps: Sequence[m.UncheckedSteps]) -> None:
-        """Raises :class:`Refused` if the charter keeps weights with these steps from votes and promotions. It tolerates those with which
+        """Raises :class:`Refused` if these steps keep weights from votes and promotions. It tolerates those with which
         a release was promoted, whose sessions may be gone, unless a verdict has discarded them."""
-        if not demands_auditor(self.effects):
-            return
         kept = [part for part in steps if part.manifest]
         for id, accepted in self.state.accepted.items():
             discarded = [part for part in self.of_release(id) if not part.manifest]
             kept = self._except(kept, self._except(accepted, discarded))
         steps = [*kept, *(part for part in steps if not part.manifest)]
         if steps:
-            raise Refused(
-                f"the charter demands audited training, but in {name!r}, {describe_unchecked(steps)}. "
-                "Governors can lift the rule with `dcnr charter propose --no-audited-training`"
-            )
+            raise Refused(f"in {name!r}, {describe_unchecked(steps)}")
 
     async def check_release(self, release: Release) -> None:
         """Like :meth:`check`, after reading the verdicts that other orchestrators have logged."""

@@ -172,7 +172,7 @@ class PublishVoteCharter(Message):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishAuditCharter(Message):
-    """:class:`PublishCharter` for a charter that demands audited training, or lifts that rule. An older orchestrator refuses this call."""
+    """:class:`PublishCharter`, as clients of version 0.6 call it in some communities."""
 
     charters: tuple[bytes, ...]
 

@@ -243,8 +243,7 @@ class Status(Message):
     expiry_warnings: tuple[str, ...] = ()
     """For the charter and each certificate of an operator that is about to expire or has: when, and the command that renews it."""
     training_warnings: tuple[str, ...] = ()
-    """The advice to demand audited training, in a community with untrusted PNodes whose charter does not; and the unchecked steps of
-    the current release."""
+    """The unchecked steps of the current release."""
     single_copy: SingleCopy | None = None
     """What only the store has; ``None`` = nothing, or this is a standby or an older orchestrator."""
     set_aside: int = 0

@@ -165,7 +165,6 @@ NOTICES: Mapping[str, Notice] = {
     # audits
     "audited": Notice(DETAIL, "steps {first} to {last} of PNode {peer}: {result}[, recomputed by {auditors}][; {reason}][; evidence {evidence}]"),
     "answer_audited": Notice(DETAIL, "a response of {model} by PNode {peer}: {result}[, recomputed by {auditors}][; {reason}][; evidence {evidence}]"),
-    "no_auditor": Notice(WARNING, "nobody can audit the untrusted PNode {peer}: {reason}. Its results stay unchecked until a suitable PNode joins", followed=True),
     "audit_undecided": Notice(WARNING, "the audit of PNode {peer} by {auditors} has no result: {reason}", followed=True),
     "suspected": Notice(WARNING, "PNode {by} doubts what PNode {peer} has sent in step {step}: {reason}", "edge"),
     "receipt_refused": Notice(WARNING, "a receipt of PNode {peer} is refused: {reason}"),

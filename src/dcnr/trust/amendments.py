@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import ProtocolError, Unavailable, UsageError
-from dcnr.trust.charter import NAME_BYTES, Charter, Charters, Version, id_of, read_charter
+from dcnr.trust.charter import NAME_BYTES, Charter, Charters, Version, has_later_fields, read_charter
 
 LISTS = {
     "keys": "governor",
@@ -38,7 +38,7 @@ class Amendment:
         """Returns the changed charter, with the same version number. Raises :class:`UsageError` if an addition or removal would change
         nothing, and :class:`Unavailable` if the version has fields that this release would drop."""
         old = version.charter
-        if id_of(old.to_bytes()) != version.id:
+        if has_later_fields(version.payload):
             raise Unavailable(f"{version} of the charter has fields of a later release: update dcnr to change it")
         changes: dict[str, Any] = {name: self._edited(name, getattr(old, name)) for name in LISTS}
         changes["limits"] = updated_limits(old.limits, self.limits)

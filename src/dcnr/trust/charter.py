@@ -49,6 +49,8 @@ INSTRUCTIONS_CHARACTERS = 1000
 """Longest instructions for the model: about 250 tokens of every prompt."""
 NUMBER_MOST = 2**53
 """Largest number in a charter, so that JSON parsers that use doubles read it exactly."""
+RETIRED_RULES = ("audited_training",)
+"""Fields of signed charters for rules that now hold in every community. They are ignored, and the next version drops them."""
 APPROVALS = 1
 """Default number of approvals that a submitted example needs."""
 STANDBY_HOURS = 72
@@ -109,8 +111,6 @@ class Charter:
     """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
     validate_responses: bool = False
     """Whether the responses of untrusted PNodes are only released after their audit."""
-    audited_training: bool = False
-    """Whether untrusted PNodes train only while a trusted one can audit them."""
     instructions: str = ""
     """Instructions for the model, which gateways put into its system message."""
     gateway_keys: bool = False
@@ -125,13 +125,19 @@ class Charter:
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
         optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
-        rules = "trusted_documents", "validate_responses", "audited_training", "instructions"
+        rules = "trusted_documents", "validate_responses", "instructions"
         return json_bytes(field_values(self, optional=(*optional, *rules)))
 
 
 def id_of(payload: bytes) -> str:
     """Returns the id of a charter version: its sha256. The id of the first version is also the community's."""
     return sha256_of(payload)
+
+
+def has_later_fields(payload: bytes) -> bool:
+    """Whether a well-formed charter has fields of a later release, which this one would drop from the next version."""
+    fields = {name: value for name, value in json.loads(payload).items() if name not in RETIRED_RULES}
+    return json_bytes(fields) != read_charter(payload).to_bytes()
 
 
 def read_charter(payload: bytes) -> Charter:
@@ -160,7 +166,6 @@ def read_charter(payload: bytes) -> Charter:
             vote="vote" in value and _flag(value, "vote"),
             trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
             validate_responses="validate_responses" in value and _flag(value, "validate_responses"),
-            audited_training="audited_training" in value and _flag(value, "audited_training"),
             instructions=_instructions(value),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
             standbys=_ids(value, "standbys") if "standbys" in value else (),
@@ -197,6 +202,7 @@ class Version:
 
     id: str
     charter: Charter
+    payload: bytes
     envelope: bytes
     signers: frozenset[str]
     missing: tuple[MissingSignatures, ...]
@@ -375,6 +381,7 @@ class Charters:
             if (lacking := one.threshold - len(signers.intersection(one.keys))) > 0
         ]
         return Version(
+            payload=payload,
             id=own,
             charter=charter,
             envelope=envelope,

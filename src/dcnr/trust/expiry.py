@@ -11,6 +11,8 @@ _WARNING_S = 30 * _DAY_S
 VALID_DAYS = 365
 """Default validity of an operator's certificate, and that which warnings propose. It must be well above the time of the
 warning."""
+NO_TRUSTED_PNODE = "no trusted PNode is available: switch one on, or add one with `dcnr invite --trusted`"
+"""What mends a community in which nobody answers or trains."""
 
 
 def is_trust_ending(until_unix_s: int, now_unix_s: float) -> bool:

@@ -66,7 +66,6 @@ class Plan:
     promotes: bool
     recipes: tuple[Recipe, ...]
     step_s: float
-    audited_training: bool
     faults: int
     base: Network = field(default=BASE, repr=False)
     """The model of ``current`` and the candidate."""
@@ -136,6 +135,5 @@ def draw_plan(draw: random.Random) -> Plan:
         promotes=draw.random() < 0.5,
         recipes=tuple(recipes),
         step_s=step_s,
-        audited_training=draw.random() < 0.5,
         faults=draw.choice([0, 0, 1, 3]),
     )

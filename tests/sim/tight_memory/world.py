@@ -15,7 +15,6 @@ from dcnr.devtools.sim.stages import VOCABULARY
 from dcnr.devtools.sim.world import World
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.network import Network
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.pnode import PNodeMachine
@@ -61,8 +60,6 @@ class TightWorld(World):
         peers = [pnode.peer for pnode in self.pnodes]
         self.store.objects |= community.members(peers) | community.certificates(peers[: plan.trusted])
         self.store.objects[manifest_key(self._dataset.id)] = self._dataset.to_bytes()
-        if plan.audited_training:
-            self.store.objects[charter_key(2)] = community.AUDITED_TRAINING
         self._entries = 0
         self._add_releases(plan)
         self.trainers = [self._trainer(plan, number) for number in range(len(plan.recipes))]

@@ -95,7 +95,7 @@ class Founding(StepRunner):
             charter_file().unlink(missing_ok=True)
             keys = bucket.orchestrator_keys(plan.store) if plan.store else ()
             named = [word for key in keys for word in ("--orchestrator", key)]
-            self._run_quietly("charter", "new", "--name", plan.name, *named, "--audited-training", "--output", charter)
+            self._run_quietly("charter", "new", "--name", plan.name, *named, "--output", charter)
             self._finish("charter")
         self._install_orchestrator(plan.store)
         if plan.domain:

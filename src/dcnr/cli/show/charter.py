@@ -20,7 +20,7 @@ WIDTH = 15
 
 
 def charter_values(charter: Charter) -> dict[str, Any]:
-    optional = "approvals", "vote", "trusted_documents", "validate_responses", "audited_training", "instructions"
+    optional = "approvals", "vote", "trusted_documents", "validate_responses", "instructions"
     return {**{name: getattr(charter, name) for name in optional}, **json.loads(charter.to_bytes())}
 
 
@@ -61,7 +61,6 @@ def _settings(charter: Charter) -> dict[str, str]:
         "promotion": "after winning a vote" if charter.vote else "without a vote",
         "documents": "only on trusted PNodes" if charter.trusted_documents else "on any PNode",
         "responses": "validated before release" if charter.validate_responses else "audited after release",
-        "training": "only with a trusted auditor" if charter.audited_training else "also without a trusted auditor",
         "instructions": repr(charter.instructions) if charter.instructions else "none",
         "standby limit": f"{charter.standby_hours} h after its last complete copy",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",

@@ -64,6 +64,8 @@ def _warning(finding: Finding, status: Status) -> str:
             return f"clients cannot reach {_subject(finding)}{outcome}: {finding.details}"
         case "no_pnode":
             return "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
+        case "no_trusted":
+            return f"nothing answers or trains, because {finding.details}"
         case "one_server":
             return (
                 "the community's other server does not run, so it now depends on this one. Start that server, or set it up with:  "

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from dcnr.devtools.sim.process import StartArguments
@@ -20,7 +19,7 @@ from dcnr.orchestrator.community.admissions import member_key
 from dcnr.orchestrator.community.ledger import entry_key, seal
 from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.people.directory import OWNED, Directory, Person, key_sha256
-from dcnr.trust.charter import Charter, Charters, id_of, read_charter
+from dcnr.trust.charter import Charter, Charters, id_of
 from dcnr.trust.ledger import LedgerEntry, SettledWork
 from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
 from dcnr.trust.verdict import PASSED
@@ -57,10 +56,6 @@ CHARTER = Charter(
     operators=tuple(operator.key.hex() for operator in OPERATORS),
     open=True,
 ).to_bytes()
-AUDITED_TRAINING = replace(
-    read_charter(CHARTER), version=2, previous=(id_of(CHARTER),), audited_training=True
-).to_bytes()
-"""A second version of the charter, which demands audited training."""
 
 
 def certificates(peers: Iterable[PeerId], first: int = 1) -> dict[str, bytes]:

@@ -26,7 +26,6 @@ from dcnr.ids import VNodeId
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json
 from dcnr.model.network import Network
-from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.placement.problem import Candidate, Problem, training_problem
 from dcnr.pnode.audit.misbehavior_names import NAN
 from dcnr.pnode.continuation import CONTINUATION
@@ -314,8 +313,6 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     if plan.liars_passed:
         liars = (pnodes[number].peer for number, _ in plan.liars)
         world.store.objects.update(community.passed_audits(liars, plan.liars_passed))
-    if plan.audited_training:
-        world.store.objects[charter_key(2)] = community.AUDITED_TRAINING
     for number, kind in plan.liars:
         pnodes[number].misbehave = kind
     for process, clock_ppm in zip((*orchestrators, *pnodes), plan.clocks_ppm, strict=False):

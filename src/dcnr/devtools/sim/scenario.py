@@ -79,8 +79,6 @@ class Scenario(Conditions):
     """Whether the store is a bucket, on which the leases of a community are slow while no session runs."""
     trusted: int = 0
     """Number of PNodes, counted from the last one, that an operator of the community certifies."""
-    audited_training: bool = False
-    """Whether the charter lets untrusted PNodes train only while a trusted one can audit them."""
     released: bool = False
     """Whether sessions begin with the weights of releases, which are those that would follow from their seeds."""
     questions: int = 0
@@ -154,7 +152,7 @@ def with_mixed_machines(plan: Scenario) -> Scenario:
 
 def with_liar(plan: Scenario) -> Scenario:
     """Return the scenario in a community with a liar that may have a low audit rate, and an owner that dies after the first verdict. In
-    half of them the liar then leaves, and in half the charter demands audited training."""
+    half of them the liar then leaves."""
     draw = random.Random(f"liar {plan.recipe.seed}")
     death = replace(_fault(draw, 1), kind="orchestrator", trigger="verdict", when=1, first=0, second=1)
     death = replace(death, delay_us=draw.choice((0, 0, draw.randint(0, 100_000))))
@@ -163,7 +161,6 @@ def with_liar(plan: Scenario) -> Scenario:
     return replace(
         plan,
         community=True,
-        audited_training=draw.random() < 0.5,
         pnodes=pnodes,
         speeds=(1.0,) * pnodes,
         trusted=draw.randint(1, pnodes - 1),

@@ -183,12 +183,6 @@ class Auditors:
         """Whether any PNode, busy or not, meets the requirements for an auditor."""
         return bool(self._suitable(requirements))
 
-    def has_with_room(self, requirements: AuditorRequirements) -> bool:
-        """Whether any PNode meets the requirements for an auditor with the memory that sessions and replicas have not reserved."""
-        nodes = self._effects.nodes
-        free = (nodes.free_bytes(nodes[peer], None, requirements.network) for peer in self._suitable(requirements))
-        return any(free_bytes >= requirements.memory_bytes for free_bytes in free)
-
     def shortage(self, requirements: AuditorRequirements) -> str:
         """Why no PNode can be the auditor, as a key of ``OBSTACLES``: the suitable ones lack memory, or there are none."""
         of_any_size = replace(requirements, memory_bytes=0, full=())

@@ -203,24 +203,15 @@ class Admissions:
         self,
         message: m.PublishCharter | m.PublishVoteCharter | m.PublishAuditCharter,
         without_votes: Callable[[], Flow[list[str]]] | None = None,
-        without_audits: Callable[[], Flow[list[str]]] | None = None,
     ) -> m.CharterPublished:
         """Stores new charters. Every orchestrator, this one included, applies them when it reads them from the store. ``without_votes``
-        and ``without_audits`` find the orchestrators that would ignore a demand for a vote, and for audited training."""
+        finds the orchestrators that would ignore a demand for a vote."""
         charters = self._community.charters
         old, new = charters.current, charters.after(message.charters)
-        if old.audited_training and not new.audited_training and not isinstance(message, m.PublishAuditCharter):
+        if new.vote and not old.vote and without_votes is not None and (older := await without_votes()):
             raise Refused(
-                "your version of DCNR drops the charter's demand for audited training: upgrade, and propose again"
+                f"the charter demands a vote, which the older orchestrator at {older[0]} would not enforce: upgrade or stop it first"
             )
-        for rule, added, find_older in (
-            ("a vote", new.vote and not old.vote, without_votes),
-            ("audited training", new.audited_training and not old.audited_training, without_audits),
-        ):
-            if added and find_older is not None and (older := await find_older()):
-                raise Refused(
-                    f"the charter demands {rule}, which the older orchestrator at {older[0]} would not enforce: upgrade or stop it first"
-                )
         await self._store(lambda: charters.following(message.charters))
         return m.CharterPublished(version=charters.current.version)
 
@@ -240,8 +231,6 @@ class Admissions:
         charters = self._community.charters
         while envelopes := [one for one in charters.envelopes if one not in self._logged] or missing():
             await self._charters.add(envelopes[0])
-        if charters.current.audited_training:
-            await self._charters.fence()
 
     # --- exclusions -----------------------------------------------------------------------------------------
 

@@ -13,8 +13,7 @@ from dcnr.trust.takeover import replacement_of
 
 CHARTERS = "charter/"
 VERSION_FENCE = b'{"payload":"","payloadType":"audited training needs DCNR 0.6: upgrade","signatures":[]}'
-"""An entry of the log that is no charter. Orchestrators up to version 0.5, which would ignore the demand for audited training, do not
-start on a store that has it. Their standbys skip it, and other peers never see it."""
+"""An entry that is no charter. Version 0.6 has written it into the logs of some communities, and readers skip it."""
 
 
 def charter_key(number: int) -> str:
@@ -30,9 +29,6 @@ class CharterLog(Protocol):
     async def add(self, envelope: bytes) -> None:
         """Adopts a version that the log lacks, or instead the one that another orchestrator has logged first."""
 
-    async def fence(self) -> None:
-        """Appends :data:`VERSION_FENCE`, unless the log has it."""
-
     def check_named(self) -> None:
         """Called when another version has come into force, which may no longer name this process."""
 
@@ -47,22 +43,12 @@ class StoredCharters:
     def __init__(self, effects: Effects, community: Community, adopt: Callable[[bytes], None]) -> None:
         self._effects, self._community = effects, community
         self._log = SharedLog(effects, charter_key, adopt, known=len(community.charters.envelopes))
-        self._fenced = False
 
     async def read(self) -> None:
         await self._log.read()
 
     async def add(self, envelope: bytes) -> None:
         await self._log.append(envelope)
-
-    async def fence(self) -> None:
-        number = 0
-        while not self._fenced:
-            number += 1
-            if number > self._log.known:
-                await self._log.append(VERSION_FENCE)
-            if await self._effects.read(charter_key(number)) == VERSION_FENCE:
-                self._fenced = True
 
     def check_named(self) -> None:
         """Exits if the charter no longer names this orchestrator."""
@@ -88,9 +74,6 @@ class MirroredCharters:
 
     async def add(self, envelope: bytes) -> None:
         self._adopt(envelope)
-
-    async def fence(self) -> None:
-        """Does nothing: the mirror gets the store's entry."""
 
     def check_named(self) -> None:
         """Does nothing: a standby's process watches the charter itself, because it may have to restart as the store."""

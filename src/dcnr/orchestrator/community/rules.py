@@ -61,20 +61,10 @@ def may_audit(effects: Effects, peer: PeerId, facts: AuditFacts | None = None) -
     return facts is None or trusts(effects, node) or not facts.suspects(peer)
 
 
-def demands_auditor(effects: Effects) -> bool:
-    """Whether the charter lets untrusted PNodes train only while a trusted one can audit them."""
-    return effects.community is not None and effects.community.charter.audited_training
-
-
-def training_warnings(effects: Effects, *, has_people: bool) -> tuple[str, ...]:
-    """The advice for a community that lets untrusted PNodes train without a trusted auditor. With people, it does not wait until such a
-    PNode is connected: their machines come and go while no governor is looking."""
-    untrusted = any(node.usable and node.operator_known and not node.operator for node in effects.nodes.values())
-    if demands_auditor(effects) or not (untrusted or has_people):
-        return ()
-    return (
-        "untrusted PNodes may train while no trusted one can check them. `dcnr charter propose --audited-training` makes them wait",
-    )
+def lacks_trusted(effects: Effects) -> bool:
+    """Whether a community has no trusted PNode connected, so that nobody trains."""
+    connected = (node for node in effects.nodes.values() if node.usable)
+    return effects.community is not None and all(node.operator_known and not node.operator for node in connected)
 
 
 def validates_responses(effects: Effects) -> bool:

@@ -15,7 +15,6 @@ from dcnr.errors import ProtocolError
 from dcnr.flow import Asked
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
-from dcnr.orchestrator.community.rules import demands_auditor
 from dcnr.orchestrator.data_parallel.assignment import MicrobatchAssignment, WrittenSum
 from dcnr.orchestrator.data_parallel.audit.contributor_trust import ContributorTrust
 from dcnr.orchestrator.data_parallel.audit.step_audit import StepAudit
@@ -299,7 +298,7 @@ class DataParallelStep:
         able = {peer for peer in workloads if self._has_weights(peer)}
         if all(map(untrusted, able)):  # Trusted ones that were dropped take part again with their next reports.
             self._left_out = {peer: why for peer, why in self._left_out.items() if untrusted(peer)}
-        if demands_auditor(self._session.effects) and not self._trust.has_auditor(able):
+        if not self._trust.has_auditor(able):
             able = {peer for peer in able if not untrusted(peer)}
         speeds = {peer: self._contributors[peer].speed for peer in workloads}
         busy = () if self._previous is None else set(filter(self._previous.computes, able))

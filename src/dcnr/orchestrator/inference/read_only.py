@@ -126,7 +126,7 @@ class ReadOnlyPlacement(ABC):
         self.registry.placements[self.id] = self
         locations = None if operator else self._training_locations()
         # Without optimizer states, a PNode that has room to train frozen weights may have none for a second copy.
-        # Nor may the copy take the memory of an audit that the charter demands.
+        # Nor may the copy take the memory of an audit.
         audited = locations is not None and session is not None and bool(session.audits.trusted.needs(session.state))
         if locations is not None and (not (self.network.frozen or audited) or self._fits(locations)):
             self._load_manifest(locations)

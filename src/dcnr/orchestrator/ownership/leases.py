@@ -29,8 +29,6 @@ _IDLE_RENEWALS = 3
 """Number of renewals per ``idle_lease_s``, each with a listing of the leases."""
 _ENFORCES_VOTES = "enforces_votes"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
-_ENFORCES_AUDITS = "enforces_audits"
-"""Field of a lease by which an orchestrator says that it knows the charter's demand for audited training."""
 _JOIN_LINKS = "join_links"
 """Field of a lease by which an orchestrator says that it knows unconfirmed people and their submissions."""
 _ORGANIZERS = "organizers"
@@ -140,10 +138,6 @@ class Leases:
         """Addresses of the living orchestrators that are too old to enforce a charter's demand for a vote."""
         return await self._without(_ENFORCES_VOTES)
 
-    async def without_audited_training(self) -> list[str]:
-        """Addresses of the living orchestrators that would let untrusted PNodes train without a trusted auditor."""
-        return await self._without(_ENFORCES_AUDITS)
-
     async def without_moderation(self) -> list[str]:
         """Addresses of the living orchestrators that would skip the log entries of documents and moderation."""
         return await self._without(_MODERATES)
@@ -246,7 +240,6 @@ class Leases:
             "sessions": list(self.owned()),
             "blind": not any(node.usable for node in self._effects.nodes.values()),
             _ENFORCES_VOTES: True,
-            _ENFORCES_AUDITS: True,
             _MODERATES: True,
             _JOIN_LINKS: True,
             _ORGANIZERS: True,

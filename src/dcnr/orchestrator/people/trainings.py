@@ -24,6 +24,7 @@ from dcnr.people.votes import QUOTA, WON, Votes
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
 from dcnr.training.recipe import HOME_LINKS
+from dcnr.trust.expiry import NO_TRUSTED_PNODE
 
 PREPARING, TRAINING, OPENING = "preparing", "training", "opening"
 _ID_CHARACTERS = 64
@@ -132,7 +133,7 @@ class Trainings:
             return Refused("no PNode is connected", reason_code="no_training_machine")
         trusted = [node for node in nodes if trusts(self._effects, node)]
         if not trusted:
-            return Refused("no trusted PNode is connected: see `dcnr trust`", reason_code="no_trusted_trainer")
+            return Refused(NO_TRUSTED_PNODE, reason_code="no_trusted_trainer")
         if home_links and not any(HOME_LINKS in node.capabilities.features for node in trusted):
             return Refused("all trusted PNodes are too old for --links home", reason_code="trusted_too_old")
         return None

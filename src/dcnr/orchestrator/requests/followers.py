@@ -10,7 +10,6 @@ from itertools import takewhile
 from typing import Any
 
 from dcnr.ids import SessionId
-from dcnr.orchestrator.audit.pipeline.forecast import NO_AUDITOR
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -67,9 +66,6 @@ class Followers:
             self._send(request, owner, waiting.kind, waiting.data())
         if owner.active:
             self._followers[request] = follower
-            if after_step == 0 and owner.phase is not Phase.WAITING:
-                for warning in owner.audits.warnings():
-                    self._send(request, owner, NO_AUDITOR, warning)
             if owner.checkpoints.full:
                 full = events.StoreIsFull(reason=owner.checkpoints.full)
                 self._send(request, owner, full.kind, full.data())

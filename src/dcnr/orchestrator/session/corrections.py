@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from dcnr.ids import Instance, PeerId
 from dcnr.orchestrator.audit.wrong_result import WrongResult
-from dcnr.orchestrator.community.rules import demands_auditor
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.orchestrator.session.placing import Placing
 from dcnr.orchestrator.session.reports import Reports
@@ -34,7 +33,7 @@ def _due_rollback(session: Session) -> LoggedVerdict | None:
     facts = session.state.audits
     due = facts.pending
     reachable = without(facts.unsettled, 1, _rollback_steps(session, 0)[0])
-    if reachable and demands_auditor(session.effects):
+    if reachable:
         first = reachable[0][0]
         due.append(LoggedVerdict(step=first, target=first - 1, doubted_from=first, reason="its audit was interrupted"))
     return min(due, key=lambda verdict: verdict.target, default=None)

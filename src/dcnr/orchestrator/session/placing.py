@@ -372,7 +372,7 @@ class Placing:
         session.hosting.begin()
 
     def reserve(self) -> None:
-        """Reserve the memory that the logged placement needs on its PNodes, and on the auditors that the charter demands."""
+        """Reserve the memory that the logged placement needs on its PNodes, and on the auditors of its untrusted hosts."""
         session = self._session
         needs = self.needs() | session.audits.trusted.needs(session.state)
         session.effects.nodes.reserve(session.id, needs, updates=session.strategy.exclusive)

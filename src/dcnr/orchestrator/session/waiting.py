@@ -6,7 +6,9 @@ from collections.abc import Collection, Mapping
 
 from dcnr.ids import PeerId, SessionId
 from dcnr.model.types import fewer
+from dcnr.orchestrator.community.rules import lacks_trusted
 from dcnr.orchestrator.effects import Effects
+from dcnr.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.trust.ledger import Ledger, moment
 
 
@@ -21,6 +23,8 @@ def why_it_waits(
 ) -> str:
     """The reason why a session waits: what the placement lacks (``planned``), which PNodes it cannot use, who holds their memory, and which
     have refused it. ``excluded``: PNodes that the session has excluded because of their results. ``left_out``: which may not read it."""
+    if lacks_trusted(effects) and not any(node.hung and node.linked for node in effects.nodes.values()):
+        return NO_TRUSTED_PNODE
     limits, partitioned = effects.limits, effects.nodes.weaker_of_parted(excluded, cut_off=False)
     here = {peer: node for peer, node in effects.nodes.items() if node.usable}
     unused = []

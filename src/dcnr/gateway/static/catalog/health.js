@@ -114,6 +114,12 @@ export default {
     en: "No machine that runs the model is on, so nobody gets answers. Have one turned on.",
     de: "Kein Rechner für das Modell ist an, deshalb bekommt niemand Antworten. Lass einen einschalten.",
   },
+  "health.no_trusted": {
+    en: "No trusted machine is on, so nobody gets answers and nothing is trained. Have one turned on, or added with “dcnr invite --trusted”.",
+    de:
+      "Kein vertrauenswürdiger Rechner ist an, deshalb bekommt niemand Antworten, und nichts wird trainiert. " +
+      "Lass einen einschalten oder mit „dcnr invite --trusted“ hinzufügen.",
+  },
   "health.serving_limited": {
     en:
       "Some questions wait or fail, because no suitable machine is free. Have another one turned on, or tell " +

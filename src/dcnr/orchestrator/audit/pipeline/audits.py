@@ -12,7 +12,6 @@ from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.findings import AuditFindings
 from dcnr.orchestrator.audit.pipeline.audit import Audit, Interval
 from dcnr.orchestrator.audit.pipeline.disagreements import Disagreements
-from dcnr.orchestrator.audit.pipeline.forecast import NO_AUDITOR, hosts_without_auditor
 from dcnr.orchestrator.audit.pipeline.idle_audits import IdleAudits
 from dcnr.orchestrator.audit.pipeline.intervals import WAITING_MOST, Intervals
 from dcnr.orchestrator.audit.pipeline.receipt_checks import ReceiptChecks
@@ -20,7 +19,7 @@ from dcnr.orchestrator.audit.pipeline.settlements import Settlements
 from dcnr.orchestrator.audit.pipeline.trusted_auditors import TrustedAuditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.orchestrator.audit.wrong_result import WrongResult
-from dcnr.orchestrator.community.rules import demands_auditor, may_audit
+from dcnr.orchestrator.community.rules import may_audit
 from dcnr.orchestrator.steps.commits import RestorePoint
 from dcnr.protocol import messages as m
 from dcnr.session.audit_facts import ENDLESS, within
@@ -72,9 +71,8 @@ class Audits:
 
     @property
     def lagging(self) -> bool:
-        """Whether the next step must wait for earlier audits, because the charter forbids skipping those that fall behind."""
-        demanded = demands_auditor(self._effects) and bool(self._log.state.audits.unsettled)
-        return demanded and len(self._intervals.unsettled()) > WAITING_MOST
+        """Whether the next step must wait for earlier audits, because those of untrusted hosts are never skipped."""
+        return bool(self._log.state.audits.unsettled) and len(self._intervals.unsettled()) > WAITING_MOST
 
     def is_open(self, step: int) -> bool:
         """Whether a drawn audit of this step or an earlier one is still queued or running."""
@@ -108,8 +106,8 @@ class Audits:
             self._effects.flows.start(self._log.update_audits(lambda facts: facts.abandoned(state.base.step)))
 
     def require_auditors(self) -> None:
-        """Rolls back the unsettled steps if the charter demands a trusted auditor, and a host has none any more."""
-        if not self.wanted or not demands_auditor(self._effects):
+        """Rolls back the unsettled steps if an untrusted host has no trusted auditor any more."""
+        if not self.wanted:
             return
         for node in self._effects.nodes.values():
             if not node.gone and (not node.operator_known or (node.operator and not node.linked)):
@@ -139,8 +137,6 @@ class Audits:
             for peer, step in self._findings.unproven.items()
             if step <= start.step or peer in hosts
         }
-        for warning in self.warnings():
-            self._effects.emit(NO_AUDITOR, self._context.id, warning)
         if self._effects.community is not None and self._former_hosts and (taken_over or start.step):
             # Only a previous owner knew which of their steps the draws have spared.
             for peer in sorted(self._former_hosts | self._auditors.took_part(self._context.id)):
@@ -156,10 +152,6 @@ class Audits:
         self._session.roll_back(
             WrongResult(instance=state.instance, step=oldest.step + 1, base=oldest, reason=reason, unproven=1)
         )
-
-    def warnings(self) -> list[dict[str, str]]:
-        """The data of an event for each untrusted host that nobody can audit at present."""
-        return hosts_without_auditor(self._context)
 
     def end(self) -> None:
         """Cancels all audits, because the session has ended or another orchestrator owns it."""
@@ -289,8 +281,8 @@ class Audits:
             covered = result == PASSED and (host not in obstacles or any(map(is_trusted, auditors)))
             if not covered and not is_trusted(host):
                 unchecked.append(host)
-        if not unchecked or not demands_auditor(self._effects):
-            self._settlements.add(interval, checked=not unchecked)
+        if not unchecked:
+            self._settlements.add(interval)
             return
         for host in unchecked:
             if host not in obstacles:  # The next placement could be the same, and fail in the same way for ever.
@@ -476,5 +468,5 @@ class Audits:
 
 
 def _unaudited(instance: Instance, base: RestorePoint, host: PeerId) -> WrongResult:
-    reason = f"no trusted PNode could audit PNode {host[:12]}, which the charter demands"
+    reason = f"no trusted PNode could audit PNode {host[:12]}"
     return WrongResult(instance=instance, step=base.step + 1, base=base, reason=reason)

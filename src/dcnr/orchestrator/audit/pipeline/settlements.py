@@ -1,4 +1,4 @@
-"""Logs for which steps the audits of a pipeline are over, and whether a trusted PNode could audit them."""
+"""Logs for which steps the audits of a pipeline are over."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ class _Settlement:
     instance: Instance
     first: int
     last: int
-    checked: bool
 
 
 class Settlements:
@@ -25,10 +24,10 @@ class Settlements:
         self._log = log
         self._batch: list[_Settlement] = []
 
-    def add(self, interval: Interval, *, checked: bool) -> None:
+    def add(self, interval: Interval) -> None:
         first, last = interval.first, interval.kept.step
-        if not checked or within(self._log.state.audits.unsettled, 1, last):
-            self._batch.append(_Settlement(instance=interval.instance, first=first, last=last, checked=checked))
+        if within(self._log.state.audits.unsettled, 1, last):
+            self._batch.append(_Settlement(instance=interval.instance, first=first, last=last))
             self.write_if_due()
 
     def write_if_due(self) -> None:
@@ -43,6 +42,4 @@ class Settlements:
             last = self._log.state.surviving(settled.instance, settled.last)
             if settled.first <= last:
                 facts = facts.settled(settled.first, last)
-                if not settled.checked:
-                    facts = facts.with_unchecked(settled.first, last)
         return facts

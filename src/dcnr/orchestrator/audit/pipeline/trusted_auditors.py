@@ -11,14 +11,14 @@ from dcnr.model.types import fewer
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import WINDOW_MOST
 from dcnr.orchestrator.audit.pipeline.intervals import KEPT_INTERVALS, received_bytes
-from dcnr.orchestrator.community.rules import demands_auditor, may_audit
+from dcnr.orchestrator.community.rules import may_audit
 from dcnr.orchestrator.placement.planner import plan
 from dcnr.orchestrator.placement.problem import Placement, Problem, bytes_needed, offer_for
 from dcnr.session.light_pnodes import lacks_torch
 from dcnr.session.log import SessionState
 from dcnr.session.memory import hosted_bytes
+from dcnr.trust.expiry import NO_TRUSTED_PNODE
 
-_NOBODY = "no trusted PNode is available: switch one on, or add one with `dcnr invite --trusted`"
 _TRAFFIC = "a PNode would receive more in a step than it can keep for auditors: train with a smaller --batch-size"
 
 
@@ -33,8 +33,8 @@ class TrustedAuditors:
         return self._assign(state)[1]
 
     def needs(self, placement: SessionState | Placement, problem: Problem | None = None) -> dict[PeerId, int]:
-        """The memory of the auditors that the charter demands for a placement, each with its own stage."""
-        return self._assign(placement, problem)[0] if demands_auditor(self._effects) else {}
+        """The memory of the auditors of a placement's untrusted hosts, each with its own stage."""
+        return self._assign(placement, problem)[0] if self._effects.community is not None else {}
 
     def _assign(
         self, placement: SessionState | Placement, problem: Problem | None = None
@@ -68,7 +68,7 @@ class TrustedAuditors:
                 needs[auditor] = max(needs.get(auditor, 0), sizes[auditor])
             else:
                 named = [f"trusted PNode {peer[:12]} {reason}" for peer, reason in reasons.items()]
-                obstacles[host] = "; ".join(fewer(named)) or _NOBODY
+                obstacles[host] = "; ".join(fewer(named)) or NO_TRUSTED_PNODE
         return needs, obstacles
 
     def _why_not(self, auditor: PeerId, host: PeerId, missing_bytes: int) -> str:
@@ -85,8 +85,8 @@ class TrustedAuditors:
         return f"lacks {mb(missing_bytes)} for that: raise its --memory" if missing_bytes > 0 else ""
 
     async def permitted(self, problem: Problem, answer: Placement | str) -> Placement | str:
-        """Returns the ``answer`` to a placement problem if the charter permits it, or else another placement, or why there is none."""
-        if isinstance(answer, str) or not demands_auditor(self._effects):
+        """Returns the ``answer`` to a placement problem if its untrusted hosts can be audited, or else another placement, or why there is none."""
+        if isinstance(answer, str) or self._effects.community is None:
             return answer
         _, obstacles = self._assign(answer, problem)
         if not obstacles:
@@ -95,7 +95,7 @@ class TrustedAuditors:
             other = await plan(self._effects, narrower)
             if isinstance(other, Placement) and not self._assign(other, problem)[1]:
                 return other
-        return f"the charter lets untrusted PNodes train only while a trusted one can audit them, but {min(obstacles.values())}"
+        return f"untrusted PNodes train only while a trusted one can audit them, but {min(obstacles.values())}"
 
 
 def _with_room_for_audits(problem: Problem) -> Iterator[Problem]:

@@ -31,6 +31,7 @@ const FINDINGS = {
   barred: "health.barred",
   unreachable: "health.unreachable",
   no_pnode: "health.no_machine",
+  no_trusted: "health.no_trusted",
   serving_limited: "health.serving_limited",
   unaudited: "health.unaudited",
   home: "health.home",
