@@ -26,7 +26,7 @@ from dcnr.orchestrator.placement.problem import Placement, Problem
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.log import log_key
-from dcnr.training.dataset import Manifest, manifest_key
+from dcnr.training.dataset import Manifest, manifest_key, public_key
 from dcnr.training.fit import row_length
 from dcnr.training.recipe import FEATURES, Recipe
 
@@ -113,6 +113,7 @@ class Stage:
         ]
         self.pnodes = [self._process(f"pnode-{n}", f"127.0.0.{n}:50051", n, self._pnode) for n in range(1, pnodes + 1)]
         if self.in_community:
+            self.world.store.objects[public_key(manifest.id)] = b""
             self.world.store.objects |= community.members(pnode.peer for pnode in self.pnodes)
             self.world.store.objects |= community.certificates(pnode.peer for pnode in self.pnodes[:certified])
         self.client = TrainingClient(

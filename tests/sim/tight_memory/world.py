@@ -19,7 +19,7 @@ from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.orchestrator.placement.search import solve
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.session.release import Release, entry_key
-from dcnr.training.dataset import manifest_key
+from dcnr.training.dataset import manifest_key, public_key
 from tests.sim.tight_memory.plan import LARGE, LIMITS, LORA, RECIPE, Plan, model_of
 
 ORCHESTRATOR = "orchestrator:50050"
@@ -60,6 +60,7 @@ class TightWorld(World):
         peers = [pnode.peer for pnode in self.pnodes]
         self.store.objects |= community.members(peers) | community.certificates(peers[: plan.trusted])
         self.store.objects[manifest_key(self._dataset.id)] = self._dataset.to_bytes()
+        self.store.objects[public_key(self._dataset.id)] = b""
         self._entries = 0
         self._add_releases(plan)
         self.trainers = [self._trainer(plan, number) for number in range(len(plan.recipes))]

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from dcnr import machine as e
-from dcnr.devtools.sim import community, releases
+from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.mirror_checker import MirrorChecker
@@ -78,7 +78,7 @@ class TwoStores(ScenarioWorld):
             parts.append(tokenizer_key(described.tokenizer.sha256))
         self.first.objects |= dict.fromkeys(parts, b"rows") | {manifest_key(described.id): described.to_bytes()}
         if plan.community:
-            self.first.objects |= community.members(pnode.peer for pnode in self.pnodes)
+            self.first.objects |= self.admit(self.pnodes)
         self.base = "" if plan.recipe.lora is None else "base"
         if self.base:
             self.first.objects |= releases.stored(self.base, self.model, oracle, 1, described.tokenizer)

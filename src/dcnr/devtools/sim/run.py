@@ -284,6 +284,16 @@ class ScenarioWorld(World):
         process = self.spawn("pnode", f"127.0.0.{number + 1}:50051", capabilities, build, speed=speed)
         return process
 
+    def admit(self, pnodes: Sequence[Process], older: Sequence[Process] = ()) -> dict[str, bytes]:
+        """Return the store objects that make these PNodes the community of the scenario."""
+        plan = self._plan
+        # Tight memory leaves no room for audits.
+        count = plan.trusted or (len(pnodes) if plan.memory_share else 1)
+        trusted = [pnode.peer for pnode in pnodes[-count:]]
+        self.checker.certified.update(trusted)
+        objects = community.members(pnode.peer for pnode in (*pnodes, *older)) | community.certificates(trusted)
+        return objects | {public_key(self.manifest.id): b""}
+
     def result(self, violation: Violation | None, **stats: Any) -> SeedResult:
         """Return the result of the finished run, with ``stats`` among its statistics."""
         return SeedResult(
@@ -299,17 +309,11 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     world = ScenarioWorld(plan, seed, machines, trace, checks_delays=True)
     network, manifest, oracles, not_finite = world.model, world.manifest, world.oracles, world.not_finite
     world.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
-    if plan.community:
-        world.store.objects[public_key(manifest.id)] = b""
     orchestrators = [world.add_orchestrator(number) for number in range(plan.orchestrators)]
     pnodes = [world.add_pnode(number) for number in range(plan.pnodes)]
     older = [world.add_pnode(plan.pnodes + number) for number in range(plan.older)]
     if plan.community:
-        world.store.objects.update(community.members(pnode.peer for pnode in (*pnodes, *older)))
-    if plan.trusted:
-        trusted = [pnode.peer for pnode in pnodes[-plan.trusted :]]
-        world.store.objects.update(community.certificates(trusted))
-        world.checker.certified.update(trusted)
+        world.store.objects.update(world.admit(pnodes, older))
     if plan.liars_passed:
         liars = (pnodes[number].peer for number, _ in plan.liars)
         world.store.objects.update(community.passed_audits(liars, plan.liars_passed))

@@ -40,7 +40,7 @@ from dcnr.pnode.data_parallel.worker_process import PORTABLE_WORKER
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
 from dcnr.session.events import LAST_KINDS, Finished, Placed, StepDone, parse
-from dcnr.training.dataset import Manifest, manifest_key
+from dcnr.training.dataset import Manifest, manifest_key, public_key
 from dcnr.training.recipe import Recipe
 
 SERVER = Bandwidth(up_bytes_per_s=125e6, down_bytes_per_s=125e6)
@@ -367,6 +367,7 @@ class ScaleWorld(Driver):
     def _train(self) -> None:
         setting, manifest = self._setting, self._manifest
         self.store.objects[manifest_key(manifest.id)] = manifest.to_bytes()
+        self.store.objects[public_key(manifest.id)] = b""
         base = "" if setting.recipe.lora is None else BASE
 
         def call(message: Any, then: Callable[[Any], None]) -> None:

@@ -78,7 +78,7 @@ class Scenario(Conditions):
     bucket: bool = False
     """Whether the store is a bucket, on which the leases of a community are slow while no session runs."""
     trusted: int = 0
-    """Number of PNodes, counted from the last one, that an operator of the community certifies."""
+    """Number of PNodes, counted from the last one, that an operator of the community certifies; 0 = as few as the sessions need."""
     released: bool = False
     """Whether sessions begin with the weights of releases, which are those that would follow from their seeds."""
     questions: int = 0
