@@ -70,7 +70,7 @@ CASES = [
     ({"version": ""} | copy(version=""), {"version": ""}, ["older server"]),
     ({"too_old": (REFUSED, replace(REFUSED, role="standby"))}, {}, ["too_old standby", "too_old pnode"]),
     ({}, {"version": "0.10.0"}, ["older server", "older standby"]),
-    ({}, {"version": "99.0.0", "untrusted": True}, []),
+    ({}, {"version": "99.0.0", "untrusted": True}, ["no_trusted!"]),
     ({"nodes": 0}, {"colour": "gone"}, ["no_pnode!"]),
     ({"replica_warnings": ("Nothing serves it",)}, {"servings": ()}, ["serving_limited!"]),
     ({"unaudited": (m.UnauditedModel(name="m", reason="r"),)}, {"distrust": "differs"}, ["barred", "unaudited"]),
@@ -144,7 +144,6 @@ def test_the_status_knows_the_people_after_a_restart_and_does_not_wait_for_a_sta
     other = club(objects)
     status = (restarted := Orchestrator(objects)).ask(request)
     assert (status.lacks_organizer, status.unconfirmed_people) == (True, 2)
-    assert "--audited-training" in str(status.training_warnings), "although no untrusted PNode is connected"
     other.ask(m.SetOrganizer(name="Ana", organizer=True))
     assert not restarted.ask(request).lacks_organizer
     restarted.store.settle = lambda: None

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from dcnr.client.requests import _publication
 from dcnr.config import Limits
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Emit, Exit, Instant, Respond
@@ -253,15 +252,6 @@ def test_a_new_charter_in_the_store_applies_and_ends_an_orchestrator_that_it_lea
     office.look()
     (ended,) = [effect for effect in office.store.others if isinstance(effect, Exit)]
     assert ended.reason == "charter 3 of the community does not name this orchestrator any more"
-
-
-def test_only_a_client_that_knows_audited_training_can_lift_it() -> None:
-    audited = replace(CHARTER, audited_training=True)
-    lifted = replace(CHARTER, version=2, previous=(id_of(audited.to_bytes()),))
-    chain = tuple(seal(charter.to_bytes(), GOVERNOR) for charter in (audited, lifted))
-    office = Office({}, charter=audited)
-    assert "upgrade" in office.answer(m.PublishCharter(charters=chain)).reason
-    assert office.answer(_publication(chain)) == m.CharterPublished(version=2)
 
 
 def test_a_published_charter_applies_at_all_orchestrators_and_a_second_one_has_to_follow_it() -> None:

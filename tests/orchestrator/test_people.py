@@ -402,13 +402,12 @@ def test_a_rollback_of_current_or_of_a_winner_crosses_models_and_no_other_displa
         assert (current_of(CURRENT), len(reply.releases)) == (expected, 1)
 
 
-@pytest.mark.parametrize("rule", ["vote", "audited_training"])
-def test_a_charter_that_adds_a_rule_waits_until_older_orchestrators_have_stopped(rule):
+def test_a_charter_that_demands_a_vote_waits_until_older_orchestrators_have_stopped():
     lease = {"incarnation": [1, "n"], "counter": 1, "addresses": ["attic:50050"], "sessions": []}
     orchestrator = Orchestrator({lease_key("f" * 32): json_bytes(lease)})
-    assert "older orchestrator at attic:50050" in orchestrator.ask(following(**{rule: True})).reason
+    assert "older orchestrator at attic:50050" in orchestrator.ask(following(vote=True)).reason
     orchestrator.run_for(2 * LIMITS.lease_s)
-    assert orchestrator.ask(following(**{rule: True})) == m.CharterPublished(version=2)
+    assert orchestrator.ask(following(vote=True)) == m.CharterPublished(version=2)
 
 
 async def test_an_older_orchestrator_is_never_asked_to_adopt_a_demand_for_a_vote():

@@ -16,7 +16,7 @@ from dcnr.session.record import InitialCheckpoint
 from dcnr.session.release import Release, Releases
 from dcnr.verification import session as verification
 
-WITH_RULE = SimpleNamespace(community=SimpleNamespace(charter=SimpleNamespace(audited_training=True)))
+IN_A_COMMUNITY = SimpleNamespace(community=object())
 CONVICTION = LoggedVerdict(step=150, target=0, doubted_from=1, reason="", suspect="liar", index=1, pending=False)
 
 
@@ -36,7 +36,7 @@ def weights_of(owners):
         state.take(json_bytes({"do": do, **fields}))
         return True
 
-    return UncheckedWeights(WITH_RULE, SimpleNamespace(find=find), state, {}, append)
+    return UncheckedWeights(IN_A_COMMUNITY, SimpleNamespace(find=find), state, {}, append)
 
 
 async def released_before_a_verdict():
@@ -90,7 +90,7 @@ async def test_a_late_conviction_reaches_earlier_weights_and_their_descendants_a
     await weights.outlast(owners["a"])
     del owners["a"]
     assert weights.of_release("v2") == (steps,)
-    with pytest.raises(Refused, match=r"session verify a.*train again.*--no-audited-training"):
+    with pytest.raises(Refused, match=r"session verify a.*train again"):
         weights.check("v2", [steps])
 
 
@@ -98,7 +98,9 @@ async def test_a_late_conviction_reaches_earlier_weights_and_their_descendants_a
 def test_old_unsettled_steps_never_cost_the_oldest_checkpoint(last, target):
     commits = tuple(Base(step=step, manifest=str(step)) for step in (400, 500))
     state = SessionState(commits=commits, audits=AuditFacts(unsettled=((50, last),)))
-    due = _due_rollback(SimpleNamespace(state=state, effects=WITH_RULE, recipe=SimpleNamespace(checkpoint_every=100)))
+    due = _due_rollback(
+        SimpleNamespace(state=state, effects=IN_A_COMMUNITY, recipe=SimpleNamespace(checkpoint_every=100))
+    )
     assert (due and due.target) == target
 
 

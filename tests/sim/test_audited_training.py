@@ -1,4 +1,4 @@
-"""Verdicts outlive their owner, and the charter can keep untrusted PNodes from training without a trusted auditor."""
+"""Verdicts outlive their owner, and untrusted PNodes never train without a trusted auditor."""
 
 from dataclasses import replace
 
@@ -67,15 +67,8 @@ def test_a_session_that_is_stopped_after_a_verdict_rolls_back_when_it_resumes(mo
 @STRATEGIES
 def test_training_waits_while_the_trusted_pnode_is_off_and_then_goes_on(events, strategy):
     night = occasions.fault("crash", "step", 3, first=1, duration_us=NIGHT_US)
-    assert finished(club(strategy, night, audited_training=True))["unchecked"] == [()]
+    assert finished(club(strategy, night))["unchecked"] == [()]
     assert "no trusted PNode is available: switch one on" in reasons(events, "waiting")
-
-
-@STRATEGIES
-def test_without_the_rule_the_log_has_the_steps_of_the_night(strategy):
-    night = occasions.fault("crash", "step", 5, first=1, duration_us=10 * NIGHT_US)
-    (((first, last),),) = finished(club(strategy, night))["unchecked"]
-    assert first <= 5 < last == 6
 
 
 def test_a_new_owner_that_adopts_no_hosts_still_doubts_their_earlier_steps(monkeypatch):
@@ -86,7 +79,7 @@ def test_a_new_owner_that_adopts_no_hosts_still_doubts_their_earlier_steps(monke
         first_placements.setdefault(audits, (bool(taken_over), set(audits._findings.unproven.values())))
 
     monkeypatch.setattr(Audits, "began", watched)
-    finished(club(occasions.calm, occasions.fault("orchestrator", "step", 11), steps=12, audited_training=True))
+    finished(club(occasions.calm, occasions.fault("orchestrator", "step", 11), steps=12))
     assert list(first_placements.values()) == [(False, set()), (False, {1})]
 
 
@@ -99,7 +92,7 @@ def test_a_host_that_was_trusted_when_it_was_placed_leaves_unchecked_steps(monke
 
 def test_a_suspension_waits_for_the_audit_of_its_checkpoint(events):
     suspension = occasions.fault("stop_resume", "step", 2)
-    assert finished(club(occasions.calm, suspension, steps=8, audited_training=True))["unchecked"] == [()]
+    assert finished(club(occasions.calm, suspension, steps=8))["unchecked"] == [()]
     assert reasons(events, "suspended")
     assert not reasons(events, "corrected")
 
@@ -119,13 +112,13 @@ def test_a_release_waits_for_the_audit_of_its_checkpoint(events, monkeypatch):
 
     monkeypatch.setattr(TrainingClient, "control", promote)
     monkeypatch.setattr(UncheckedWeights, "check", check)
-    finished(club(occasions.calm, occasions.fault("stop", "step", 3), steps=4, audited_training=True))
+    finished(club(occasions.calm, occasions.fault("stop", "step", 3), steps=4))
     assert checked[0] == []
 
 
 def test_a_pipeline_with_too_much_traffic_for_audits_is_not_placed_on_untrusted_pnodes(events):
     def change(plan):
-        plan = club(occasions.calm, steps=2, audited_training=True)(plan)
+        plan = club(occasions.calm, steps=2)(plan)
         return replace(plan, limits=replace(plan.limits, retained_bytes=4))
 
     assert finished(change)["unchecked"] == [()]
@@ -147,7 +140,7 @@ def with_trusted(monkeypatch, **capabilities):
 def test_steps_with_open_audits_are_computed_again_if_the_auditor_goes_off(events, monkeypatch):
     with_trusted(monkeypatch, often_away=True)  # So it hosts nothing.
     night = occasions.fault("crash", "step", 3, first=1, duration_us=NIGHT_US)
-    assert finished(club(occasions.calm, night, audited_training=True, scatter=False))["unchecked"] == [()]
+    assert finished(club(occasions.calm, night, scatter=False))["unchecked"] == [()]
     assert "no trusted PNode could audit" in reasons(events, "corrected")
     assert "switch one on" in reasons(events, "waiting")
 
@@ -158,13 +151,13 @@ def test_steps_with_open_audits_are_computed_again_if_the_auditor_goes_off(event
 def test_a_trusted_pnode_that_cannot_audit_is_named_with_the_remedy(events, monkeypatch, offer, remedy):
     with_trusted(monkeypatch, memory_bytes=100, **offer)
     capable = occasions.fault("join", "time", 5 * occasions.SECOND_US, first=2)
-    finished(club(occasions.calm, capable, steps=2, pnodes=3, trusted=2, audited_training=True, scatter=False))
+    finished(club(occasions.calm, capable, steps=2, pnodes=3, trusted=2, scatter=False))
     assert remedy in reasons(events, "waiting")
 
 
 def test_the_only_trusted_contributor_audits_a_newcomer_in_both_steps_however_long_it_takes(events, monkeypatch):
     monkeypatch.setattr(step_audit, "with_pauses", lambda effects, peer, patience_s: 0.0)
-    finished(club(occasions.contributing, steps=2, audited_training=True))
+    finished(club(occasions.contributing, steps=2))
     assert {(data["first"], data["result"]) for kind, data in events if kind == "audited"} == {
         (1, "passed"),
         (2, "passed"),
@@ -179,7 +172,7 @@ def test_a_distrusted_pnode_audits_nothing(events, monkeypatch, strategy):
 
 
 def test_a_verdict_on_discarded_steps_does_not_mark_those_that_replace_them():
-    assert finished(club(occasions.calm, steps=10, liars=LIAR, audited_training=True), seed=3)["unchecked"] == [()]
+    assert finished(club(occasions.calm, steps=10, liars=LIAR), seed=3)["unchecked"] == [()]
 
 
 @STRATEGIES
@@ -188,7 +181,7 @@ def test_a_newcomer_is_not_blamed_for_the_steps_before_a_resumption(events, stra
     join = occasions.fault("join", "step", step, delay_us=NIGHT_US // 2)
     resume = occasions.fault("stop_resume", "step", step, duration_us=NIGHT_US)
     passed = 20 if strategy is occasions.contributing else 0
-    stats = finished(club(strategy, join, resume, steps=18, liars=LIAR, liars_passed=passed, audited_training=True))
+    stats = finished(club(strategy, join, resume, steps=18, liars=LIAR, liars_passed=passed))
     assert any(kind == "audited" and data["result"] != "passed" for kind, data in events)
     assert stats["unchecked"] == [()]
     assert all(data["first"] > step for kind, data in events if kind == "corrected")
@@ -221,8 +214,7 @@ def test_the_simulator_rejects_a_wrong_step_outside_the_marks(monkeypatch):
     assert run_seed(1, change=club(occasions.calm, liars=LIAR)).invariant == "NoWrongStep"
 
 
-@pytest.mark.parametrize("rule", [True, False])
-def test_only_under_the_rule_training_waits_for_lagging_audits(monkeypatch, rule):
+def test_training_waits_for_lagging_audits(monkeypatch):
     """``Audits.lagging`` keeps the steps within the intervals whose tensors the hosts retain."""
     audit, done, queued = Audits._audit, Audits.done, []
 
@@ -236,8 +228,8 @@ def test_only_under_the_rule_training_waits_for_lagging_audits(monkeypatch, rule
 
     monkeypatch.setattr(Audits, "_audit", slowly)
     monkeypatch.setattr(Audits, "done", watched)
-    finished(club(occasions.calm, steps=14, audited_training=rule))
-    assert (max(queued) <= 2 * KEPT_INTERVALS) == rule
+    finished(club(occasions.calm, steps=14))
+    assert max(queued) <= 2 * KEPT_INTERVALS
 
 
 @pytest.mark.trial(long=True)
