@@ -9,10 +9,12 @@ import pytest
 
 from dcnr.devtools.sim import community as simulated
 from dcnr.devtools.sim.process import StartArguments
+from dcnr.membership.identity import sign
 from dcnr.model.analysis import analyse
 from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.community.charter_log import charter_key
+from dcnr.orchestrator.community.operators import certificate_key
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.protocol import messages as m
@@ -20,9 +22,13 @@ from dcnr.session.log import Entry
 from dcnr.system.charter_files import seal
 from dcnr.training.recipe import Recipe
 from dcnr.trust.charter import Charter, id_of, read_charter
+from dcnr.trust.operators import CERTIFICATE, NUMBER_MOST, OperatorCertificate
 from tests.orchestrator.test_orchestrator import asked
 from tests.scenarios.stage import Stage
-from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, community
+from tests.transport.community import CHARTER as WITHOUT_OPERATORS
+from tests.transport.community import GOVERNOR, ORCHESTRATOR, community
+
+CHARTER = replace(WITHOUT_OPERATORS, operators=(GOVERNOR.key.hex(),))
 
 
 class Community(Stage):
@@ -40,6 +46,13 @@ class Community(Stage):
             compute_s=compute_s,
         )
         self.world.store.objects[charter_key(1)] = seal(charter.to_bytes(), GOVERNOR)
+        for number, pnode in enumerate(self.pnodes, 1):
+            trust = OperatorCertificate(
+                community=id_of(charter.to_bytes()), subject=pnode.peer, serial=1, until_unix_s=NUMBER_MOST
+            )
+            signed = sign(GOVERNOR, CERTIFICATE, trust.to_bytes())
+            parts = {"certificate": signed.body.decode(), "key": signed.key.hex(), "signature": signed.signature.hex()}
+            self.world.store.objects[certificate_key(number)] = json_bytes(parts)
 
     def _orchestrator(self, start: StartArguments) -> OrchestratorMachine:
         return OrchestratorMachine(

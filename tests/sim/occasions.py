@@ -46,6 +46,8 @@ def calm(plan: Scenario, *faults: ScenarioFault, pnodes: int = 3, orchestrators:
         keep_us=(500, 30_000),
         not_finite=False,
         community=False,
+        guests=0,
+        public=False,
         second=None,
         breaks_us=(),
         faults=faults,
@@ -329,6 +331,20 @@ def host_dies_before_its_audit(plan: Scenario) -> Scenario:
         recipe=_recipe(plan, 9),
         limits=_limits(plan),
     )
+
+
+def a_guest_and_a_member(plan: Scenario, *faults: ScenarioFault, **changes: Any) -> Scenario:
+    """The first PNode is a guest's, the next two are members', and the last one is trusted. States are kept as often as possible."""
+    community = {"pnodes": 4, "community": True, "guests": 1, "trusted": 1, "scatter": True}
+    return calm(plan, *faults, **{**community, "recipe": _recipe(plan, 8), "limits": _limits(plan), **changes})
+
+
+def a_guest_among_contributors(plan: Scenario, *faults: ScenarioFault, **changes: Any) -> Scenario:
+    return data_parallel(a_guest_and_a_member(plan, *faults, **changes))
+
+
+def a_contributor_is_removed(plan: Scenario) -> Scenario:
+    return a_guest_among_contributors(plan, fault("remove", "step", 2, first=1))
 
 
 def failing_host_is_needed(plan: Scenario) -> Scenario:

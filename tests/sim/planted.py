@@ -729,4 +729,28 @@ PLANTED = (
         "StaysWithdrawn",
         occasion=STANDBYS,
     ),
+    _bug(
+        "a guest's PNode keeps a peer snapshot",
+        MARKS,
+        "and self._owner.access.admits(peer)",
+        "and True",
+        "Readers",
+        occasion=o.a_guest_and_a_member,
+    ),
+    _bug(
+        "a guest's PNode audits a stage",
+        "dcnr.orchestrator.audit.auditors",
+        "and reads(self._effects, node, query.privacy)",
+        "and True",
+        "Readers",
+        occasion=o.a_guest_and_a_member,
+    ),
+    _bug(
+        "a removed person's PNode goes on contributing",
+        OWNER,
+        "holds = self.hosting.may_hold(peer) or self.strategy.uses(peer)",
+        "holds = self.hosting.may_hold(peer)",
+        "Readers",
+        occasion=o.a_contributor_is_removed,
+    ),
 )  # fmt: skip

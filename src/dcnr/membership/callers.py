@@ -71,7 +71,7 @@ _CALLS: dict[Access, tuple[str, ...]] = {
         *("Register", "Link", "Attach", "Accept", "Connect", "DialBack", "Identify"),
         *("GetObject", "GetRows", "SendObject", "ReadObject", "PutObject", "Locate"),
         *("GetStatus", "ListNodes", "ListCredit", "FollowEvents", "ListNetworks", "GetNetwork", "ListReleases"),
-        *("QuerySessions", "ReadSession", "FollowSession", "GetDataset", "ListDatasets", "GetEvidence"),
+        *("QuerySessions", "ReadSession", "FollowSession", "GetDataset", "ListDatasets", "GetAudiences", "GetEvidence"),
         *("Generate", "Forward", "FollowReplicas", "Answer", "ReportAnswer", "CheckFit"),
         *("Certify", "ListCertificates"),  # A certificate has the signature of an operator, whoever brings it.
     ),
@@ -88,7 +88,7 @@ _CALLS: dict[Access, tuple[str, ...]] = {
     PRODUCERS: (
         *("CreateNetwork", "PrepareRelease", "CreateRelease", "PromoteSession", "RollBackModel", "DeleteRelease"),
         *("CreateSession", "ControlSession", "ValidateSession", "RecordVerification", "RecallStates"),
-        *("CreateDataset", "DeleteDataset", "CollectGarbage", "PlanCleanup", "CleanUp", "DrainNode"),
+        *("CreateDataset", "PublishDataset", "DeleteDataset", "CollectGarbage", "PlanCleanup", "CleanUp", "DrainNode"),
         *("ReportDomain", "AnnounceGateway", "TakeOver"),
         *("SetOrganizer", "ListErasable", "GetErasurePlan", "ErasePerson"),
         *("ListApproved", "RecordDataset", "SearchSubmissions", "ModerateSubmission"),

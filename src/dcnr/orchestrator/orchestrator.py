@@ -220,7 +220,7 @@ class OrchestratorMachine:
         )
         if (machines := self._clients.people.machines) is not None:
             self._operators = Operators(self._effects, machines.community, machines.admissions, machines)
-            self._operators.on_standing_changed.append(self._standing_changed)
+            self._operators.on_standing_changed.append(self._sessions.standing_changed)
         self._leases.owned = lambda: [o.id for o in self._sessions.owners.values() if o.active]
         self._leases.has_sessions = lambda: any(owner.phase not in ENDED for owner in self._sessions.owners.values())
         self._pnodes = PNodes(
@@ -518,11 +518,6 @@ class OrchestratorMachine:
                 return await self._set_aside.answer(request, message)
             case _:
                 return await self._clients.answer(request, message)
-
-    def _standing_changed(self, peer: PeerId) -> None:
-        node = self._effects.nodes[peer]
-        if node.operator or node.person:
-            self._sessions.place_if_waiting()
 
     def _charter_changed(self) -> None:
         """Suspend the sessions that the new charter does not allow. It may name other operators, too."""

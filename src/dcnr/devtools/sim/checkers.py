@@ -16,6 +16,7 @@ from dcnr.devtools.sim.compute import Oracle
 from dcnr.devtools.sim.liveness import LivenessChecker
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.prompt_reports import ReportChecker
+from dcnr.devtools.sim.readers import ReadersChecker
 from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
@@ -53,6 +54,8 @@ class WorldChecker:
         self._world = world
         self._liveness = liveness
         self._reports = ReportChecker()
+        self.readers = ReadersChecker(world, liveness)
+        liveness.may_read = self.readers.may_read
         self.causes = 0
         """Budget of rollbacks per session that the injected faults justify. Losing an owner adds none, because its hosts continue."""
         self._spared: list[tuple[Process, int, float]] = []
@@ -174,6 +177,7 @@ class WorldChecker:
 
     def event(self, process: Process, event: Event) -> None:
         self._reports.event(process, event)
+        self.readers.event(process, event)
         if not isinstance(event, Received):
             if isinstance(event, Shutdown) and process.role == "pnode":
                 self._liveness.on_shutdown(process)
@@ -194,6 +198,7 @@ class WorldChecker:
             self._liveness.drain(process, on=message.on)
 
     def effect(self, process: Process, effect: Effect) -> None:
+        self.readers.effect(process, effect)
         match effect:
             case Send(message=m.Heartbeat() as beat):
                 self._liveness.heartbeat(process, beat)

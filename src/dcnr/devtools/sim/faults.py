@@ -14,13 +14,18 @@ from dcnr.devtools.sim.scenario import PROMPT_US, Scenario, ScenarioFault
 from dcnr.devtools.sim.world import World
 from dcnr.ids import VNodeId
 from dcnr.machine import Effect, Send
-from dcnr.protocol.messages import DrainNode, OpenMicrobatch, Work
+from dcnr.protocol.messages import ChangePerson, DrainNode, OpenMicrobatch, PersonList, Work
 from dcnr.session.log import Kind, object_key
 
 NOTICED_US = 15_000_000
 """Time within which a running owner detects the loss of a PNode."""
 SLOW = 16
 """Factor by which the fault ``slow`` stretches a PNode's compute times."""
+
+
+def owner_of(pnode: Process) -> str:
+    """The name of the person who owns a member's PNode."""
+    return f"owner of {pnode.name}"
 
 
 class Faults:
@@ -163,6 +168,9 @@ class Faults:
                 self._drain(pnode, orchestrator, on=True)
                 world.after(fault.duration_us, lambda: self._drain(pnode, orchestrator, on=False))
                 self._ends_in(fault.duration_us + 1_000_000, disturbs=False)
+            case "remove" if orchestrator.machine is not None:
+                causes = 1
+                self._remove_owner(pnode, orchestrator)
             case "full" if not pnode.full:
                 disk = f"the disk of {pnode.name}"
                 self._temporary(fault, partial(setattr, pnode, "full"), f"{disk} is full", f"{disk} has room again")
@@ -274,6 +282,16 @@ class Faults:
 
         if not on:
             self._world.after(1_000_000, poll)
+
+    def _remove_owner(self, pnode: Process, orchestrator: Process) -> None:
+        """Remove the person who owns a PNode, if it has one, as an organizer does."""
+
+        def answered(reply: object, last: bool) -> None:
+            if isinstance(reply, PersonList):
+                self._world.checker.readers.removed(pnode, orchestrator)
+
+        self._world.request(orchestrator, ChangePerson(action="remove", name=owner_of(pnode)), answered)
+        self._ends_in(NOTICED_US)
 
     def _restart(self, process: Process, fault: ScenarioFault, *, disturbs: bool = True) -> None:
         life = process.life

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from dcnr.devtools.sim.process import Process
@@ -52,6 +53,8 @@ class LivenessChecker:
         self._patience_us = patience_us
         self._move_us = move_us
         self.disturbed_until_us = 0
+        self.may_read: Callable[[Process], bool] = lambda pnode: True
+        """Whether a PNode may keep the sessions' states."""
         self._drained: set[tuple[str, int]] = set()
         self._hosted: dict[tuple[str, int], dict[SessionId, tuple[int, int]]] = {}
         """Sessions that each leaving PNode still hosts, with the time and step from which the delay of their move is counted."""
@@ -171,7 +174,7 @@ class LivenessChecker:
         undisturbed = self.disturbed_until_us < snapshots.began_us and session not in self._snapshot_failed
         calm = self._patience_us > 0 and undisturbed
         least_us = 1.1e6 * world.limits.peer_snapshot_least_s
-        hosts = [p for p in world.processes if p.role == "pnode"]
+        hosts = [p for p in world.processes if p.role == "pnode" and self.may_read(p)]
         ready = len(hosts) > 1 and all(p.machine is not None and owner.peer in p.links for p in hosts)
         ready = ready and not any(self.is_leaving(p) for p in hosts)
         if calm and ready and not snapshots.requested and world.now_us - snapshots.began_us > least_us:

@@ -14,7 +14,7 @@ from typing import Any
 from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.compute import DatasetInfo, Oracle, trained
-from dcnr.devtools.sim.faults import Faults
+from dcnr.devtools.sim.faults import Faults, owner_of
 from dcnr.devtools.sim.inference_clients import InferenceClients
 from dcnr.devtools.sim.patching import Machines, Patch, load
 from dcnr.devtools.sim.process import Process, StartArguments
@@ -291,8 +291,16 @@ class ScenarioWorld(World):
         count = plan.trusted or (len(pnodes) if plan.memory_share else 1)
         trusted = [pnode.peer for pnode in pnodes[-count:]]
         self.checker.certified.update(trusted)
-        objects = community.members(pnode.peer for pnode in (*pnodes, *older)) | community.certificates(trusted)
-        return objects | {public_key(self.manifest.id): b""}
+        untrusted = [*older, *pnodes[:-count]]
+        guests = untrusted[: plan.guests]
+        owners = {pnode.peer: owner_of(pnode) for pnode in untrusted[plan.guests :]}
+        objects = community.members(pnode.peer for pnode in (*pnodes, *older))
+        objects |= community.certificates(trusted) | community.owners(owners)
+        if plan.public:
+            return objects | {public_key(self.manifest.id): b""}
+        self.checker.readers.guests.update(pnode.peer for pnode in guests)
+        self.checker.readers.members.update(owners)
+        return objects
 
     def result(self, violation: Violation | None, **stats: Any) -> SeedResult:
         """Return the result of the finished run, with ``stats`` among its statistics."""

@@ -79,6 +79,10 @@ class Scenario(Conditions):
     """Whether the store is a bucket, on which the leases of a community are slow while no session runs."""
     trusted: int = 0
     """Number of PNodes, counted from the last one, that an operator of the community certifies; 0 = as few as the sessions need."""
+    guests: int = 0
+    """Number of a community's untrusted PNodes, counted from the first, that are guests'. Each of the others belongs to a member."""
+    public: bool = False
+    """Whether the dataset is marked as public."""
     released: bool = False
     """Whether sessions begin with the weights of releases, which are those that would follow from their seeds."""
     questions: int = 0
@@ -161,6 +165,7 @@ def with_liar(plan: Scenario) -> Scenario:
     return replace(
         plan,
         community=True,
+        guests=0,
         pnodes=pnodes,
         speeds=(1.0,) * pnodes,
         trusted=draw.randint(1, pnodes - 1),
@@ -174,6 +179,24 @@ def with_liar(plan: Scenario) -> Scenario:
         recipe=replace(plan.recipe, steps=12, checkpoint_every=2),
         limits=replace(plan.limits, idle_audit_wait_s=0.0, idle_audit_wait_share=0.0),
         faults=(*plan.faults, *faults),
+    )
+
+
+def with_guests(plan: Scenario) -> Scenario:
+    """Return the scenario in a community with guests' and members' machines, whose dataset is private in two of three seeds. In half of
+    them, the owner of a machine is removed."""
+    draw = random.Random(f"guests {plan.recipe.seed}")
+    pnodes = plan.pnodes if plan.memory_share else plan.pnodes + draw.randint(1, 2)
+    guests = draw.randint(0, pnodes // 2)
+    removal = replace(_fault(draw, plan.recipe.steps), kind="remove", first=guests)
+    return replace(
+        plan,
+        community=True,
+        pnodes=pnodes,
+        speeds=(*plan.speeds, *(1.0,) * (pnodes - plan.pnodes)),
+        guests=guests,
+        public=draw.random() < 1 / 3,
+        faults=(*plan.faults, removal) if draw.random() < 0.5 else plan.faults,
     )
 
 
@@ -237,6 +260,8 @@ class Only:
     """Switch of a simulator run: 1 makes the sessions of every seed train LoRA adapters, :func:`with_lora`; 2 on an int8 base."""
     liar: int | None = None
     """Switch of a simulator run: 1 adds a liar, and kills the owner after its verdict, :func:`with_liar`."""
+    guests: int | None = None
+    """Switch of a simulator run: 1 makes every seed a community with guests and members, :func:`with_guests`."""
 
     @classmethod
     def parse(cls, text: str) -> Only:
@@ -264,6 +289,8 @@ class Only:
 
     def of(self, plan: Scenario) -> Scenario:
         """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
+        if self.guests and not plan.community:
+            plan = with_guests(plan)
         if self.mixed:
             plan = with_mixed_machines(plan)
         elif self.contributors:
@@ -460,6 +487,8 @@ def scenario(seed: int) -> Scenario:
     plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
     if plan.community and random.Random(f"s3 {seed}").random() < 0.5:
         plan = on_a_bucket(seed, plan)
+    if plan.community:
+        plan = with_guests(plan)
     share = random.Random(f"lora {seed}").random() if plan.released else 1.0
     if share < _INT8_SHARE:
         return with_int8_base(plan)

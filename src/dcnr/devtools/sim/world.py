@@ -55,7 +55,7 @@ class World(Driver):
         self._disks_fail = disks_fail
         self.liveness = LivenessChecker(self, patience_us, move_us, community)
         self.checker = WorldChecker(self, self.store, self.liveness, oracles)
-        self.data = DataService(self, self.store, self.network, columns, self.liveness.on_snapshot_held)
+        self.data = DataService(self, self.store, self.network, columns, self._snapshot_held)
         self.servings = ServingProcesses(self, self.network)
         self.store.on_created = self._created
         self.store.on_deleted = self.checker.deleted
@@ -158,6 +158,10 @@ class World(Driver):
         if not str(violation).startswith("t="):
             violation.args = (f"t={self.now_us / 1e6:.6f} {process.name if process else 'world'}: {violation}",)
         return violation
+
+    def _snapshot_held(self, holder: Process, session: SessionId) -> None:
+        self.checker.readers.gets(holder, "a state to keep")
+        self.liveness.on_snapshot_held(holder, session)
 
     def _created(self, key: str, data: bytes) -> None:
         if key.startswith("sessions/"):

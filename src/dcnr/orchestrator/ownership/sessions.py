@@ -344,7 +344,8 @@ class Sessions:
         """Admits a PNode to the sessions that it may read now, and dismisses it from the others."""
         for owner in self.oldest_first():
             owner.standing_changed(peer)
-        self.place_if_waiting()
+            if owner.access.admits(peer):
+                owner.placing.place_if_waiting()
 
     def find(self, name: str) -> Owner:
         """Finds a session by id, name or unique id prefix. Raises :class:`UsageError` if several have the name, else :class:`UnknownName`."""
