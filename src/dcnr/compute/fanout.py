@@ -48,5 +48,5 @@ def fan_out(tensor: Tensor, crossing: tuple[bool, ...]) -> tuple[Tensor, ...]:
         return (source,) * len(crossing)
     if len(crossing) == 1 and not crossing[0]:
         return (tensor,)
-    outputs: tuple[Tensor, ...] = _FanOut.apply(tensor, crossing)  # type: ignore[no-untyped-call]
+    outputs: tuple[Tensor, ...] = _FanOut.apply(tensor, crossing)
     return outputs

@@ -52,7 +52,7 @@ class TorchLibrary:
         return fan_out(tensor, (False,) * count)
 
     def recomputed(self, function: Callable[..., tuple[Tensor, ...]], *tensors: Tensor) -> tuple[Tensor, ...]:
-        results: tuple[Tensor, ...] = _Recomputed.apply(function, *tensors)  # type: ignore[no-untyped-call]
+        results: tuple[Tensor, ...] = _Recomputed.apply(function, *tensors)
         return results
 
     def rotate(
@@ -67,7 +67,7 @@ class TorchLibrary:
         cos, sin = angles(
             tensor.shape[1], tensor.shape[3], theta, scaling, rope_type, original_len, tensor.dtype, pairs
         )
-        turned: Tensor = _Rotate.apply(tensor, cos.to(tensor.device), sin.to(tensor.device))  # type: ignore[no-untyped-call]
+        turned: Tensor = _Rotate.apply(tensor, cos.to(tensor.device), sin.to(tensor.device))
         return turned
 
     def dropout_mask(self, call: Call, tensor: Tensor, rate: float) -> Tensor:
@@ -100,9 +100,7 @@ class TorchLibrary:
         gradient: Tensor | None = None,
         softcap: float = 0.0,
     ) -> Tensor:
-        total: Tensor = _HeadCrossEntropy.apply(  # type: ignore[no-untyped-call]
-            x, weight, target, ignored, smoothing, z, ranks, gradient, softcap
-        )
+        total: Tensor = _HeadCrossEntropy.apply(x, weight, target, ignored, smoothing, z, ranks, gradient, softcap)
         return total
 
 

@@ -27,7 +27,7 @@ def _linear(
     matrices = [own[name] for part in parts for name in (part.a, part.b)]
     if matrices[0].dim() == 3:
         return _per_microbatch(functional.linear(x, weight, bias), x, adapter.scale, rows, matrices)
-    made: Tensor = _AdaptedLinear.apply(x, weight, bias, adapter.scale, rows, *matrices)  # type: ignore[no-untyped-call]
+    made: Tensor = _AdaptedLinear.apply(x, weight, bias, adapter.scale, rows, *matrices)
     return made
 
 

@@ -55,14 +55,14 @@ class DeferringFunctional:
         if memory_of(x) in self._parameters:
             # An update may change the parameter before the product is computed.
             x = x.clone()
-        made: Tensor = _Linear.apply(x, weight, bias, terms)  # type: ignore[no-untyped-call]
+        made: Tensor = _Linear.apply(x, weight, bias, terms)
         return made
 
     def embedding(self, indexes: Tensor, weight: Tensor, *more: Any, **options: Any) -> Tensor:
         terms = self._terms.get(id(weight))
         if terms is None or more or options:
             return functional.embedding(indexes, weight, *more, **options)
-        made: Tensor = _Embedding.apply(indexes, weight, terms)  # type: ignore[no-untyped-call]
+        made: Tensor = _Embedding.apply(indexes, weight, terms)
         return made
 
     def conv1d(self, *given: Any, **options: Any) -> Tensor:
@@ -88,7 +88,7 @@ class DeferringFunctional:
             return convolve(input, weight, bias, stride, padding, dilation, groups)
         x = input.clone() if memory_of(input) in self._parameters else input
         settings = (stride, padding, dilation, groups)
-        made: Tensor = _Convolution.apply(x, weight, bias, terms, convolve, settings)  # type: ignore[no-untyped-call]
+        made: Tensor = _Convolution.apply(x, weight, bias, terms, convolve, settings)
         return made
 
 

@@ -89,7 +89,7 @@ def held_out(contents: Iterable[bytes | memoryview], split: float, count: int) -
     values, counts = np.unique(hashes, return_counts=True)
     target = split * count
     # A value that alone occurs more often than the whole validation split should have is never held out.
-    fits = counts <= max(target, counts.min())
+    fits = counts <= max(target, int(counts.min()))
     last = values[fits][np.abs(np.cumsum(counts[fits]) - target).argmin()]
     chosen: NDArray[np.bool_] = (hashes <= last) & ~np.isin(hashes, values[~fits])
     return chosen if not chosen.all() else hashes != values[-1]

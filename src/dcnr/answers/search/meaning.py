@@ -56,7 +56,7 @@ class Meaning:
     def about_community(self, texts: Sequence[str], nearest: Iterable[Passage]) -> float | None:
         """Returns :meth:`Scope.score` of texts of the query; ``None`` if none of the ``nearest`` passages has been encoded."""
         vector = self.vector(texts)
-        cosines = [dot(normalize(rows), vector).max() for rows in self.lookup(nearest).values()]
+        cosines = [float(dot(normalize(rows), vector).max()) for rows in self.lookup(nearest).values()]
         return self.scope.score(vector, max(cosines)) if cosines else None
 
     def compare(self, texts: Sequence[str], candidates: Mapping[Passage, Quantized]) -> dict[Passage, Similarity]:

@@ -218,7 +218,7 @@ def prepare_chats(
             unanswered=spool.unanswered,
         ),
     )
-    first = Example.from_row(*(spool.values(column, sides[0][0]).tolist() for column in (0, 1)))
+    first = Example.from_row(*(spool.values(column, int(sides[0][0])).tolist() for column in (0, 1)))
     understood = {
         "kind": "chat",
         **(notes or {}),
@@ -241,9 +241,9 @@ def held_out(hashes: NDArray[np.uint64], split: float | None) -> NDArray[np.bool
     wanted = default_held_out(count) if split is None else max(round(split * count), split > 0)
     values, sizes = np.unique(hashes, return_counts=True)
     # A conversation that is repeated very often would be most of the validation split.
-    most = min(2 * wanted + sizes.min(), count - 1, HELD_OUT_MOST if split is None else count)
+    most = min(2 * wanted + int(sizes.min()), count - 1, HELD_OUT_MOST if split is None else count)
     chosen, held = np.zeros(len(values), bool), 0
-    for number, size in enumerate(sizes):
+    for number, size in enumerate(sizes.tolist()):
         if held >= wanted:
             break
         if held + size <= most:

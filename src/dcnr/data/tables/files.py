@@ -329,7 +329,7 @@ def _mask(series: Series) -> NDArray[np.bool_]:
     return np.zeros(len(series.values), dtype=np.bool_) if series.missing is None else series.missing
 
 
-def _concatenated(arrays: Sequence[NDArray[np.generic]]) -> NDArray[np.generic]:
+def _concatenated[Scalar: np.generic](arrays: Sequence[NDArray[Scalar]]) -> NDArray[Scalar]:
     return arrays[0] if len(arrays) == 1 else np.concatenate(arrays)
 
 

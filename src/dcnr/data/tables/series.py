@@ -149,7 +149,7 @@ class TableOptions:
 class Series:
     """One column of one file. ``missing``: mask of missing rows, which are 0 in ``values``. ``labels``: what class indexes stand for."""
 
-    values: NDArray[np.generic]
+    values: NDArray[Any]
     missing: NDArray[np.bool_] | None = None
     labels: tuple[str, ...] | None = None
 

@@ -160,7 +160,7 @@ def _slice(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: ND
 def _transpose(compiler: Compiler, info: VNodeInfo, inputs: Sequence[NDArray], y: NDArray) -> Backward:
     axes = [axis % y.ndim for axis in integers(info.settings, "axes")]
     _copy(compiler, inputs[0].transpose(axes), y)
-    return lambda dy: [_copy(compiler, dy.transpose(np.argsort(axes)), compiler.gradient(inputs[0]))]
+    return lambda dy: [_copy(compiler, dy.transpose(np.argsort(axes).tolist()), compiler.gradient(inputs[0]))]
 
 
 # --- the family ---------------------------------------------------------------------------------------------
