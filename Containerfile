@@ -1,12 +1,12 @@
 # An image with DCNR, installed by tools/install. docs/guides/service.md explains how to run it.
-FROM python:3.11-slim AS wheel
+FROM python:3.15-slim AS wheel
 WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY src src
 COPY tools/install tools/install.ps1 tools/
 RUN pip wheel --no-deps --wheel-dir dist .
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 RUN useradd --create-home --uid 1000 dcnr
 USER dcnr
 WORKDIR /home/dcnr

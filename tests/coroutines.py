@@ -33,12 +33,6 @@ def run(test: Coroutine[Any, Any, None]) -> None:
     assert not unnoticed
 
 
-def result_of(coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Like ``asyncio.run``, which in Python 3.11 formats the result when it restores the handler of Ctrl-C. That is slow for arrays."""
-    with asyncio.Runner() as runner:
-        return runner.get_loop().run_until_complete(coroutine)
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if not iscoroutinefunction(pyfuncitem.obj):

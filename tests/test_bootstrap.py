@@ -1,14 +1,13 @@
-"""``tools/bootstrap`` and ``tools/install`` say where DCNR runs, choose a Python with wheels, and get torch with an old pip."""
+"""``tools/bootstrap`` and ``tools/install`` say where DCNR runs, choose a Python with wheels, and get torch."""
 
 import os
 import re
 import shutil
 import subprocess
 import sys
-import threading
-from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+import venv
 from importlib.metadata import distribution
+from importlib.util import find_spec
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -17,7 +16,7 @@ import pytest
 from dcnr.installation import TORCH
 from tests.sources import ROOT
 
-PYTHONS = "python3", "python3.11", "python3.12", "python3.13", "python3.14", "python3.15"
+PYTHONS = "python3", "python3.15"
 
 
 def with_commands(folder, commands):
@@ -79,7 +78,7 @@ def test_a_system_that_is_too_old_for_the_wheels_is_named(tmp_path, machine, mes
     ],
 )
 def test_others_go_on(tmp_path, machine, torch):
-    assert "DCNR needs Python 3.11" in bootstrap(tmp_path, *machine, DCNR_TORCH=torch).stderr
+    assert "DCNR needs Python 3.15" in bootstrap(tmp_path, *machine, DCNR_TORCH=torch).stderr
 
 
 def functions(commands, environment, installer=ROOT / "tools/install"):
@@ -96,9 +95,8 @@ def python_with(change):
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ("sys.version_info = 3, 10, 12, 'final'", "too old"),
+        ("sys.version_info = 3, 14, 8, 'final'", "too old"),
         ("sys.version_info = 3, 16, 0, 'final'", "too new"),
-        ("sys.version_info = 3, 11, 0, 'candidate'", "prerelease"),
         ("sysconfig.get_config_vars()['Py_GIL_DISABLED'] = 1", "free-threaded"),
         ("sys.maxsize = 2**31 - 1", "32 bits"),
         ("sys.modules['ensurepip'] = None", "without venv"),
@@ -107,14 +105,8 @@ def python_with(change):
 def test_a_python_without_wheels_is_passed_over_or_named(tmp_path, change, reason):
     environment = {"PATH": with_commands(tmp_path, {"python3": python_with(change)})}
     assert reason in functions("find_python", environment).stderr
-    (tmp_path / "commands/python3.14").write_text(f"#!/bin/sh\n{python_with('')}")
-    assert functions("find_python; echo $python", environment).stdout == "python3.14\n"
-
-
-def test_python_3_15_is_only_passed_over_for_torch(tmp_path):
-    environment = {"PATH": with_commands(tmp_path, {"python3": python_with("sys.version_info = 3, 15, 0, 'final'")})}
-    assert functions("extras=light; find_python; echo $python", environment).stdout == "python3\n"
-    assert "too new for the tested version of torch" in functions("extras=pnode; find_python", environment).stderr
+    (tmp_path / "commands/python3.15").write_text(f"#!/bin/sh\n{python_with('')}")
+    assert functions("find_python; echo $python", environment).stdout == "python3.15\n"
 
 
 def test_a_python_that_has_become_too_new_can_uninstall(tmp_path):
@@ -122,8 +114,8 @@ def test_a_python_that_has_become_too_new_can_uninstall(tmp_path):
     assert functions("action=uninstall; find_python", environment).returncode == 0
 
 
-def publish(index, name, version, needs=(), metadata_file=True):
-    """Adds an empty package to a folder that is served as an index. ``metadata_file``: as PyTorch's index has them (PEP 658)."""
+def publish(index, name, version, needs=()):
+    """Adds an empty package to a folder that pip takes as an index."""
     folder, wheel = index / name.replace("_", "-"), f"{name}-{version}-py3-none-any.whl"
     folder.mkdir(parents=True)
     fields = "Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}", *(f"Requires-Dist: {n}" for n in needs)
@@ -131,36 +123,42 @@ def publish(index, name, version, needs=(), metadata_file=True):
     with ZipFile(folder / wheel, "w") as archive:
         for file, text in files.items():
             archive.writestr(f"{name}-{version}.dist-info/{file}", text)
-    (folder / f"{wheel}.metadata").write_text(files["METADATA"])
-    attribute = ' data-dist-info-metadata="true" data-core-metadata="true"' * metadata_file
-    (folder / "index.html").write_text(f'<!DOCTYPE html><a href="{wheel}"{attribute}>{wheel}</a>')
+    (folder / "index.html").write_text(f'<!DOCTYPE html><a href="{wheel}">{wheel}</a>')
 
 
 @pytest.mark.trial
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems get the default build")
-def test_the_pip_of_the_distribution_gets_the_cpu_build_and_its_dependencies(tmp_path):
-    """That of Debian 12 refuses ``typing_extensions`` from an index with metadata files."""
-    if not (wheels := sorted(Path("/usr/share/python-wheels").glob("pip-*.whl"))):
-        pytest.skip("python3-pip-whl is not installed")
-    venv = tmp_path / "venv"
-    # Debian's pip fails with Pythons that are newer than Debian's.
-    subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", venv], check=True)
-    (packages,) = venv.glob("lib/*/site-packages")
-    shutil.unpack_archive(wheels[0], packages, "zip")
-    publish(tmp_path / "cpu", "torch", "2.13.0+cpu", ["typing-extensions>=4.10"])
-    publish(tmp_path / "cpu", "typing_extensions", "4.15.0")
-    publish(tmp_path / "simple", "typing_extensions", "4.15.0", metadata_file=False)
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        try:
-            url, installer = f"http://127.0.0.1:{server.server_port}", tmp_path / "install"
-            installer.write_text((ROOT / "tools/install").read_text().replace("https://download.pytorch.org/whl", url))
-            environment = {"PATH": os.environ["PATH"], "PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": f"{url}/simple"}
-            done = functions(f"venv={venv}; install_torch", environment | {"PIP_NO_CACHE_DIR": "1"}, installer)
-        finally:
-            server.shutdown()
+def test_the_cpu_build_comes_from_its_own_index_and_its_dependencies_from_the_usual_one(tmp_path):
+    venv.create(tmp_path / "venv", symlinks=True)
+    (packages,) = tmp_path.glob("venv/lib/*/site-packages")
+    (packages / "pip").symlink_to(Path(find_spec("pip").origin).parent)
+    version = TORCH.partition("==")[2]
+    publish(tmp_path / "cpu", "torch", f"{version}+cpu", ["typing-extensions"])
+    publish(tmp_path / "simple", "torch", version)
+    publish(tmp_path / "simple", "typing_extensions", "4.16.0")
+    url, installer = tmp_path.as_uri(), tmp_path / "install"
+    installer.write_text((ROOT / "tools/install").read_text().replace("https://download.pytorch.org/whl", url))
+    environment = {"PATH": os.environ["PATH"], "PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": f"{url}/simple"}
+    done = functions(f"venv={tmp_path}/venv; install_torch", environment | {"PIP_NO_CACHE_DIR": "1"}, installer)
     assert done.returncode == 0, done.stderr
-    assert {"torch-2.13.0+cpu.dist-info", "typing_extensions-4.15.0.dist-info"} < {*os.listdir(packages)}
+    assert {f"torch-{version}+cpu.dist-info", "typing_extensions-4.16.0.dist-info"} < {*os.listdir(packages)}
+
+
+def test_without_the_cpu_build_the_installer_asks_and_a_checkout_takes_that_of_pypi(tmp_path):
+    shutil.copytree(ROOT / "tools", tmp_path / "tools")
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    (programs := tmp_path / ".venv/bin").mkdir(parents=True)
+    for name, script in {
+        "python": 'case "$*" in *+cpu* | *importlib.metadata*) exit 1 ;; esac',
+        "uv": 'echo "$@"',
+    }.items():
+        (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (programs / name).chmod(0o755)
+    commands = {"uname": '[ "$1" = -s ] && echo Linux || echo x86_64'}
+    environment = {"PATH": with_commands(tmp_path, commands)}
+    refused = functions(f"venv={programs.parent}; install_torch", environment)
+    assert (refused.returncode, "DCNR_TORCH=default" in refused.stderr) == (1, True)
+    assert f" {TORCH} --editable" in subprocess.check_output([tmp_path / "tools/bootstrap"], env=environment, text=True)
 
 
 @pytest.mark.parametrize(
@@ -168,7 +166,7 @@ def test_the_pip_of_the_distribution_gets_the_cpu_build_and_its_dependencies(tmp
     [
         ("Darwin", "", False, [TORCH]),
         ("Linux", "default", False, [TORCH]),
-        ("Linux", "", False, [f"{TORCH}+cpu"] * 2),
+        ("Linux", "", False, [f"{TORCH}+cpu", TORCH]),
         ("Darwin", "default", True, []),
         ("Darwin", "torch==3.0", True, ["torch==3.0"]),
     ],

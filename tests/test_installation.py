@@ -63,7 +63,7 @@ def test_the_command_is_quoted_for_windows(monkeypatch, executable, program):
 def test_the_requirements_are_those_of_the_package():
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     assert {name: tuple(extras[name]) for name in REQUIREMENTS} == REQUIREMENTS
-    assert extras["pnode"] == ["torch>=2.13", *extras["light"]]
+    assert extras["pnode"] == ["torch>=2.16", *extras["light"]]
 
 
 @pytest.mark.parametrize("file", ["tools/install", "tools/install.ps1", ".github/workflows/portable.yml"])

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-INSTALL_TORCH = "-m pip install torch==2.13.0 --index-url https://download.pytorch.org/whl/cpu"
+INSTALL_TORCH = "-m pip install torch==2.16.0 --index-url https://download.pytorch.org/whl/cpu"
 """End of the command that such an environment prints for adding torch."""
 
 

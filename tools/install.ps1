@@ -18,12 +18,11 @@ usage: install.ps1 [-Extras 'NAME,...'] SOURCE   install or upgrade DCNR
 SOURCE is the path or URL of a wheel, or the URL or folder of a git repository. @NAME after a URL chooses a branch, tag or commit.
 -Extras pnode adds torch. DCNR_TORCH chooses another build of it: a requirement, path or URL for pip.
 '@
-$PythonUrl = 'https://www.python.org/ftp/python/3.12.10/python-3.12.10-amd64.zip'
-$PythonSha256 = '8649692de846c56a7189d6dae5c322ab20deb1b5908b6f39426b62a36f39415d'
+$PythonUrl = 'https://www.python.org/ftp/python/3.15.1/python-3.15.1-amd64.zip'
 # Prints the interpreter on which environments would be based, if there are wheels for it. The Store's redirects writes to AppData.
 $PythonProbe = @'
 import ensurepip, ssl, sys, sysconfig, venv
-assert (3, 11, 0, "final") <= sys.version_info < (3, 15) and sys.implementation.name == "cpython"
+assert sys.version_info[:2] == (3, 15) and sys.implementation.name == "cpython"
 assert sysconfig.get_platform() == "win-amd64" and not sysconfig.get_config_var("Py_GIL_DISABLED")
 assert "WindowsApps" not in sys.base_prefix
 print(sys._base_executable)
@@ -31,6 +30,8 @@ print(sys._base_executable)
 $Root = [IO.Path]::Combine("$env:LOCALAPPDATA", 'dcnr', 'program')
 $State = [IO.Path]::Combine("$env:LOCALAPPDATA", 'dcnr', 'state')
 if ($env:XDG_STATE_HOME) { $State = [IO.Path]::Combine($env:XDG_STATE_HOME, 'dcnr') }
+# Its name has the version, because the previous environment still needs its own Python during an upgrade.
+$OwnPython = [IO.Path]::Combine($Root, 'python3.15')
 $Bin = [IO.Path]::Combine($Root, 'bin')
 $Dcnr = [IO.Path]::Combine($Bin, 'dcnr.exe')
 
@@ -97,7 +98,7 @@ function Resolve-Source([string]$Given) {
 
 # Returns a Python that fits, or nothing. That of the installed version comes first, so that an upgrade keeps its packages.
 function Find-Python($Previous) {
-    $candidates = @(if ($Previous) { Join-Name $Previous Scripts python.exe }) + (Join-Name $Root python python.exe)
+    $candidates = @(if ($Previous) { Join-Name $Previous Scripts python.exe }) + (Join-Name $OwnPython python.exe)
     $candidates += @(Get-Command python.exe -CommandType Application -All -ErrorAction Ignore | ForEach-Object { $_.Path })
     $registered = 'HKCU:\Software\Python\PythonCore\*\InstallPath', 'HKLM:\Software\Python\PythonCore\*\InstallPath'
     $candidates += @(Get-Item $registered -ErrorAction Ignore | ForEach-Object { $_.GetValue('ExecutablePath') })
@@ -107,23 +108,21 @@ function Find-Python($Previous) {
     }
 }
 
-# Unpacks a Python for DCNR alone, which registers nothing, and returns its path.
+# Unpacks a Python for DCNR alone, which registers nothing, and returns its path. TLS authenticates it, as it does pip's downloads.
 function Install-Python {
-    Write-Host "No Python 3.11 to 3.14 for 64 bits was found: downloading $PythonUrl"
+    Write-Host "No Python 3.15 for 64 bits was found: downloading $PythonUrl"
     [Net.ServicePointManager]::SecurityProtocol = [Net.ServicePointManager]::SecurityProtocol -bor [Net.SecurityProtocolType]::Tls12
     $client = New-Object Net.WebClient
     if ($client.Proxy) { $client.Proxy.Credentials = [Net.CredentialCache]::DefaultNetworkCredentials }
     try { $bytes = $client.DownloadData($PythonUrl) } catch {
         throw "The download has failed: $($_.Exception.GetBaseException().Message)`nInstall Python from python.org, then run this again."
     }
-    $hash = [BitConverter]::ToString([Security.Cryptography.SHA256]::Create().ComputeHash($bytes)).Replace('-', '').ToLower()
-    if ($hash -ne $PythonSha256) { throw "The download has the SHA-256 $hash, expected $PythonSha256. Install Python from python.org, then run this again." }
     Add-Type -AssemblyName System.IO.Compression, System.IO.Compression.FileSystem
-    $unpacked, $target = (New-Name old), (Join-Name $Root python)
+    $unpacked = New-Name old
     [IO.Compression.ZipFileExtensions]::ExtractToDirectory([IO.Compression.ZipArchive]::new([IO.MemoryStream]::new($bytes)), $unpacked)
-    if ([IO.Directory]::Exists($target)) { [IO.Directory]::Move($target, (New-Name old)) }
-    Invoke-Patiently { [IO.Directory]::Move($unpacked, $target) }
-    Join-Name $target python.exe
+    if ([IO.Directory]::Exists($OwnPython)) { [IO.Directory]::Move($OwnPython, (New-Name old)) }
+    Invoke-Patiently { [IO.Directory]::Move($unpacked, $OwnPython) }
+    Join-Name $OwnPython python.exe
 }
 
 # Makes an environment that starts with the packages of the previous one. So an upgrade downloads little, and keeps the versions of torch
@@ -149,7 +148,7 @@ function Install-Torch($Environment, $Names) {
     if ($env:DCNR_TORCH -and $env:DCNR_TORCH -ne 'default') {
         Invoke-Pip $Environment 'install', '-qq', '--no-compile', $env:DCNR_TORCH
     } elseif ($wanted -and -not (Find-Item (Join-Name $Environment Lib site-packages) torch)) {
-        Invoke-Pip $Environment 'install', '-qq', '--no-compile', 'torch==2.13.0'
+        Invoke-Pip $Environment 'install', '-qq', '--no-compile', 'torch==2.16.0'
     }
 }
 
@@ -248,7 +247,11 @@ function Install-Dcnr {
         if (-not $done) { Write-Host "The installation has failed.$(if ($previous) { ' The previous version is still installed.' })" }
     }
     Write-Host "$version is installed as $Dcnr"
-    if (@(Find-Item $Root 'env.*').Count -gt 1) { Write-Host 'Processes that you have started by hand keep their version until you start them again.' }
+    if (@(Find-Item $Root 'env.*').Count -gt 1) {
+        Write-Host 'Processes that you have started by hand keep their version until you start them again.'
+    } else {
+        foreach ($older in Find-Item $Root 'python*' | Where-Object { $_ -ne $OwnPython }) { try { Remove-Tree $older } catch { Write-Verbose "$_" } }
+    }
     Set-UserPath $true
 }
 

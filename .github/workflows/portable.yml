@@ -20,21 +20,20 @@ env:
 
 jobs:
   light:
-    name: ${{ matrix.system }}, Python ${{ matrix.python }}
+    name: ${{ matrix.system }}
     strategy:
       fail-fast: false
       matrix:
         system: [windows-2025, macos-15, ubuntu-24.04-arm, ubuntu-24.04]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: python -m pip install --prefer-binary --editable ".[light,lan,portable-test]"
       - run: python -m pytest -m portable -n 3 --dist loadfile -rfEs
 
@@ -43,13 +42,13 @@ jobs:
     runs-on: ubuntu-24.04 # They are those of the portable class, on Linux with AVX2.
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
-      - run: python -m pip install "torch==2.13.0" --index-url https://download.pytorch.org/whl/cpu
+          python-version-file: .python-version
+      - run: python -m pip install "torch==2.16.0" --index-url https://download.pytorch.org/whl/cpu
       - run: python -m pip install --prefer-binary --editable ".[pnode,lan,portable-test]"
       - run: >-
           python -m pytest -n 3 --dist loadfile -rfEs tests/compute/test_portable.py tests/extensions/test_seams.py
@@ -63,12 +62,12 @@ jobs:
       run:
         shell: powershell
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - name: Build the wheel
         run: python -m pip wheel --no-deps --wheel-dir dist .
       - name: Install it

@@ -13,18 +13,18 @@ from dcnr.config import TORCH_CPU_INDEX
 from dcnr.errors import Unavailable
 from dcnr.platform.shell import command_line
 
-TORCH: Final = "torch==2.13.0"
+TORCH: Final = "torch==2.16.0"
 """The version with which DCNR is tested, and which the installers choose. The package also accepts a newer one that is installed."""
-_HTTP: Final = ("starlette>=1", "uvicorn>=0.50", "prometheus-client>=0.22", "acme>=5", "idna>=3.7")
-_HF: Final = ("huggingface_hub>=1", "gguf>=0.19")
+_HTTP: Final = ("starlette>=1.11", "uvicorn>=0.59", "prometheus-client>=0.27", "acme>=5.12", "idna>=3.22")
+_HF: Final = ("huggingface_hub>=2.10", "gguf>=0.19")
 REQUIREMENTS: Final = {
-    "light": ("llvmlite>=0.45", *_HTTP, *_HF),
-    "parquet": ("pyarrow>=19",),
-    "dask": ("distributed>=2025.1",),
+    "light": ("llvmlite>=0.50", *_HTTP, *_HF),
+    "parquet": ("pyarrow>=27",),
+    "dask": ("distributed>=2027.1",),
     "hf": _HF,
     "gguf": ("gguf>=0.19",),
     "http": _HTTP,
-    "lan": ("zeroconf>=0.140", "async-upnp-client>=0.43"),
+    "lan": ("zeroconf>=0.154", "async-upnp-client>=0.49"),
 }
 """The requirements of the extras, as in ``pyproject.toml``. A checkout may have no package metadata, or that of an older commit."""
 FLOAT_TRAINING: Final = "training other than LoRA on quantized weights"

@@ -113,7 +113,7 @@ def test_portable_kernels_are_for_x86(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_without_torch_the_message_says_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "torch", None)  # Python's way to say that a module cannot be imported.
     with pytest.raises(
-        Unavailable, match=r"needs torch, which is not installed here: .* -m pip install torch==2\.13\.0 --index"
+        Unavailable, match=r"needs torch, which is not installed here: .* -m pip install torch==2\.16\.0 --index"
     ):
         prepare(1)
     assert check_torch().fix == torch_command()

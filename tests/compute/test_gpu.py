@@ -189,11 +189,9 @@ def nvidia_smi(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("script", "advice"),
     [
-        ("echo GeForce GTX 1080, 6.1, 580.95.05", "^install .* capability 6.1 .*pip install .*/cu126$"),
-        ("echo GeForce RTX 2060, 7.5, 580.95.05", "^install .*/cu130$"),
-        ("echo GeForce RTX 4090, 8.9, 550.54.14", "^install .*/cu126$"),
-        ("echo GeForce RTX 5090, 12.0, 570.86.16", "^update the driver from 570 to 580 .*/cu130$"),
-        ("echo GeForce GTX 780, 3.5, 470.256.02", "^no known build .* 3.5"),
+        ("echo GeForce RTX 2060, 7.5, 580.95.05", "^install .* capability 7.5 .*pip install .*/cu132$"),
+        ("echo GeForce RTX 5090, 12.0, 570.86.16", "^update the driver from 570 to 580 .*/cu132$"),
+        ("echo GeForce GTX 1080, 6.1, 580.95.05", "^no known build .* 6.1"),
         ('[ "$1" = --query-gpu=name ] && echo GeForce GTX 1080', "newest driver"),
     ],
 )
@@ -204,24 +202,18 @@ def test_the_doctor_names_the_cuda_build_for_the_card_and_its_driver(tmp_path, n
     assert re.search(advice, check.fix)
 
 
-def test_a_card_that_the_installed_build_does_not_support_is_told_another(tmp_path, nvidia_smi):
+def test_a_card_that_the_installed_build_does_not_support_gets_the_advice_for_itself(tmp_path, nvidia_smi):
     nvidia_smi("echo RTX 3060, 8.6, 580.95.05; echo Tesla V100, 7.0, 580.95.05")
     failure = "CUDA error: no kernel image is available for execution on the device"
     GpuReport(device="cuda:1", name="Tesla V100", failure=failure).save(tmp_path)
     (check,) = check_gpu(tmp_path)
-    assert check.fix.endswith("/cu126")
+    assert check.fix.startswith("no known build of torch supports its compute capability 7.0")
 
 
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
-def test_the_advised_builds_have_kernels_for_the_card_according_to_torch(monkeypatch, machine):
+def test_the_advised_build_has_kernels_for_the_card_according_to_torch(monkeypatch, machine):
     monkeypatch.setattr("platform.machine", lambda: machine)
-    kernels = {f"cu{cuda.replace('.', '')}": by[machine] for cuda, by in torch.cuda.PYTORCH_RELEASES_CODE_CC.items()}
+    codes = torch.cuda.PYTORCH_RELEASES_CODE_CC["13.2"][machine]
     for capability in (35, 50, 52, 60, 61, 70, 75, 80, 86, 89, 90, 100, 103, 120, 121):
-        fitting = {
-            build
-            for build, codes in kernels.items()
-            if any(capability in torch.cuda.DEVICE_REQUIREMENT[code] for code in codes)
-        }
-        for driver in (535, 580):
-            advised = re.findall(r"/(cu\d+)$", build_advice(Card(name="", capability=capability, driver=driver)))
-            assert (bool(advised), {*advised} <= fitting) == (bool(fitting), True)
+        fits = any(capability in torch.cuda.DEVICE_REQUIREMENT[code] for code in codes)
+        assert build_advice(Card(name="", capability=capability, driver=580)).endswith("/cu132") == fits

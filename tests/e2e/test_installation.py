@@ -12,7 +12,6 @@ import re
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tomllib
 from pathlib import Path
 from zipfile import ZipFile
@@ -49,7 +48,7 @@ def linked_packages(folder: Path) -> Path:
     """Makes a folder with links to all installed packages but DCNR."""
     packages = folder / "packages"
     packages.mkdir()
-    for installed in Path(sysconfig.get_path("purelib")).iterdir():
+    for installed in Path(pytest.__file__).parents[1].iterdir():
         if not installed.name.startswith(("dcnr", "__editable__", "__pycache__")) and installed.suffix != ".pth":
             (packages / installed.name).symlink_to(installed)
     return packages
@@ -324,7 +323,7 @@ def test_uninstalling_keeps_the_rest_of_a_profile_and_the_state_of_running_proce
 
 def test_the_cpu_build_of_torch_is_installed_first() -> None:
     """With it, `dcnr[pnode]` has what it needs, and pip does not install the build with CUDA."""
-    assert "pip install torch==2.13.0 --index-url https://download.pytorch.org/whl/cpu" in SETUP
+    assert "pip install torch==2.16.0 --index-url https://download.pytorch.org/whl/cpu" in SETUP
     assert PAGE.index(SETUP) < PAGE.index(WHEEL)
 
 
@@ -337,15 +336,25 @@ def test_the_documented_extra_has_the_packages_that_the_commands_of_the_readme_n
 
 
 @pytest.mark.parametrize(
-    ("setting", "installed", "wanted"),
-    [("", "", False), ("extras=light,lan,pnode", "", True), ("DCNR_TORCH=default", "", True), ("", "torch", True)],
+    ("setting", "installed", "expected"),
+    [
+        ("", "", "light"),
+        ("extras=light,pnode", "", "light,pnode torch="),
+        ("DCNR_TORCH=default", "", "light torch=default"),
+        ("", "torch", "light,pnode torch="),
+        ("", "torch nvidia", "light,pnode torch=default"),
+        ("", "pyarrow distributed", "light,parquet,dask"),
+    ],
 )
-def test_the_installer_adds_torch_on_request_and_keeps_it(
-    tmp_path: Path, setting: str, installed: str, wanted: bool
+def test_the_installer_adds_torch_on_request_and_keeps_it_and_the_extras_of_another_python(
+    tmp_path: Path, setting: str, installed: str, expected: str
 ) -> None:
-    (tmp_path / "lib/python3.0/site-packages" / installed).mkdir(parents=True)
-    script = f"functions_only=1; . tools/install; current=$1 extras=light,lan DCNR_TORCH= {setting}; wants_torch"
-    assert subprocess.run(["sh", "-c", script, "sh", tmp_path], cwd=ROOT, check=False).returncode == (not wanted)
+    for package in installed.split():
+        (tmp_path / "lib/python3.11/site-packages" / package).mkdir(parents=True)
+    script = f"functions_only=1; . tools/install; current=$1 extras=light DCNR_TORCH= {setting}; keep_extras"
+    shown = 'echo "$extras"; if wants_torch; then echo "torch=$DCNR_TORCH"; fi'
+    printed = subprocess.check_output(["sh", "-c", f"{script}; {shown}", "sh", tmp_path], cwd=ROOT, text=True)
+    assert printed.split() == expected.split()
 
 
 def test_extras_can_be_added_after_the_wheel_was_deleted(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """LoRA adapters of the real ``peft`` compute the same here, and those that are written here compute the same there."""
 
+import asyncio
 import hashlib
 import json
 import shutil
@@ -26,7 +27,6 @@ from dcnr.inference.stored_weights import StoredWeights
 from dcnr.model.analysis import analyse
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.session.release import Release, WeightsObject
-from tests.coroutines import result_of
 from tests.huggingface.objects import object_of, tensors_of
 from tests.huggingface.test_transformers import CASES, CONTEXT, _offline, drawn, expected, make  # noqa: F401
 from tests.huggingface.tiny_models import TINY
@@ -85,7 +85,7 @@ class Imported:
         weights = AsyncWeights(name="tuned", step=0, definition=self.definition, load=load, rewrites=rewrites)
 
         def read(vnode):
-            return {name.partition(".")[2]: one for name, one in result_of(weights.read_stored(vnode)).items()}
+            return {name.partition(".")[2]: one for name, one in asyncio.run(weights.read_stored(vnode)).items()}
 
         return write_pretrained(folder, self.definition, read)
 

@@ -1,5 +1,6 @@
 """A model that was imported from a GGUF file, and its adapters, compute the same in the real llama.cpp, Ollama and ``peft``."""
 
+import asyncio
 import json
 from contextlib import nullcontext
 from types import SimpleNamespace
@@ -22,7 +23,6 @@ from dcnr.model.tensor_types import without_tensor_types
 from dcnr.session.release import Release
 from dcnr.training.release_metadata import derived_origin
 from tests import llama_cpp
-from tests.coroutines import result_of
 from tests.huggingface import text_folders as texts
 from tests.huggingface.gguf_files import run
 from tests.huggingface.logits import logits
@@ -70,7 +70,7 @@ class Imported:
 
     def __getattr__(self, name):
         found = getattr(self._weights, name)
-        return (lambda *arguments: result_of(found(*arguments))) if callable(found) else found
+        return (lambda *arguments: asyncio.run(found(*arguments))) if callable(found) else found
 
     def logits(self, tokens):
         objects = {

@@ -55,7 +55,6 @@ CATALOGUE = "6fdd41d3f882d2112ef687ce7d5fcda6abd82096e28370d395bd7b5560f92835"
 
 def unpack(file: Path, folder: Path) -> None:
     with tarfile.open(file) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters.
         archive.extractall(folder)
 
 

@@ -23,6 +23,7 @@ _PORTABLE: Final = {
     "MKL_CBWR": "AVX2,STRICT",
     # Haswell was the first CPU with AVX2. OpenBLAS takes the same code for AMD's Zen.
     "OPENBLAS_CORETYPE": "Haswell",
+    "NPY_DISABLE_CPU_FEATURES": "X86_V4 AVX512_ICL AVX512_SPR",
 }
 FIRST_PORTABLE: Final = "portable-1"
 """Name of revision 1 of the portable kernels, in which sessions of version 0.2 continue."""
@@ -35,17 +36,7 @@ def variables(threads: int, portable: bool = False) -> dict[str, str]:
     common = {"MKL_DYNAMIC": "FALSE", "OMP_DYNAMIC": "FALSE", "OMP_NUM_THREADS": count, "MKL_NUM_THREADS": count}
     if not portable:
         return common
-    return common | _PORTABLE | {"OPENBLAS_NUM_THREADS": count, "NPY_DISABLE_CPU_FEATURES": _numpy_avx512()}
-
-
-@cache
-def _numpy_avx512() -> str:
-    """Returns the names of numpy's AVX-512 code paths, which changed in numpy 2.4. It does not import numpy."""
-    from importlib.metadata import version
-
-    if tuple(map(int, version("numpy").split(".")[:2])) >= (2, 4):
-        return "X86_V4 AVX512_ICL AVX512_SPR"
-    return "AVX512F AVX512CD AVX512_KNL AVX512_KNM AVX512_SKX AVX512_CLX AVX512_CNL AVX512_ICL AVX512_SPR"
+    return common | _PORTABLE | {"OPENBLAS_NUM_THREADS": count}
 
 
 def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> None:

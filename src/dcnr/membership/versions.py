@@ -6,8 +6,6 @@ from itertools import takewhile
 
 from dcnr.membership.names import readable
 
-_INSTALLER = "sh ~/.local/share/dcnr/current/install"
-
 
 def numbers(version: str) -> tuple[int, ...]:
     """Returns the major, minor and patch number of a version that a peer has sent, as far as they are plain numbers."""
@@ -24,5 +22,5 @@ def too_old(who: str, version: str, *, other: str, oldest: str) -> str:
     other = readable(other)
     return (
         f"the {who} has DCNR {readable(version) or '0.5 or older'}, and DCNR {other} needs at least {readable(oldest)}. "
-        f"Upgrade the {who} with `{_INSTALLER} dcnr-{other}-py3-none-any.whl`, or on Windows with install.ps1"
+        f"Upgrade the {who} with the installer of that version: `sh install dcnr-{other}-py3-none-any.whl`, or on Windows install.ps1"
     )

@@ -37,7 +37,7 @@ class Capabilities(Message):
     numeric_class: str
     """The numeric class of the PNode's torch. One without torch announces that of an int8 base, in which alone it trains."""
     class_facts: tuple[str, ...]
-    """Inputs of the numeric class's hash in readable form: ``torch=2.13.0+cpu`` ..."""
+    """Inputs of the numeric class's hash in readable form: ``torch=2.16.0+cpu`` ..."""
     gflops: float
     """Speed of all threads with torch or, without it, with the native kernels."""
     threads: int

@@ -10,15 +10,13 @@ from dataclasses import dataclass
 
 from dcnr.installation import TORCH, pip_command
 
-_BUILDS = {
-    "x86_64": {"cu130": range(75, 130), "cu126": range(50, 100)},
-    "aarch64": {"cu130": range(80, 130), "cu126": range(80, 100)},
-}
-"""The compute capabilities, times ten, for which the builds of torch 2.13 and 2.14 have kernels. The preferred build is first."""
-_DRIVERS = {"cu130": 580, "cu126": 525}
-"""The oldest major version of NVIDIA's driver that each CUDA build of torch supports."""
+_INDEX = "https://download.pytorch.org/whl/cu132"
+"""The index of the tested torch's default CUDA build. No other build of it supports older cards or drivers."""
+_CAPABILITIES = {"x86_64": range(75, 130), "aarch64": range(80, 130)}
+"""The compute capabilities, times ten, for which that build has kernels."""
+_DRIVER = 580
+"""The oldest major version of NVIDIA's driver that it supports."""
 _QUERY_S = 10
-_INDEXES = "https://download.pytorch.org/whl/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,12 +54,10 @@ def build_advice(card: Card | None) -> str:
     if card is None or not card.capability:
         return "for an NVIDIA GPU, install its newest driver. `dcnr doctor` then names the CUDA build of torch that supports it"
     about = f"compute capability {card.capability / 10:.1f}"
-    builds = [build for build, supported in _BUILDS.get(platform.machine(), {}).items() if card.capability in supported]
-    if not builds:
+    if card.capability not in _CAPABILITIES.get(platform.machine(), ()):
         return f"no known build of torch supports its {about}: --device cpu leaves this GPU alone"
-    build = next((build for build in builds if card.driver >= _DRIVERS[build]), builds[0])
     update = ""
-    if card.driver < _DRIVERS[build]:
-        update = f"update the driver from {card.driver} to {_DRIVERS[build]} or newer, and "
-    command = pip_command("--force-reinstall", TORCH, "--index-url", _INDEXES + build)
+    if card.driver < _DRIVER:
+        update = f"update the driver from {card.driver} to {_DRIVER} or newer, and "
+    command = pip_command("--force-reinstall", TORCH, "--index-url", _INDEX)
     return f"{update}install the CUDA build of torch for its {about} (3 GB): {command}"

@@ -23,7 +23,7 @@ REASONING_MARKERS = {
 REASONING_KEYS = ("reasoning_content", "thinking")
 """The keys under which chat templates read a message's reasoning."""
 _DEPTH_MOST = 1000
-"""Deepest nesting of a call's arguments. Python 3.14 would parse far more than the applications that get the call."""
+"""Deepest nesting of a call's arguments. Python would parse far more than the applications that get the call."""
 _BEFORE_VALUE, _AFTER_VALUE = re.compile(r"\s*:\s*"), re.compile(r"\s*([,}])\s*")
 _NAMED_CALL = re.compile(rf"({NAME.pattern})(?:{re.escape(CALL_ID)}\w+)?\s*{re.escape(ARGUMENTS)}\s*")
 
