@@ -7,8 +7,8 @@ Elsewhere, a lint rule refuses ``fcntl``, ``resource``, signals, ``exec`` and th
 import sys
 
 if sys.platform == "win32":
-    from dcnr.platform.windows import files, machine, memory, processes, sandbox, sleep
+    from dcnr.platform.windows import files, machine, memory, processes, sandbox, sleep, sockets
 else:
-    from dcnr.platform.posix import files, machine, memory, processes, sandbox, sleep
+    from dcnr.platform.posix import files, machine, memory, processes, sandbox, sleep, sockets
 
-__all__ = ["files", "machine", "memory", "processes", "sandbox", "sleep"]
+__all__ = ["files", "machine", "memory", "processes", "sandbox", "sleep", "sockets"]

@@ -16,6 +16,7 @@ import socket
 import threading
 
 from dcnr.errors import Unavailable
+from dcnr.platform.accounts import is_own_stream
 
 _PIECE_BYTES = 1 << 18
 _SLOW_PIECE_BYTES = 1 << 12
@@ -109,6 +110,8 @@ class Switch:
         try:
             head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), _TIMEOUT_S)
             match head.decode("latin-1").split("\r\n")[0].split():
+                case _ if not is_own_stream(writer):
+                    writer.write(_REFUSED)
                 case ["CONNECT", target, _]:
                     await self._connect(_name(head), target, reader, writer)
                 case ["CUT", name, address]:

@@ -190,7 +190,7 @@ class Security:
 
     def caller(self, context: Any) -> Caller:
         """Authenticate and rate-limit a caller. Raises :class:`ProtocolError` for an invalid proof, :class:`Refused` for a missing one."""
-        if not _is_encrypted(context):
+        if not transport.is_encrypted(context):  # `LinkHub.check_account` has refused other accounts.
             return _LOCAL
         caller = self._proven(context)
         now = asyncio.get_running_loop().time()
@@ -260,11 +260,6 @@ def _origin(context: Any) -> str:
     if isinstance(address, ipaddress.IPv6Address):
         return str(ipaddress.ip_network((address, _NETWORK_BITS), strict=False))
     return str(address)
-
-
-def _is_encrypted(context: Any) -> bool:
-    """Whether the call came by TLS, and not by the listener for commands on this machine."""
-    return b"ssl" in context.auth_context().get("transport_security_type", ())
 
 
 # --- the certificate of a server -----------------------------------------------------------------------------

@@ -40,6 +40,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+_OTHER_ACCOUNT = (
+    "another account of this machine has started this server, and only that account needs no key. Run the command as that account (also "
+    "instead of root), or in its container. In a community, you can use your own key with --network dcnr://COMMUNITY@HOST:PORT"
+)
+
 METHOD = link_pb2.DESCRIPTOR.services_by_name["PNode"].methods_by_name["Link"]
 _SPEEDS_EVERY = 20
 """Every so many heartbeats, one carries the measured connection speeds, which hardly change."""
@@ -100,6 +105,8 @@ class LinkHub:
         """Loopback address at which this server takes CLI calls without TLS; empty if it has no such listener."""
         self.loopback = ""
         """Loopback address with TLS of a server that has ``commands``. Relayed connections end here: commands need no proof of a key."""
+        self.own_listeners: list[tuple[str, int]] | None = []
+        """The IP addresses and ports at which this account calls without a key; ``None`` = everybody does, as with ``--insecure``."""
         self._table = table
         self._events = events
         self._links: dict[PeerId, Link] = {}
@@ -265,9 +272,17 @@ class LinkHub:
 
     # --- accepting -----------------------------------------------------------------------------------------
 
+    def check_account(self, context: Any) -> None:
+        """Raises :class:`Refused` if a call without TLS, and so without a key, comes from another account of this machine."""
+        if self.own_listeners is None or transport.is_encrypted(context):
+            return
+        if not transport.is_own_account(context, self.own_listeners):
+            raise Refused(_OTHER_ACCOUNT, reason_code="other_account")
+
     async def serve(self, _requests: Any, context: Any) -> None:
         """Handle the RPC ``PNode.Link``: check the peer that connects, answer its handshake, and run the link until it ends."""
         try:
+            self.check_account(context)
             if self.security is not None:
                 self.security.admit(context, "Link")
             hello, remote = await self._read_hello(context)

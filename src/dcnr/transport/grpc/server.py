@@ -138,13 +138,17 @@ async def serve(
     """Serve the link and the given services on ``listen`` (port 0 = a free one). Raises :class:`AddressInUse`.
 
     Sets ``hub.descriptor.addresses`` to the actual address if it is empty. In a community the connections are encrypted, except
-    those to ``commands``, a loopback address for commands on this machine.
+    those to ``commands``, a loopback address for commands on this machine. On loopback, only this account is served without TLS.
     """
     host, port = parse_address(listen)
     security = hub.security
 
-    def admit(context: Any, call: str) -> None:
+    def enter(context: Any, call: str) -> None:
+        hub.check_account(context)
         check_call(context, call)
+
+    def admit(context: Any, call: str) -> None:
+        enter(context, call)
         if security is not None:
             security.admit(context, call)
 
@@ -164,7 +168,7 @@ async def serve(
         handlers.append(_handler(_ORCHESTRATOR, methods, admit))
     if membership:
         # Who asks a server for its identity cannot prove anything to it yet. The others check the caller themselves.
-        handlers.append(_handler(_MEMBERSHIP, membership, check_call))
+        handlers.append(_handler(_MEMBERSHIP, membership, enter))
     if data is not None:
         methods = {**_dataset_methods(data, hub.limits), **_object_methods(data, hub.limits, admit)}
         handlers.append(_handler(_DATA, methods, admit))
@@ -191,9 +195,14 @@ async def serve(
         # Loopback is for commands. A machine without a network has no other address yet.
         addresses = [a for a in resolved if not ipaddress.ip_address(a).is_loopback]
     server, bound = await _bound(make, listen, addresses, port, credentials)
+    if credentials is None:
+        is_private = all(ipaddress.ip_address(one).is_loopback for one in addresses) and host not in _EVERY
+        hub.own_listeners = [(one, bound) for one in addresses] if is_private else None
     if commands:
         near, asked = parse_address(commands)
-        hub.commands = f"{near}:{_add(server, commands, near, asked)}"
+        chosen = _add(server, commands, near, asked)
+        hub.commands = f"{near}:{chosen}"
+        hub.own_listeners = [(one, chosen) for one in await _resolve(commands, near, chosen)]
         if credentials is not None:
             hub.loopback = f"{near}:{_add(server, commands, near, 0, credentials)}"
     for name in ("", *names):

@@ -7,7 +7,7 @@ import contextlib
 import ipaddress
 import logging
 import socket
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Protocol
 from urllib.parse import unquote
 
@@ -17,6 +17,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, WireError
 from dcnr.membership.identity import TLS_NAME
+from dcnr.platform.accounts import is_own_connection
 from dcnr.platform.machine_name import alias
 from dcnr.training.dataset import IGNORED_TARGET
 from dcnr.transport.grpc import proxy, status
@@ -150,6 +151,17 @@ def is_local(context: Any) -> bool:
     """Whether a call came from a loopback address."""
     address = caller_address(context)
     return address is not None and address.is_loopback
+
+
+def is_encrypted(context: Any) -> bool:
+    """Whether a call came by TLS."""
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
+
+
+def is_own_account(context: Any, listeners: Iterable[tuple[str, int]]) -> bool:
+    """Whether this process's account has made a call. gRPC does not tell at which of a server's ``listeners`` it has arrived."""
+    address, port = caller_address(context), context.peer().rpartition(":")[2]
+    return address is not None and any(is_own_connection((str(address), int(port)), one) for one in listeners)
 
 
 def server_options(limits: Limits) -> list[tuple[str, int]]:

@@ -23,6 +23,7 @@ from dcnr.errors import DCNRError, Refused, Unreachable, WireError
 from dcnr.ids import PeerId
 from dcnr.membership.reachability import is_private, near_address, parse_near, parse_relayed
 from dcnr.platform import files
+from dcnr.platform.accounts import is_own_stream
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.codec import parse
 from dcnr.transport.grpc.generated import relay_pb2
@@ -162,6 +163,12 @@ class Tunnels:
             tunnel = self._tasks.spawn(self._connected(address, reader, writer))
             tunnel.add_done_callback(lambda _: writer.close())  # Also if the task is canceled before it starts.
 
+        def connected_by_tcp(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            if is_own_stream(writer):
+                connected(reader, writer)
+            else:
+                writer.close()
+
         size = self._limits.relay_piece_bytes
         self._made += 1
         if hasattr(asyncio, "start_unix_server"):
@@ -169,7 +176,7 @@ class Tunnels:
                 path = f"{self._folder_path or self._open_folder()}/{self._made}"
                 server = await asyncio.start_unix_server(connected, path, limit=size)
                 return _Socket(target=f"unix:{path}", server=server)
-        server = await asyncio.start_server(connected, "127.0.0.1", 0, limit=size)
+        server = await asyncio.start_server(connected_by_tcp, "127.0.0.1", 0, limit=size)
         return _Socket(target=f"127.0.0.1:{server.sockets[0].getsockname()[1]}", server=server)
 
     def _open_folder(self) -> str:
