@@ -16,6 +16,10 @@ OLDEST_VERSION = "0.6.0"
 """The oldest version that this one works with. ``transport/grpc/version_gate.py`` refuses older peers."""
 TORCH_CPU_INDEX = "https://download.pytorch.org/whl/cpu"
 """Package index with torch's CPU builds."""
+STORE_FORMAT = 2
+"""The format of the stores and backups that this version writes. It reads all earlier ones."""
+STORE_FORMAT_SINCE = "0.7.0"
+"""The first version that knows :data:`STORE_FORMAT`. Older standbys and commands get no copy of a store."""
 GROUP_VERSION = 1
 """Version of the RPCs between a group's leader and its group machines, which must all have the same."""
 GROUP_SECRET_DIGITS = 32

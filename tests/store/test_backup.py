@@ -183,8 +183,8 @@ async def test_other_files_and_later_formats_are_told_apart(store):
     for other in (b"", b"%PDF" * 999, header("notes.txt") + bytes(1024)):
         with pytest.raises(CorruptObject, match=r"club\.tar is not a backup"):
             await verified(other)
-    with pytest.raises(CorruptObject, match=r"of format 2, .* upgrade"):
-        await verified(data[:512] + b"2" + data[513:])
+    with pytest.raises(CorruptObject, match=r"of format 3, .* upgrade"):
+        await verified(data[:512] + b"3" + data[513:])
 
 
 async def test_a_running_session_of_a_mirror_needs_the_release_that_it_began_with(store):

@@ -54,7 +54,7 @@ class TestOpening:
     def test_a_store_has_one_id_for_ever(self, tmp_path: Path) -> None:
         first = opened(tmp_path / "deep" / "er")
         identity = first.get_now("store.json")
-        assert re.fullmatch(rb'{"format":1,"id":"[0-9a-f]{32}"}', identity)
+        assert re.fullmatch(rb'{"format":2,"id":"[0-9a-f]{32}"}', identity)
         again = open_store((tmp_path / "deep" / "er").as_uri())
         assert asyncio.run(again.get("store.json")) == identity
         assert again.url == first.url == (tmp_path / "deep" / "er").as_uri()
@@ -99,8 +99,8 @@ class TestOpening:
             open_store(str(tmp_path))
 
     def test_a_later_format_is_refused(self, tmp_path: Path) -> None:
-        (tmp_path / "store.json").write_text('{"format":2,"id":"x"}')
-        with pytest.raises(StoreUnavailable, match="format 2"):
+        (tmp_path / "store.json").write_text('{"format":3,"id":"x"}')
+        with pytest.raises(StoreUnavailable, match="format 3"):
             open_store(str(tmp_path))
 
     def test_a_place_where_two_creators_win_is_refused(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

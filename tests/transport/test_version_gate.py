@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.config import OLDEST_VERSION, VERSION
+from dcnr.config import OLDEST_VERSION, STORE_FORMAT_SINCE, VERSION
 from dcnr.errors import VersionMismatch
 from dcnr.protocol import messages as m
 from dcnr.transport.grpc import version_gate
@@ -46,10 +46,11 @@ def send_as(monkeypatch, **metadata):
 )
 @pytest.mark.parametrize(("request_of", "role"), [(registration, "pnode"), (report, "standby")])
 async def test_a_machine_is_refused_and_listed_until_its_upgrade(request_of, role, version):
+    oldest = STORE_FORMAT_SINCE if role == "standby" else OLDEST_VERSION
     async with serving() as service, OrchestratorClient(service.address) as client:
         service.calls.answer = answer
         for _ in range(2):
-            with pytest.raises(VersionMismatch, match=f"DCNR {VERSION} needs at least {OLDEST_VERSION}") as refusal:
+            with pytest.raises(VersionMismatch, match=f"DCNR {VERSION} needs at least {oldest}") as refusal:
                 await client.call(request_of(version))
         assert service.calls.asked == []
         [listed] = (await client.call(m.GetStatus())).too_old
@@ -57,7 +58,7 @@ async def test_a_machine_is_refused_and_listed_until_its_upgrade(request_of, rol
         assert UPGRADE in listed.reason
         assert listed.reason.isprintable()
 
-        await client.call(request_of(OLDEST_VERSION))
+        await client.call(request_of(oldest))
         assert (await client.call(m.GetStatus())).too_old == ()
 
 

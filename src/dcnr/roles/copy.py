@@ -33,6 +33,7 @@ from dcnr.runtime import frames
 from dcnr.runtime.keys import open_key
 from dcnr.runtime.ports import Store
 from dcnr.session.standby import MirrorCompleted
+from dcnr.store.format import raise_format
 from dcnr.store.mirror import markers
 from dcnr.store.mirror.objects import read
 from dcnr.store.opening import open_store
@@ -93,6 +94,7 @@ class _Copy:
     async def run(self) -> None:
         """Copies the store until the follower asks for a new start."""
         mirror = await open_store(str(self._disk.mirror), {})
+        await raise_format(mirror)
         source, served = await markers.source_of(mirror), ServedMirror(mirror)
         await served.open()
         saved_age = read_file(self._home / AGE) if (self._home / AGE).exists() else None

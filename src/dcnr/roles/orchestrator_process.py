@@ -35,6 +35,7 @@ from dcnr.runtime.shared_store import SharedStore
 from dcnr.runtime.store_space import SpaceWatch
 from dcnr.runtime.worker import ThreadWorker
 from dcnr.session.lineage import Lineage
+from dcnr.store.format import migrate
 from dcnr.store.mirror import starting
 from dcnr.store.mirror.mirror import Mirror
 from dcnr.store.opening import folder_of, mirror_url, open_other, open_store
@@ -48,6 +49,7 @@ from dcnr.system.home import HomeFolder
 from dcnr.training.dataset import shard_key
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.links import LinkHub
+from dcnr.transport.grpc.refusing import refusing
 from dcnr.workers.numpy_sampler import SamplingExecutor
 
 logger = logging.getLogger(__name__)
@@ -127,12 +129,13 @@ class OrchestratorProcess:
     # --- the store ------------------------------------------------------------------------------------------
 
     async def _prepare_store(self, plain: Store, target: str | None) -> _OpenedStore:
-        """Opens the store's community, and its mirror at ``target``. Raises :class:`Refused` if another store has replaced it."""
+        """Migrates the store, and opens its community and its mirror at ``target``. Raises :class:`Refused` if another store has replaced it."""
         folder = self._folder
         open_mirror = partial(open_other, os.environ)
         sure = await starting.refuse_if_continued(plain, open_mirror, LIMITS)
         if target is None:
             await last_store.refuse_if_replaced(folder, plain)
+        await migrate(plain, folder.peer, LIMITS, self._waiting)
         shared = SharedStore(SpaceWatch(plain, self._driver.post))
         await self._skip_known_incarnations(shared)
         security = await self._open_community(shared)
@@ -156,6 +159,18 @@ class OrchestratorProcess:
         )
         await last_store.remember(folder, plain, lineage)
         return _OpenedStore(plain=plain, shared=shared, lineage=lineage, mirror=mirror, security=security)
+
+    @contextlib.asynccontextmanager
+    async def _waiting(self, reason: str) -> AsyncIterator[None]:
+        """Tells commands why this process does not serve yet. Because it listens, an installer does not undo the upgrade."""
+        options = self._options
+        logger.warning("store: %s", reason)
+        default = options.listen if is_local(options.listen) else default_commands_address(options.listen)
+        address = options.commands or default
+        async with refusing(address, Unavailable(reason)):
+            if not supervised():
+                options.ready(address)
+            yield
 
     async def _skip_known_incarnations(self, store: Store) -> None:
         """Makes this start's incarnation newer than the one in its lease, even if the home was restored from a backup."""

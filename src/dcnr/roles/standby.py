@@ -27,6 +27,7 @@ from dcnr.roles.standby_process import MAPPED, StandbyOptions, StandbyProcess
 from dcnr.roles.state import STANDBY_COMMANDS
 from dcnr.roles.web import address_of, listening
 from dcnr.runtime.ports import EventSink, Store
+from dcnr.store.format import raise_format
 from dcnr.store.opening import open_store
 from dcnr.store.standby import takeover
 from dcnr.system.addresses import is_local
@@ -63,6 +64,7 @@ class _Lifetime:
     async def _run_roles(self) -> int:
         folder, options, key = self._folder, self._options, self._folder.key.key.hex()
         mirror = await open_store(str(options.home / "store"), os.environ)
+        await raise_format(mirror)
         gateway = asyncio.create_task(self._gateway())
         gateway.add_done_callback(self._gateway_ended)
         try:

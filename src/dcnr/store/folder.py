@@ -30,6 +30,7 @@ from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, Stor
 from dcnr.ids import AUDIT, Sha256
 from dcnr.platform import files
 from dcnr.platform.durable import lock, open_file, remove, sync_folder, warn_unsupported
+from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.store.names import checked, full
 
 _P = ParamSpec("_P")
@@ -169,15 +170,19 @@ class FolderStore:
             return os.fstat(file.fileno()).st_size
 
     def put_hint_now(self, key: str, data: bytes) -> None:
-        """Overwrite a lease or other advisory object atomically, by renaming. It needs no fsync."""
-        target = self._path(key)
+        """Overwrite a lease or other advisory object atomically, by renaming. Only the store's identity must survive a power failure."""
+        target, is_durable = self._path(key), key == IDENTITY_KEY
         try:
             self._temporary.stat()
             self._make_folder(target.parent)
             with self._temporary_file() as file:
                 file.write(data)
                 file.flush()
+                if is_durable:
+                    files.sync_file(file.fileno())
                 files.retrying(os.replace, file.name, target)
+            if is_durable:
+                sync_folder(target.parent)
         except OSError as error:
             raise self._unavailable(error, target) from error
 

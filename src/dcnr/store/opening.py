@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import re
-import secrets
 import tempfile
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -18,18 +16,17 @@ from urllib.parse import unquote, urlsplit
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import (
     AlreadyExists,
-    CorruptObject,
     NotFound,
     NotInThisVersion,
     StoreError,
     StoreUnavailable,
     UsageError,
 )
-from dcnr.model.graph import json_bytes
 from dcnr.platform import files
 from dcnr.runtime.ports import Store
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.store.folder import FolderStore
+from dcnr.store.format import new_identity, read_identity
 from dcnr.store.names import checked
 from dcnr.store.probe import probe
 
@@ -127,32 +124,21 @@ def _hurried(limits: Limits) -> Limits:
 
 
 async def _initialize(store: Store, patient: Store | None = None) -> None:
-    """Check that the store can be used and has the right format. A new store gets its identity. ``patient``: as for ``probe``."""
+    """Check that the store can be used and has a known format. A new store gets its identity. ``patient``: as for ``probe``."""
     if await _is_new(store, patient):
         with suppress(AlreadyExists):
-            await store.create(IDENTITY_KEY, json_bytes({"format": 1, "id": secrets.token_hex(16)}))
+            await store.create(IDENTITY_KEY, new_identity())
 
 
 async def _is_new(store: Store, patient: Store | None) -> bool:
-    """Test that a store is usable and has the right format. Returns whether it is new: it has no ``store.json`` with its id yet."""
+    """Test that a store is usable and has a known format. Returns whether it is new: it has no ``store.json`` with its id yet."""
     try:
-        _check(store, await store.get(IDENTITY_KEY))
+        await read_identity(store)
         new = False
     except NotFound:
         new = True
     await probe(store, patient)
     return new
-
-
-def _check(store: Store, data: bytes) -> None:
-    try:
-        identity = json.loads(data)
-        form = identity["format"]
-        str(identity["id"])
-    except (ValueError, TypeError, KeyError) as error:
-        raise CorruptObject(f"{store.url}/{IDENTITY_KEY} is damaged: {error}") from error
-    if form != 1:
-        raise StoreUnavailable(f"{store.url} has storage format {form}; this version reads format 1")
 
 
 def folder_of(url: str) -> Path:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from dcnr import machine as e
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, STORE_FORMAT
 from dcnr.devtools.sim import community, releases
 from dcnr.devtools.sim.driver import Conditions
 from dcnr.devtools.sim.network import link_up
@@ -67,7 +67,7 @@ class StandbyWorld(World):
         self._sides: dict[Process, tuple[Store, StoreEffects, DataService]] = {}
         for site in self.sites:
             self.add(site)
-            site.disk.objects[IDENTITY_KEY] = json.dumps({"id": site.name}).encode()
+            site.disk.objects[IDENTITY_KEY] = json.dumps({"format": STORE_FORMAT, "id": site.name}).encode()
             data = DataService(self, site.disk, self.network, {}, self.liveness.on_snapshot_held)
             self._sides[site] = site.disk, StoreEffects(self, site.disk), data
         for name in ("pnode-1", "pnode-2"):

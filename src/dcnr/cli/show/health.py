@@ -88,7 +88,8 @@ def _warning(finding: Finding, status: Status) -> str:
         case "older":
             return f"an older version of DCNR runs on {_subject(finding)}: see docs/guides/upgrading.md"
         case "too_old":
-            return f"{_subject(finding)} cannot connect: {finding.details}"
+            effect = "cannot connect" if finding.role == "pnode" else "cannot copy the store"
+            return f"{_subject(finding)} {effect}: {finding.details}"
         case _:
             return ""
 

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from dcnr import machine as e
+from dcnr.config import STORE_FORMAT
 from dcnr.devtools.sim import releases
 from dcnr.devtools.sim.client import TrainingClient
 from dcnr.devtools.sim.loop import VirtualLoop
@@ -83,7 +84,7 @@ class TwoStores(ScenarioWorld):
         if self.base:
             self.first.objects |= releases.stored(self.base, self.model, oracle, 1, described.tokenizer)
         for name, store in (("first", self.first), ("mirror", self.mirror)):
-            store.objects[IDENTITY_KEY] = json_bytes({"format": 1, "id": name})
+            store.objects[IDENTITY_KEY] = json_bytes({"format": STORE_FORMAT, "id": name})
 
     def _perform(self, process: Process, effect: e.Effect) -> None:
         if isinstance(effect, e.StopUpload):

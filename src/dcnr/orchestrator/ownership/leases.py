@@ -27,6 +27,8 @@ ROUNDS = 6
 """Number of polls of the other leases per ``lease_s``. The own lease is renewed at every second one."""
 _IDLE_RENEWALS = 3
 """Number of renewals per ``idle_lease_s``, each with a listing of the leases."""
+_RELEASED = "released"
+"""Field of a lease by which an orchestrator that waits to migrate the store says that its earlier process has ended."""
 _ENFORCES_VOTES = "enforces_votes"
 """Field of a lease by which an orchestrator says that it knows the charter's demand for a vote."""
 _JOIN_LINKS = "join_links"
@@ -301,6 +303,24 @@ def last_start(data: bytes) -> int:
     """The boot number of the orchestrator that wrote a stored lease; 0 = the lease is invalid."""
     stamp = _parse(data).stamp
     return int(stamp[0]) if stamp else 0
+
+
+class HeldLease(NamedTuple):
+    addresses: tuple[str, ...]
+    duration_s: float
+
+
+def held(data: bytes, least_s: float) -> HeldLease | None:
+    """Returns a stored lease with a duration of at least ``least_s``; ``None`` = it is invalid or :func:`released`."""
+    stored = _parse(data)
+    if not stored.stamp or json.loads(data).get(_RELEASED):
+        return None
+    return HeldLease(stored.addresses, max(stored.duration_s, least_s))
+
+
+def released(data: bytes) -> bytes:
+    """Marks a stored lease as that of an orchestrator which has ended. Its next renewal drops the mark."""
+    return json_bytes(json.loads(data) | {_RELEASED: True}) if _parse(data).stamp else data
 
 
 def _parse(data: bytes | None) -> _StoredLease:

@@ -2,7 +2,7 @@
 
 ::
 
-    dcnr-backup/FORMAT         the first member: the version of this format
+    dcnr-backup/FORMAT         the first member: the format of the store
     dcnr-backup/<key>          the objects of the store
     dcnr-backup/deleted        zeros in place of an object that the store has deleted during the backup, any number of times
     dcnr-backup/backup.json    a :class:`Description`
@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import asdict, dataclass
 from typing import BinaryIO, NamedTuple
 
-from dcnr.config import LIMITS
+from dcnr.config import LIMITS, STORE_FORMAT
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, ProtocolError, StoreError
 from dcnr.ids import Sha256, sha256_of
 from dcnr.json_documents import parsing
@@ -38,7 +38,6 @@ Progress = Callable[[str, int, int], None]
 
 _FOLDER = "dcnr-backup/"
 _FORMAT, _DELETED, _DESCRIPTION, _SUMS = "FORMAT", "deleted", "backup.json", "SHA256SUMS"
-_VERSION = b"1\n"
 _BLOCK_BYTES = tarfile.BLOCKSIZE
 _END = bytes(2 * _BLOCK_BYTES)
 _NAME_BYTES_MOST = 2 * _BLOCK_BYTES
@@ -86,7 +85,7 @@ class Archive:
     # --- writing --------------------------------------------------------------------------------------------
 
     async def begin(self) -> None:
-        await self.create(_FORMAT, _VERSION)
+        await self.create(_FORMAT, b"%d\n" % STORE_FORMAT)
 
     async def finish(self, description: Description) -> None:
         await self.create(_DESCRIPTION, json_bytes(asdict(description)))
@@ -170,9 +169,9 @@ class Archive:
         if not beginning.startswith(f"{_FOLDER}{_FORMAT}\0".encode()):
             raise CorruptObject(f"{self.url} is not a backup: expected a file that `dcnr backup` has written")
         version = beginning[_BLOCK_BYTES:].rstrip(b"\0")
-        if version != _VERSION and version.strip().isdigit() and file_bytes > len(beginning):
+        if version.strip().isdigit() and int(version) > STORE_FORMAT and file_bytes > len(beginning):
             raise CorruptObject(
-                f"{self.url} is a backup of format {int(version)}, and this version reads format {int(_VERSION)}: upgrade DCNR"
+                f"{self.url} is a backup of format {int(version)}, and this version reads up to format {STORE_FORMAT}: upgrade DCNR"
             )
 
     def _read_members(self, file_bytes: int) -> None:

@@ -14,6 +14,7 @@ from dcnr.machine import CommitCopied, Event, StoreContinued
 from dcnr.people import log as people
 from dcnr.protocol.messages import MirrorState
 from dcnr.runtime.ports import Store
+from dcnr.store.format import raise_format
 from dcnr.store.mirror import layout, markers
 from dcnr.store.mirror.copying import Copier
 
@@ -105,6 +106,7 @@ class Mirror:
             await markers.claim(mirror, self.source)
         elif not await markers.is_copy(mirror, self.source.stores):
             raise StoreUnavailable(f"{self.url} is not the mirror of this store any more: name one with --mirror")
+        await raise_format(mirror)
         self._create = False  # A folder that is missing later may be on a disk that is not mounted.
         return mirror
 

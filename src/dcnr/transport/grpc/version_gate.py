@@ -11,12 +11,12 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
 
-from dcnr.config import OLDEST_VERSION, VERSION
+from dcnr.config import OLDEST_VERSION, STORE_FORMAT_SINCE, VERSION
 from dcnr.errors import VersionMismatch
 from dcnr.ids import PeerId
 from dcnr.membership.health import PNODE, STANDBY
 from dcnr.membership.names import invented, readable
-from dcnr.membership.versions import too_old
+from dcnr.membership.versions import numbers, too_old
 from dcnr.protocol import messages as m
 from dcnr.runtime.ports import ClientCalls
 
@@ -27,6 +27,8 @@ _WITHOUT_METADATA = "0.6.0"
 """The version of a caller that sends none."""
 _INTRODUCTIONS = frozenset({"Introduce", "Join", "DialBack", "Register", "ReportStandby"})
 """The calls that a PNode or standby makes until it has said who it is."""
+_COPYING = frozenset({"ListStore", "ReadStore", "FollowChanges"})
+"""The calls with which standbys and backups copy the store. An older program would write its own format on the copy."""
 _LISTED_S = 60.0
 """Time for which a refused machine is listed after its last attempt. While it runs, it retries within seconds."""
 _LISTED_MOST = 100
@@ -39,9 +41,15 @@ def check_call(context: Any, call: str) -> None:
     version = metadata.get(_VERSION, _WITHOUT_METADATA)
     reason = too_old("server", VERSION, other=version, oldest=metadata.get(_OLDEST, ""))
     if call not in _INTRODUCTIONS:
-        reason = reason or too_old("client", version, other=VERSION, oldest=OLDEST_VERSION)
+        oldest = _oldest(copies=call in _COPYING)
+        reason = reason or too_old("client", version, other=VERSION, oldest=oldest)
     if reason:
         raise VersionMismatch(reason)
+
+
+def _oldest(*, copies: bool) -> str:
+    """Returns the oldest version that a peer may have. ``copies``: it gets a copy of the store."""
+    return max(OLDEST_VERSION, STORE_FORMAT_SINCE, key=numbers) if copies else OLDEST_VERSION
 
 
 class VersionGate:
@@ -70,7 +78,8 @@ class VersionGate:
 
     def _admit(self, peer: PeerId, role: str, name: str, version: str) -> None:
         self._refused.pop(peer, None)
-        if reason := too_old("PNode" if role == PNODE else role, version, other=VERSION, oldest=OLDEST_VERSION):
+        oldest = _oldest(copies=role == STANDBY)
+        if reason := too_old("PNode" if role == PNODE else role, version, other=VERSION, oldest=oldest):
             self._refused[peer] = m.TooOld(role=role, name=name, reason=reason), asyncio.get_running_loop().time()
             if len(self._refused) > _LISTED_MOST:
                 del self._refused[next(iter(self._refused))]
