@@ -49,6 +49,8 @@ def test_a_listener_of_this_account_on_the_clients_port_is_no_connection(listene
 
 
 def test_the_connection_of_another_account_is_not_this_ones(listener):
-    with as_other_account(f"127.0.0.1:{listener.getsockname()[1]}") as address:
-        with accepted(listener, "127.0.0.1", int(address.rpartition(":")[2])) as (_, ends):
-            assert not is_own_connection(*ends)
+    with (
+        as_other_account(f"127.0.0.1:{listener.getsockname()[1]}") as address,
+        accepted(listener, "127.0.0.1", int(address.rpartition(":")[2])) as (_, ends),
+    ):
+        assert not is_own_connection(*ends)

@@ -25,6 +25,7 @@ _REQUEST = struct.Struct("=IHH8x BB2xI 2s2s16s16s4xII")
 _REPLY = struct.Struct("=4xH10x xB2x 48x 12xII")
 """Of ``nlmsghdr`` and ``inet_diag_msg``: the message's type, and the socket's state, user id and inode."""
 _TCP_LISTEN = 10
+_UNMAPPED_USER = 65534
 _clients: deque[int] = deque(maxlen=16)
 """The processes that had the newest connections. They are searched first."""
 
@@ -44,8 +45,9 @@ def _sock_diag(source: Endpoint, target: Endpoint) -> tuple[int, int, int]:
     header = _REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST
     ends = source[1].to_bytes(2), target[1].to_bytes(2), source[0].packed, target[0].packed
     with socket.socket(_AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.setblocking(False)  # It answers during `send`.
         kernel.send(_REQUEST.pack(*header, family, socket.IPPROTO_TCP, _ALL, *ends, _ALL, _ALL))
-        reply = kernel.recv(_REPLY.size, socket.MSG_DONTWAIT)  # The kernel has answered during `send`.
+        reply = kernel.recv(_REPLY.size)
     kind, state, user, inode = _REPLY.unpack(reply.ljust(_REPLY.size))
     if kind != _SOCK_DIAG_BY_FAMILY:
         raise FileNotFoundError(f"no socket is connected from {source} to {target}")
@@ -59,8 +61,7 @@ def _has_sock_diag() -> bool:
     if sys.platform != "linux":
         return False
     try:
-        is_overflow = os.geteuid() == int(Path("/proc/sys/kernel/overflowuid").read_bytes())
-        if is_overflow and int(Path("/proc/self/uid_map").read_bytes().split()[2]) != _ALL:
+        if os.geteuid() == _UNMAPPED_USER and int(Path("/proc/self/uid_map").read_bytes().split()[2]) != _ALL:
             return False
         with socket.create_server(("127.0.0.1", 0)) as listener:
             own = endpoint(listener.getsockname())
