@@ -98,6 +98,8 @@ class Ask(Message):
     """Asks a replica with the feature ``signed-tokens`` for a :class:`TokenSignature` with all tokens, in place of a receipt at the end."""
     gpu: bool = False
     """Whether a GPU may compute the completion, whose tokens nobody can then reproduce. Such a request gets no receipt."""
+    peer: str = ""
+    """The PNode for which the request is meant. In a community, a client sends it to no other machine that has one of its addresses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

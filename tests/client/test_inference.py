@@ -27,6 +27,7 @@ from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
 from dcnr.roles.text_models import CachedGenerator, TextModel, TextModels
+from dcnr.trust.readers import TRUSTED_DATA
 from dcnr.trust.responses import ResponseReceipt
 from tests import small_qwen3
 from tests.client.fake import FakeNetwork
@@ -384,7 +385,9 @@ async def test_a_gateway_keeps_current_loaded_while_there_are_people_and_it_cann
         promoted, following = False, 0
 
         async def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
-            assert message == m.FollowReplicas(target="current", preemptible=True, validates=True)
+            assert message == m.FollowReplicas(
+                target="current", preemptible=True, validates=True, privacies=(TRUSTED_DATA,)
+            )
             if not self.promoted:
                 self.promoted = True
                 raise UnknownName("no release is promoted")
@@ -576,7 +579,7 @@ async def test_a_response_that_fills_one_context_goes_on_where_it_is_longer() ->
     short = replica("short", context=20, audited=True)
     network = Network(short, replica("long", context=70, state="loading"))
     network.answers[m.ReportAnswer] = m.AnswerReported()
-    async with network.client() as client, client.answers("it") as answers:
+    async with network.client() as client, client.answers("it", audience="public") as answers:
         pieces = []
         async for piece in answers.stream(PROMPT, max_tokens=60, seed=3):
             pieces.append(piece)
@@ -662,7 +665,7 @@ async def test_strangers_answer_what_others_have_no_time_for_and_their_answers_a
     stranger = replica("stranger", tokens_per_s=99.0, audited=True)
     network = Network(replica("a"), stranger)
     network.answers[m.ReportAnswer] = m.AnswerReported()
-    async with network.client() as client, client.answers("it") as answers:
+    async with network.client() as client, client.answers("it", audience="public") as answers:
         pieces = await ask(answers)
         assert {(piece.peer, piece.certified) for piece in pieces} == {("a", True)}
         network.tell(replica("a", waiting=3), stranger)
@@ -683,7 +686,7 @@ async def test_strangers_answer_what_others_have_no_time_for_and_their_answers_a
 async def test_who_signs_something_else_than_it_has_answered_is_not_asked_again(sign: Any) -> None:
     network = Network(replica("stranger", audited=True))
     network.signs["stranger"] = sign
-    async with network.client() as client, client.answers("it") as answers:
+    async with network.client() as client, client.answers("it", audience="public") as answers:
         found = await ask(answers)
         assert (len(tokens(found)), found[-1].finish) == (8, "length")
         network.tell(replica("stranger", audited=True), replica("a", waiting=9))
@@ -695,7 +698,7 @@ async def test_who_signs_something_else_than_it_has_answered_is_not_asked_again(
 async def test_who_has_signed_with_a_wrong_key_is_not_asked_again() -> None:
     network = Network(replica("stranger", audited=True))
     network.answers[m.ReportAnswer] = ProtocolError("it has not signed this")
-    async with network.client() as client, client.answers("it") as answers:
+    async with network.client() as client, client.answers("it", audience="public") as answers:
         await ask(answers)
         await news()
         with pytest.raises(Unavailable):
@@ -709,14 +712,14 @@ async def test_an_answer_that_ends_too_early_goes_on_elsewhere() -> None:
                 yield replace(piece, finish="stop") if addresses == ("stranger",) else piece
 
     network = Short(replica("a", waiting=1), replica("stranger", audited=True))
-    async with network.client() as client, client.answers("it") as answers:
+    async with network.client() as client, client.answers("it", audience="public") as answers:
         assert len(tokens(await ask(answers))) == 8
     assert [(name, question.given) for name, question in network.questions] == [("stranger", 0), ("a", 1)]
 
 
 async def test_the_answers_of_an_accused_pnode_go_on_elsewhere_at_once() -> None:
     network = Network(replica("liar", audited=True))
-    async with network.client() as client, client.answers("it") as answers:
+    async with network.client() as client, client.answers("it", audience="public") as answers:
         found = []
         async with aclosing(answers.stream(PROMPT, max_tokens=30, seed=3)) as pieces:
             async for piece in pieces:
@@ -806,16 +809,38 @@ async def test_the_slower_stage_of_a_split_model_makes_progress_after_the_faster
         assert answers.replicas.moved_at > before
 
 
-async def test_a_request_for_trusted_pnodes_waits_for_one_and_never_fails_over_to_another():
-    stranger = replica("stranger", audited=True)
-    network = Network(stranger, replica("busy", state="loading"))
-    network.answers[m.ReportAnswer] = m.AnswerReported()
+ANAS, BENS = m.Reader(person="ana"), m.Reader(person="ben")
+
+
+def untrusted(name: str, *readers: m.Reader, **changed: Any) -> m.Replica:
+    return replica(name, audited=True, readers=readers, tokens_per_s=99.0, **changed)
+
+
+async def test_a_request_waits_for_a_machine_that_may_read_it_and_never_fails_over_to_another():
+    others = untrusted("guest", m.Reader()), untrusted("ben", BENS), untrusted("split", ANAS, m.Reader())
+    network = Network(*others, replica("busy", state="loading"))
     network.breaks["busy"] = [(2, Unavailable("it is lost"))]
-    async with network.client() as client, client.answers("it") as answers:
+    question = CompletionParams(
+        prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3, privacy=replace(TRUSTED_DATA, person="ana")
+    )
+    async with network.client(QUICK) as client, client.answers("it") as answers:
         await answers.model()
-        asyncio.get_running_loop().call_soon(network.tell, stranger, replica("busy", waiting=9))
-        with pytest.raises(Unavailable, match="only untrusted PNodes serve 'it' now"):  # noqa: PT012
-            async for _ in answers.stream(PROMPT, max_tokens=8, trusted_only=True):
-                network.tell(stranger)
-        assert [name for name, _ in network.questions] == ["busy"]
-        assert {piece.peer for piece in await ask(answers)} == {"stranger"}
+        asyncio.get_running_loop().call_soon(network.tell, *others, replica("busy", waiting=9))
+        with pytest.raises(Unavailable, match=r"no machine that may read .* or one of your own machines"):  # noqa: PT012
+            async for _ in answers.generate(question):
+                network.tell(*others)
+    assert [name for name, _ in network.questions] == ["busy"]
+    assert network.asked[-1].privacies == (TRUSTED_DATA, question.privacy)
+
+
+async def test_a_response_goes_on_elsewhere_as_soon_as_its_machine_is_no_longer_trusted():
+    network = Network(replica("a", readers=(m.Reader(trusted=True),)))
+    async with network.client(QUICK) as client, client.answers("it") as answers:
+        pieces = []
+        async for piece in answers.stream(PROMPT, max_tokens=20, seed=3):
+            pieces.append(piece)
+            if len(pieces) == 2:
+                network.tell(untrusted("a", m.Reader()), replica("b"))
+                network.replicas = replace(network.replicas, changed=(m.ChangedStanding(peer="a", reader=m.Reader()),))
+                await answers.replicas.changed(1.0)
+    assert [piece.peer for piece in pieces] == ["a"] * 2 + ["b"] * 18

@@ -74,7 +74,7 @@ class Audited(Network):
 
     @asynccontextmanager
     async def opened(self):
-        async with self.client(LIMITS) as client, client.answers("it") as answers:
+        async with self.client(LIMITS) as client, client.answers("it", audience="public") as answers:
             yield answers
 
     @property
@@ -126,7 +126,7 @@ async def test_receipts_go_to_the_orchestrator_that_has_named_the_replicas():
     subscribed.answers[m.ReadSession] = NotOwner("the other one owns it")
     subscribed.answers[m.SessionQuery] = owner.answers[m.ReadSession] = m.SessionList(sessions=())
     toolkit = replace(subscribed.toolkit(), open_calls={"a:1": subscribed, "b:1": owner}.get)
-    async with AsyncClient("a:1,b:1", toolkit, LIMITS) as client, client.answers("it") as answers:
+    async with AsyncClient("a:1,b:1", toolkit, LIMITS) as client, client.answers("it", audience="public") as answers:
         await answers.model()
         await client.expect(m.ReadSession(session="s"), m.SessionList)
         assert client.address == "b:1"

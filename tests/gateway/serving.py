@@ -35,6 +35,7 @@ from dcnr.gateway.ports import Listed
 from dcnr.inference.chat.templates import PLAIN_STOPS
 from dcnr.inference_types import LENGTH, STOP, Answered, TokenLogprobs
 from dcnr.roles.web import server_of
+from dcnr.trust.readers import TRUSTED_DATA, Privacy
 from tests.tool_templates import call_format
 
 BEGIN, END = "<|begin|>", "<|end|>"
@@ -69,6 +70,21 @@ def logprobs_of(token: int, top: int) -> TokenLogprobs:
     )
 
 
+@dataclass
+class WithPrivacy:
+    """A model for requests of one privacy."""
+
+    model: Model
+    privacy: Privacy
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.model, name)
+
+    def stream(self, params: CompletionParams) -> AsyncGenerator[Piece]:
+        self.model.privacies.append(self.privacy)
+        return self.model.stream(params)
+
+
 @dataclass(kw_only=True)
 class Model:
     """Says ``says`` and then ends, whatever it is asked."""
@@ -90,6 +106,8 @@ class Model:
     go_on: asyncio.Event | None = None
     """It waits for this after its first token, or before it if it says nothing."""
     asked: list[dict[str, Any]] = field(default_factory=list)
+    privacies: list[Privacy] = field(default_factory=list)
+    """The privacy of each request that was made through :meth:`with_privacy`."""
     open: int = 0
     """Answers that are being computed."""
     _news: asyncio.Event = field(default_factory=asyncio.Event)
@@ -104,6 +122,11 @@ class Model:
         while self.open != answers:
             self._news.clear()
             await self._news.wait()
+
+    privacy = TRUSTED_DATA
+
+    def with_privacy(self, privacy: Privacy) -> WithPrivacy:
+        return WithPrivacy(self, privacy)
 
     async def call_format(self):
         return call_format(self.chat_template)

@@ -165,13 +165,13 @@ async def test_the_no_of_an_untrusted_pnode_is_validated_on_request_and_its_audi
     assert model.validations == ["gate"]
 
 
-async def test_the_charter_keeps_the_gates_excerpts_on_trusted_pnodes():
-    anywhere, trusted, store = Reader(), Reader(score=0), Store(**CLUB)
-    anywhere.on_trusted_pnodes = lambda: trusted
-    store.trusted_only = True
-    async with gated(anywhere, store) as client:
+async def test_the_gate_is_as_private_as_the_answer():
+    model = Reader(score=0)
+    async with gated(model, Store(**CLUB)) as client:
+        model.privacies.clear()
         assert (await ask(client, user(QUESTION)))["answer_type"] == "documents"
-    assert (anywhere.gates, anywhere.asked, len(trusted.gates), len(trusted.asked)) == ([], [], 1, 1)
+    gate, answer = model.privacies
+    assert (gate, gate.audience, bool(gate.person)) == (answer, "trusted", True)
 
 
 async def test_a_request_has_a_place_in_the_queue_while_its_gate_waits_but_not_while_it_searches(monkeypatch):
@@ -364,8 +364,8 @@ async def test_an_unsuitable_model_gets_no_gate_and_hardly_a_request(changes, ca
 async def test_calibration_uses_trusted_pnodes_is_retried_and_ends_on_a_busy_model(monkeypatch):
     monkeypatch.setattr(calibration, "_RETRY_S", 0)
     monkeypatch.setattr(asyncio, "sleep", pause := AsyncMock())
-    model, trusted = Reader(serving=replace(SERVING, trusted=True, busy=True)), Reader(error=Unavailable("lost"))
-    model.on_trusted_pnodes = lambda: trusted
+    model = Reader(serving=replace(SERVING, busy=True), error=Unavailable("lost"))
     assert await calibrated(calibrations := Calibrations(None), model) is None
-    trusted.error = None
-    assert (await calibrated(calibrations, model), model.cases, pause.called) == (Threshold(THRESHOLD), 0, True)
+    model.error = None
+    assert (await calibrated(calibrations, model), pause.called) == (Threshold(THRESHOLD), True)
+    assert {(privacy.audience, privacy.person) for privacy in model.privacies} == {("trusted", "")}

@@ -117,21 +117,6 @@ async def test_a_held_out_example_gets_its_own_passages_and_no_others(texts):
     assert [one.partition("\nuser: ")[2] for one in read(model)] == [f"{shown(sources)}\n"] * 2
 
 
-async def test_the_charter_keeps_answers_and_ballots_with_documents_on_trusted_pnodes():
-    anywhere, trusted, store = Model(context=1000), Model(context=1000), Store(**CLUB)
-    anywhere.on_trusted_pnodes = lambda: trusted
-    async with member(anywhere, store) as client:
-        await ask(client, user(QUESTION))
-        store.trusted_only = True
-        await ask(client, user(QUESTION))
-        await ask(client, user("Who invented quantum gravity?"))  # Earlier answers could quote documents.
-        await pair(client, question=QUESTION)
-        await ask(client, user(QUESTION), model="current")
-    assert [CLUB["pool"] in one for one in read(anywhere)] == [True, False]
-    assert [CLUB["pool"] in one for one in read(trusted)] == [True, False, True, True]
-    assert trusted.asked[0]["cache_salt"] == anywhere.asked[0]["cache_salt"]  # It is still the person's own model.
-
-
 async def test_a_model_whose_own_name_ends_like_the_suffix_is_asked_as_before():
     model = Model(context=1000)
 

@@ -7,6 +7,7 @@ import pytest
 from dcnr.model.analysis import analyse
 from dcnr.model.inference_memory import memory
 from dcnr.model.templates import gpt
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.signatures import peer_of
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.transport.community import CHARTER, community
@@ -62,8 +63,8 @@ def test_the_queue_that_an_untrusted_pnode_claims_does_not_occupy_all_others() -
     bench = Bench(community=community())
     bench.join("laptop", operator="o")
     liar, *_ = (bench.join(name) for name in "abcdefg")
-    bench.follow(validates=True)
-    bench.follow(2, load=2 * LIMITS.max_num_seqs, validates=True)
+    bench.follow(privacies=(PUBLIC_DATA,))
+    bench.follow(2, load=2 * LIMITS.max_num_seqs, privacies=(PUBLIC_DATA,))
 
     def report(waiting: int) -> None:
         for peer in bench.serving():

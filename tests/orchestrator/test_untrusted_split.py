@@ -14,6 +14,7 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.stages import REFUSED, Pipeline, layout_digest
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.transport.community import community
@@ -32,7 +33,7 @@ class Club(Bench):
         self.join("laptop", operator="o", memory_bytes=laptop_mib << 20)
         for name in names:
             self.join(name, memory_bytes=mib << 20, **changed)
-        self.follow(validates=True)
+        self.follow(privacies=(PUBLIC_DATA,))
         self.load()
 
     def look(self) -> None:

@@ -33,6 +33,7 @@ from dcnr.training.dataset import TokenizerRef
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS, STREAMED_AUDITS, Recipe
 from dcnr.trust import stages
 from dcnr.trust.evidence import open_sealed
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.responses import ResponseReceipt
 from dcnr.trust.signatures import sign
 from tests.scenarios.stage import Stage
@@ -85,7 +86,7 @@ class Village(Stage):
         return machine
 
     def follow(self, name: str) -> list[m.Replicas]:
-        told = self.ask(m.FollowReplicas(target=name, validates=True), for_s=0.2)
+        told = self.ask(m.FollowReplicas(target=name, privacies=(PUBLIC_DATA,)), for_s=0.2)
         self.run_till(lambda: any(one.state == "ready" for one in told[-1].replicas))
         return told
 

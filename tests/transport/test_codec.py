@@ -6,7 +6,7 @@ import dataclasses
 import math
 import struct
 import typing
-from enum import IntEnum
+from enum import Enum
 from functools import cache
 from pathlib import Path
 from random import Random
@@ -60,7 +60,7 @@ def _value(hint: Any, random: Random) -> Any:
         shape = tuple(random.choice((0, 1, 7, 2**40)) for _ in range(random.randrange(5)))
         digest = random.choice((None, _value(str, random)))
         return TensorRef(handle=Handle(0), shape=shape, dtype=_value(str, random), digest=digest)
-    if issubclass(hint, IntEnum):
+    if issubclass(hint, Enum):
         return random.choice(list(hint))
     return hint(**{name: _value(inner, random) for name, inner in _fields(hint).items()})
 

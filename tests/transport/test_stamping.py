@@ -50,7 +50,8 @@ def test_these_requests_are_stamped():
     with_key += (m.ErasePerson, m.ChangePerson, m.RevokeJoinLink, m.SetOrganizer)
     expected = {request: ["by"] for request in (*with_key, m.CompareStore, m.DeliverSetAside)}
     expected |= {m.FollowChanges: ["peer"], m.ReportStandby: ["state"]}
-    expected |= {m.ReportAnswer: ["reporter"], m.FollowReplicas: ["reporter"]}
+    expected |= {m.ReportAnswer: ["reporter"], m.FollowReplicas: ["reporter", "reader"]}
+    expected |= {m.Generate: ["reader"], m.Forward: ["reader"]}
     expected[m.ListPersonalKeys] = ["reader"]
     assert {request: list(identity_fields(request)) for request in REQUESTS if identity_fields(request)} == expected
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from dcnr.completions.ports import LanguageModel
+from dcnr.privacy import Privacy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,8 +27,6 @@ class ServingState:
     """Id of the replicas' weights with adapter and precision, with which fingerprints begin; '' = there is no replica."""
     constraints: bool = False
     """Whether a ready or loading replica supports a logit bias."""
-    trusted: bool = False
-    """Whether a ready or loading replica is on trusted PNodes."""
     busy: bool = False
     """Whether a replica is computing a request of this process."""
     unaudited: str = ""
@@ -42,6 +41,11 @@ class TextModel(LanguageModel, Protocol):
     @property
     def serving(self) -> ServingState: ...
 
-    def on_trusted_pnodes(self) -> TextModel:
-        """The same model, whose requests never reach an untrusted PNode. Raises :class:`~dcnr.errors.Refused` if it cannot ensure that."""
+    @property
+    def privacy(self) -> Privacy:
+        """The privacy of all its requests. It decides which replicas they reach, and which ones :attr:`serving` describes."""
+        ...
+
+    def with_privacy(self, privacy: Privacy) -> TextModel:
+        """The same model for requests of another privacy. Machines that may read those begin to load it."""
         ...

@@ -16,6 +16,7 @@ from dcnr.answers.truncation import prompt_room, truncated
 from dcnr.completions.messages import ChatInput
 from dcnr.completions.ports import Prompt
 from dcnr.documents.grounding.prompt import Setting, leaves_room, with_excerpts, with_setting
+from dcnr.trust.readers import COMMUNITY_DATA, TRUSTED_DATA, strictest
 
 _RESERVED_TOKENS = 1200
 """Tokens that a truncated conversation leaves free for excerpts: enough for those of a summary."""
@@ -77,9 +78,11 @@ def current_date() -> str:
 
 
 def allowed_model(model: TextModel, library: Library, sources: Sequence[Source]) -> TextModel:
-    """Returns the model, restricted to trusted PNodes if the charter keeps documents on those. Call it after the search for ``sources``,
-    which refreshes the library's copy of that rule."""
-    return model.on_trusted_pnodes() if library.trusted_only and (sources or library.count) else model
+    """Returns the model, whose requests are also as private as the documents: earlier answers of a conversation quote those even
+    without ``sources``. Call it after the search, which refreshes the library's copy of the charter's rule."""
+    if not (sources or library.count):
+        return model
+    return model.with_privacy(strictest(model.privacy, TRUSTED_DATA if library.trusted_only else COMMUNITY_DATA))
 
 
 async def answer_prompts(

@@ -16,10 +16,11 @@ from dcnr.cli.flags import adding, headings, parameter
 from dcnr.cli.generate import SAMPLING, sampling_option
 from dcnr.cli.gpu import GpuOption, await_gpu, restart_advice
 from dcnr.cli.hub import with_hub
-from dcnr.cli.options import NetworkOption, YesOption
+from dcnr.cli.options import AudienceOption, NetworkOption, YesOption
 from dcnr.cli.show.output import printable, warn
 from dcnr.config import LIMITS
 from dcnr.errors import Unreachable
+from dcnr.privacy import Audience
 from dcnr.roles.state import state_folder
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ def chat(
     think: Annotated[
         bool, typer.Option("--think", help="Turn on thinking mode, if the model has one, and show its reasoning.")
     ] = False,
+    audience: AudienceOption = Audience.TRUSTED,
     gpu: GpuOption = False,
     yes: YesOption = False,
     network: NetworkOption = None,
@@ -84,7 +86,7 @@ def chat(
             seed=seed,
             think=think,
         )
-        with _conversation(address, target, settings) as (loop, conversation):
+        with _conversation(address, target, settings, audience) as (loop, conversation):
             model = loop.run(conversation.model())
             if not (template := model.chat_template):
                 warn(no_template_warning(target, model.origin))
@@ -128,7 +130,9 @@ def running_network(given: str | None, purpose: str, *, gpu: bool) -> Iterator[t
 
 
 @contextmanager
-def _conversation(address: str, target: str, settings: ChatSettings) -> Iterator[tuple[LoopThread, Conversation]]:
+def _conversation(
+    address: str, target: str, settings: ChatSettings, audience: Audience
+) -> Iterator[tuple[LoopThread, Conversation]]:
     from dcnr.cli.conversation import Conversation
     from dcnr.completions.sandboxes.chat_templates import ChatTemplates
     from dcnr.platform.loop_thread import LoopThread
@@ -140,7 +144,7 @@ def _conversation(address: str, target: str, settings: ChatSettings) -> Iterator
     async def begin() -> Conversation:
         client = await stack.enter_async_context(connect_async(address))
         templates = await stack.enter_async_context(ChatTemplates())
-        models = await stack.enter_async_context(TextModels(client, templates, warn=warn))
+        models = await stack.enter_async_context(TextModels(client, templates, warn=warn, audience=audience))
         return Conversation(models, target, settings)
 
     try:

@@ -8,10 +8,11 @@ import typer
 
 from dcnr.cli.connection import open_client
 from dcnr.cli.hub import with_hub
-from dcnr.cli.options import JsonOption, NetworkOption, YesOption
+from dcnr.cli.options import AudienceOption, JsonOption, NetworkOption, YesOption
 from dcnr.cli.show.output import print_json, say_generated, warn
 from dcnr.config import LIMITS
 from dcnr.inference_types import RANGES
+from dcnr.privacy import Audience
 from dcnr.training.recipe import check_sampling_seed
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ def generate(
     temperature: Annotated[float, sampling_option("temperature")] = 0.8,
     top_p: Annotated[float, sampling_option("top_p")] = 1.0,
     seed: Annotated[int, typer.Option(help="The same seed gives the same text.")] = 0,
+    audience: AudienceOption = Audience.TRUSTED,
     yes: YesOption = False,
     network: NetworkOption = None,
     json: JsonOption = False,
@@ -62,7 +64,7 @@ def generate(
         info = net.trained(with_hub(net, target, yes))
         id, source, description = _weights_source(info)
         unchecked: set[str] = set()
-        pieces = net.generate(id, prompt, max_tokens, temperature, top_p, seed, unchecked.add)
+        pieces = net.generate(id, prompt, max_tokens, temperature, top_p, seed, unchecked.add, audience=audience)
         if json:
             text = "".join(pieces)
             print_json(

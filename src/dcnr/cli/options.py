@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from dcnr.model.lora import BASE_PRECISIONS
+from dcnr.privacy import Audience
 from dcnr.training.recipe import OPTIMIZERS
 
 # --- of most commands ----------------------------------------------------------------------------------------
@@ -33,6 +34,12 @@ PnodesOption = Annotated[
         help="Plan for the PNodes in a YAML or JSON file: `- {name: laptop, memory: 4GiB, gflops: 50, threads: 4, link: "
         "100M}`, one per line. link is the uplink in bytes per second: 1.25M for a home's 10 Mbit/s, by default a LAN's; numeric_class can replace threads; gpu_gflops and gpu_memory "
         "describe a GPU. Default: the PNodes of the running network.",
+    ),
+]
+AudienceOption = Annotated[
+    Audience,
+    typer.Option(
+        help="The machines of a community that may read the prompt: trusted ones and your own, also those of members, or also those of guests."
     ),
 ]
 YesOption = Annotated[bool, typer.Option("--yes", help="Download a model without asking.")]

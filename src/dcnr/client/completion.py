@@ -83,6 +83,7 @@ class Completion:
             min_tokens=min_tokens,
             serving=replica.serving,
             token=replica.token,
+            peer=replica.peer,
             signed=replica.audited and SIGNED_TOKENS in replica.features,
             gpu=self._may_use_gpu,
             prompt_logprobs=self.request.prompt_logprobs and self.scored < len(self.request.prompt) - 1,

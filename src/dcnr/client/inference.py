@@ -19,6 +19,7 @@ from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
 from dcnr.completions.outputs import EndDetector, TokenChunk
 from dcnr.completions.request import CompletionParams
 from dcnr.errors import NotInThisVersion, Refused
+from dcnr.privacy import Audience, audience_named
 from dcnr.protocol import messages as m
 
 
@@ -48,11 +49,19 @@ async def uncached_tokens(client: InferenceRequests, request: m.Generate) -> Asy
 class Answers:
     """Streams completions from the replicas of one model. Use it as an asynchronous context manager; while idle, it costs nothing."""
 
-    def __init__(self, client: InferenceRequests, target: str, precision: str = "", replicas: int = 0) -> None:
+    def __init__(
+        self,
+        client: InferenceRequests,
+        target: str,
+        precision: str = "",
+        replicas: int = 0,
+        audience: str = Audience.TRUSTED,
+    ) -> None:
         """``target``: a release, ``current``, a session, ``SESSION@STEP`` or a model. ``precision``: of the weights, ``int8``,
         ``fp16`` or ``float32``; '' = the network's default. ``replicas``: for a batch job, the number of PNodes to spread the requests over;
-        they unload the model afterwards, and no GPU computes its completions."""
-        self._replicas = ReplicaTracker(client, target, precision, replicas)
+        they unload the model afterwards, and no GPU computes its completions. ``audience``: the machines of a community that may read the
+        prompts of :meth:`stream`: ``trusted`` ones, also those of ``members``, or with ``public`` also those of guests."""
+        self._replicas = ReplicaTracker(client, target, precision, replicas, audience=audience_named(audience))
         self._chooser = ReplicaChooser(self._replicas, client.limits, target, batch_job=replicas > 0)
         self._streams = ReplicaStreams(client, self._replicas, self._chooser)
         self._failover, self._is_batch_job = FailoverQueue(), replicas > 0
@@ -78,8 +87,8 @@ class Answers:
 
     @property
     def reason(self) -> str:
-        """Why no PNode hosts a replica of the model, as known after :meth:`model`; '' = one is ready or loading."""
-        return self._replicas.reason
+        """Why no PNode hosts a replica that may read the client's prompts, as known after :meth:`model`; '' = one is ready or loading."""
+        return self._replicas.why_unserved(self._replicas.privacy)
 
     @property
     def replicas(self) -> ReplicaTracker:
@@ -100,7 +109,7 @@ class Answers:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
         return await choose_generator(self, tokens=tokens) is not None
 
-    def stream(
+    async def stream(
         self,
         prompt: Sequence[int],
         *,
@@ -114,7 +123,6 @@ class Answers:
         cache_salt: str = "",
         constraint: m.Constraint | None = None,
         drafts: bool = True,
-        trusted_only: bool = False,
         validate: bool = False,
         ballot: str = "",
         end_detector: EndDetector | None = None,
@@ -122,6 +130,7 @@ class Answers:
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, as :meth:`generate` does. The arguments are the fields of
         :class:`~dcnr.completions.request.CompletionParams`, and ``stop`` is its ``stop_tokens``."""
+        await self.model()  # The orchestrator tells whose machine this is.
         params = CompletionParams(
             prompt=tuple(prompt),
             max_tokens=max_tokens,
@@ -134,13 +143,15 @@ class Answers:
             cache_salt=cache_salt,
             constraint=constraint,
             drafts=drafts,
-            trusted_only=trusted_only,
+            privacy=self._replicas.privacy,
             validate=validate,
             ballot=ballot,
             end_detector=end_detector,
             patient=patient,
         )
-        return self.generate(params)
+        async with aclosing(self.generate(params)) as chunks:
+            async for chunk in chunks:
+                yield chunk
 
     async def generate(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
         """Streams a completion's tokens, at most until the context is full. Closing the generator aborts the request. The charter can

@@ -14,7 +14,9 @@ from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Unavailable, Un
 from dcnr.ids import PeerId
 from dcnr.inference.validation import too_long
 from dcnr.inference_types import CONSTRAINTS
+from dcnr.privacy import Audience, Privacy
 from dcnr.protocol import messages as m
+from dcnr.protocol.inference import LEFT_OUT
 from dcnr.training.recipe import MIN_TOKENS
 
 _LONG_TOKENS = 512
@@ -60,6 +62,7 @@ class ReplicaChooser:
                     reason_code="model_changed",
                 )
             now = asyncio.get_running_loop().time()
+            self._replicas.announce(completion.params.privacy)
             self.router.retain(self._replicas.ready)
             allowed = self._allowed(completion)
             if 0 < max(map(completion.room, allowed), default=0) < least_room:
@@ -74,10 +77,22 @@ class ReplicaChooser:
                 raise completion.lost
             left_s = max(completion.heard_at, self._replicas.moved_at) + self._patience_s(completion, allowed) - now
             if left_s <= 0:
-                why = self._replicas.last_reason or completion.lost or "the PNodes do not finish loading the model"
-                raise Unavailable(f"no replica serves {self._target!r}: {why}", reason_code="no_machine")
+                raise self._unserved(completion)
             backoffs_s = [self._retry_at(replica) - now for replica in ready]
             await self._replicas.changed(min([left_s, *backoffs_s]))
+
+    def _unserved(self, completion: Completion) -> Unavailable:
+        """The error of a request that has waited in vain for a replica."""
+        replicas, privacy = self._replicas, completion.params.privacy
+        why = replicas.why_unserved(privacy) or replicas.last_reason
+        if LEFT_OUT in why or (replicas.ready and not replicas.readable(privacy)):
+            return Unavailable(
+                f"no machine that may read this request serves {self._target!r}: {why or 'none has loaded it'}. "
+                f"{_helpful_machines(privacy)} would help",
+                reason_code="no_trusted_machine",
+            )
+        why = why or str(completion.lost or "the PNodes do not finish loading the model")
+        return Unavailable(f"no replica serves {self._target!r}: {why}", reason_code="no_machine")
 
     def record_success(self, replica: m.Replica) -> None:
         self._failures.pop(identity(replica), None)
@@ -106,7 +121,7 @@ class ReplicaChooser:
 
     def _allowed(self, completion: Completion) -> list[m.Replica]:
         """The ready and loading replicas that may get a request. Raises the reason if waiting for one would not help."""
-        known = (*self._replicas.ready, *self._replicas.loading)
+        known = self._replicas.readable(completion.params.privacy)
         allowed = [replica for replica in known if not _obstacle(replica, completion)]
         if rejection := completion.rejection:
             allowed = [replica for replica in allowed if identity(replica) != rejection.replica]
@@ -168,12 +183,19 @@ class ReplicaChooser:
         return 0.0 if failure is None else min(failure.until, failure.at + self._limits.response_silence_s)
 
 
+def _helpful_machines(privacy: Privacy) -> str:
+    """Names the machines that may read a request."""
+    if privacy.audience is not Audience.TRUSTED:
+        return "A trusted PNode, or a member's machine,"
+    return (
+        "A trusted PNode, or one of your own machines," if privacy.person else "A trusted PNode, or a wider audience,"
+    )
+
+
 def _obstacle(replica: m.Replica, completion: Completion) -> str:
     """Why a request must not go to a replica because that is untrusted, or ''."""
     if not replica.audited:
         return ""
-    if completion.params.trusted_only:
-        return "they must not read this request. Ask again when a trusted one has loaded the model, or ask without documents"
     why = completion.unchecked.get(identity(replica), replica.unaudited)
     return f"their response cannot be validated: {why}" if completion.params.validate and why else ""
 

@@ -23,6 +23,7 @@ from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release
 from dcnr.training.recipe import LONG_CONTEXT
+from dcnr.trust.readers import Audience, Privacy, Reader, may_read
 
 _REJECTED_S = 600.0
 """Time for which a client excludes a replica after a wrong signature. It ends, because a broken call to the orchestrator can look alike."""
@@ -65,6 +66,10 @@ class Model:
     step: int
 
 
+def _same_weights(first: Model | None, second: Model | None) -> bool:
+    return first is not None and second is not None and first == replace(second, context=first.context)
+
+
 def analysed(definition: Definition) -> Network | Definition:
     """Analyzes a served model, unless this client lacks one of its node types: only PNodes and orchestrators need them."""
     try:
@@ -89,6 +94,11 @@ def expected_context(network: Network | Definition, precision: str, nodes: Seque
     return max(lengths, default=min(needs.declared, limits.serving_positions_least))
 
 
+def reads(replica: m.Replica, privacy: Privacy) -> bool:
+    """Whether all PNodes of a replica may read a request."""
+    return all(may_read(reader, privacy) for reader in replica.readers or [Reader(trusted=not replica.audited)])
+
+
 @dataclass(frozen=True, slots=True)
 class _Report:
     """A client's complaint about a PNode, which it repeats ``until`` an event loop time."""
@@ -109,7 +119,9 @@ class ReplicaTracker:
         *,
         preemptible: bool = False,
         load: int = 0,
+        audience: Audience = Audience.TRUSTED,
     ) -> None:
+        """``audience``: that of the client's own prompts, for which the model is loaded before any request is announced."""
         self.loading: tuple[m.Replica, ...] = ()
         """The model's replicas that will accept requests when they have loaded the weights."""
         self.ready: tuple[m.Replica, ...] = ()
@@ -124,6 +136,13 @@ class ReplicaTracker:
         """Whether the charter demands that untrusted tokens are only released after their audit."""
         self.reason = ""
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
+        self.unserved = ""
+        """The orchestrator's reason why some requests have no replica that may read them, although there are others."""
+        self.privacy = Privacy(audience=audience)
+        """The privacy of the client's own prompts. On a member's machine, her machines may read them."""
+        self._announced: dict[Privacy, float] = {}
+        """The privacies of other recent requests, each with the loop time until which the orchestrator is told of it."""
+        self._changed_standings: dict[PeerId, Reader] = {}
         self.queued = self.too_large = False
         """Whether the model waits for its turn on the PNodes, and whether it fits on none of them."""
         self.last_reason = ""
@@ -218,6 +237,32 @@ class ReplicaTracker:
         self._avoided[peer] = _Report(
             asyncio.get_running_loop().time() + self._client.limits.serving_retry_s, unreachable
         )
+        self._subscribe_again()
+
+    def readable(self, privacy: Privacy) -> list[m.Replica]:
+        """The ready and loading replicas that may read a request."""
+        return [replica for replica in (*self.ready, *self.loading) if reads(replica, privacy)]
+
+    def why_unserved(self, privacy: Privacy) -> str:
+        """Why no ready or loading replica may read a request; '' = one may, or the orchestrator has not said why."""
+        return "" if self.readable(privacy) else self.reason or self.unserved
+
+    def announce(self, privacy: Privacy) -> None:
+        """Tells the orchestrator of a request, so that it loads the model on machines that may read it. That lasts for ``serving_ttl_s``."""
+        has_room = any(not replica.audited and not replica.waiting for replica in self.ready)
+        if has_room or privacy.audience is not Audience.TRUSTED:  # Most people then need no announcement of their own.
+            privacy = Privacy(audience=privacy.audience)
+        now = asyncio.get_running_loop().time()
+        before = self._privacies()
+        self._announced = {known: until for known, until in self._announced.items() if until > now}
+        self._announced[privacy] = now + self._client.limits.serving_ttl_s
+        if self.in_use and self._privacies() != before:
+            self._subscribe_again()
+
+    def _privacies(self) -> tuple[Privacy, ...]:
+        return tuple(dict.fromkeys((Privacy(audience=self.privacy.audience), *self._announced)))
+
+    def _subscribe_again(self) -> None:
         if self._task is not None:
             self._replaced.add(self._task)
             self._task.add_done_callback(self._replaced.discard)
@@ -236,9 +281,14 @@ class ReplicaTracker:
             self.avoid(replica.peer)
 
     def excludes(self, replica: m.Replica) -> bool:
-        """Whether this client has rejected a replica, or one of its stages is distrusted."""
+        """Whether this client has rejected a replica, or one of its stages is distrusted, or has another standing by now."""
+        hosts = replica.peer, *replica.later_stages
+        if any(
+            self._changed_standings.get(host, was) != was for host, was in zip(hosts, replica.readers, strict=False)
+        ):
+            return True
         rejected = not self._still_rejected().keys().isdisjoint((replica.peer, replica.serving))
-        return rejected or not self.distrusted.isdisjoint((replica.peer, *replica.later_stages))
+        return rejected or not self.distrusted.isdisjoint(hosts)
 
     def _still_rejected(self) -> dict[str, float]:
         now = asyncio.get_running_loop().time()
@@ -255,7 +305,7 @@ class ReplicaTracker:
             self._task.cancel()
         self._end_replaced()
         self._task = self._model = None
-        self.ready, self.loading, self._avoided = (), (), {}
+        self.ready, self.loading, self._avoided, self._announced = (), (), {}, {}
 
     def _end_replaced(self) -> None:
         for task in self._replaced:
@@ -268,7 +318,9 @@ class ReplicaTracker:
             now = asyncio.get_running_loop().time()
             self._avoided = {peer: report for peer, report in self._avoided.items() if report.until > now}
             unreachable = tuple(peer for peer, report in self._avoided.items() if report.unreachable)
-            request = replace(self._request, avoid=tuple(self._avoided), unreachable=unreachable)
+            request = replace(
+                self._request, avoid=tuple(self._avoided), unreachable=unreachable, privacies=self._privacies()
+            )
             try:
                 stream = self._client.stream(request, watched=True, on_begin=self._subscribed)
                 async with aclosing(stream):
@@ -297,7 +349,8 @@ class ReplicaTracker:
 
     def _apply(self, update: m.Replicas) -> None:
         self.updated_at, known = asyncio.get_running_loop().time(), self._progress()
-        if update.definition:  # The definition is only sent when the weights change.
+        before_model = self._model
+        if update.definition:  # The definition is only sent when the weights change, and to a new subscription.
             self._model = Model(
                 name=update.target,
                 network=update.network,
@@ -308,6 +361,7 @@ class ReplicaTracker:
                 session=update.session,
                 step=update.step,
             )
+        is_new = bool(update.definition) and not _same_weights(before_model, self._model)
         replicas = [replace(replica, context=replica.context or update.context) for replica in update.replicas]
         self.ready = tuple(replica for replica in replicas if replica.state == "ready")
         before, self.loading = self.loading, tuple(replica for replica in replicas if replica.state == "loading")
@@ -321,13 +375,15 @@ class ReplicaTracker:
             self.moved_at = self.updated_at
         self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
+        self._changed_standings = {one.peer: one.reader for one in update.changed}
+        self.unserved, self.privacy = update.unserved, replace(self.privacy, person=update.person)
         for one in before:
             if all(one.peer != other.peer for other in self.loading):
                 self._failed_at[one.peer] = max(one.progress, self._failed_at.get(one.peer, 0.0))
-        if self.ready or update.definition:
+        if self.ready or is_new:
             self._failed_at, self.last_reason = {}, ""
         further = not self._failed_at or any(one.progress > self._failed_at.get(one.peer, -1.0) for one in self.loading)
-        if further and (update.definition or self._progress() != known):  # A change of the load is no progress.
+        if further and (is_new or self._progress() != known):  # A change of the load is no progress.
             self.moved_at = self.updated_at
         self.last_reason = update.reason or self.last_reason
         self._notify()

@@ -26,6 +26,7 @@ from dcnr.inference.validation import fitting_tokens
 from dcnr.membership.invite import Invite
 from dcnr.model.graph import Definition, from_canonical_json
 from dcnr.model.positions import declared_length
+from dcnr.privacy import Audience
 from dcnr.protocol import messages as m
 from dcnr.protocol.base import Signed
 from dcnr.protocol.inference import CHECKED
@@ -347,16 +348,20 @@ class Requests:
         top_p: float = 1.0,
         seed: int = 0,
         on_unchecked: Callable[[str], None] | None = None,
+        audience: str = Audience.TRUSTED,
     ) -> AsyncIterator[str]:
         """Streams the completion of ``prompt``, without the prompt, from a session's newest checkpoint or from a release.
 
         The prompt is tokenized as by ``transformers``, with the BOS token. The completion ends after ``max_tokens``, at an end token, or
         when the context is full; but a session that began without a release goes on with a sliding window.
-        ``target``: a session, a model (then its newest session with a checkpoint) or a release, by id, prefix or name.
+        ``target``: a session, a model (then its newest session with a checkpoint) or a release, by id, prefix or name. ``audience``: as in
+        :meth:`answers`.
         ``on_unchecked`` is called with an untrusted PNode's id for each of its chunks that is used without an audit.
         """
         info = await self.trained(target)
-        async for piece in self.generate_from(info, prompt, max_tokens, temperature, top_p, seed, on_unchecked):
+        async for piece in self.generate_from(
+            info, prompt, max_tokens, temperature, top_p, seed, on_unchecked, audience
+        ):
             yield piece
 
     async def generate_from(
@@ -368,6 +373,7 @@ class Requests:
         top_p: float,
         seed: int,
         on_unchecked: Callable[[str], None] | None = None,
+        audience: str = Audience.TRUSTED,
     ) -> AsyncIterator[str]:
         """Streams a completion as :meth:`generate` does, from a session or release that was looked up already."""
         check_prompt(prompt)
@@ -390,7 +396,7 @@ class Requests:
         ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
         async with aclosing(
-            self._tokens(request, own_sampling(generation), ends, info, release, on_unchecked)
+            self._tokens(request, own_sampling(generation), ends, info, release, on_unchecked, audience)
         ) as generated:
             async for token in generated:
                 if token in ends:
@@ -408,13 +414,14 @@ class Requests:
         info: m.SessionInfo | ReleaseInfo,
         release: Release | None,
         on_unchecked: Callable[[str], None] | None,
+        audience: str,
     ) -> AsyncGenerator[int]:
         """Streams token ids from the generator that :func:`choose_generator` picks. The uncached one ignores the sampling ``defaults``."""
         whole, slides = len(request.prompt) + request.max_tokens, release is None
         uncached = whole if slides else await self.uncached_context(info)
         # The weights of a session that is training are on its PNodes already, and the next request will be for newer ones.
         in_place = not isinstance(info, ReleaseInfo) and info.state not in ENDED_STATES and whole <= uncached
-        async with self.answers(request.target) as answers:
+        async with self.answers(request.target, audience=audience) as answers:
             if not in_place and await choose_generator(answers, tokens=whole if slides else 1):
                 pieces = answers.stream(
                     request.prompt,
@@ -441,13 +448,14 @@ class Requests:
         _, definition = await self.network(info.release.network if isinstance(info, ReleaseInfo) else info.network)
         return declared_length(definition)
 
-    def answers(self, target: str, precision: str = "") -> Answers:
+    def answers(self, target: str, precision: str = "", audience: str = Audience.TRUSTED) -> Answers:
         """Returns a long-lived inference client for a release, ``current`` (the one that was promoted last), a session or a model.
 
         ``precision``: the weight format, such as ``int8``, ``fp16`` or ``float32``; by default ``int8``, or ``fp16`` if only
-        older PNodes can serve.
+        older PNodes can serve. ``audience``: the machines of a community that may read the prompts: ``trusted`` ones, also those of
+        ``members``, or with ``public`` also those of guests. On a member's machine, her own machines always may.
         """
-        return Answers(self, target, precision)
+        return Answers(self, target, precision, audience=audience)
 
     async def trained(self, target: str) -> m.SessionInfo | ReleaseInfo:
         """Finds the weights that ``target`` names: a session with a checkpoint, else a release. Raises as :meth:`newest_commit` does."""

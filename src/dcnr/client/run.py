@@ -295,10 +295,16 @@ class AsyncRun:
         return weights
 
     def generate(
-        self, prompt: str, max_tokens: int = 64, temperature: float = 0.8, top_p: float = 1.0, seed: int = 0
+        self,
+        prompt: str,
+        max_tokens: int = 64,
+        temperature: float = 0.8,
+        top_p: float = 1.0,
+        seed: int = 0,
+        audience: str = "trusted",
     ) -> AsyncIterator[str]:
-        """Stream a completion from the session's newest checkpoint."""
-        return self._client.generate(self.id, prompt, max_tokens, temperature, top_p, seed)
+        """Stream a completion from the session's newest checkpoint. ``audience``: the machines of a community that may read the prompt."""
+        return self._client.generate(self.id, prompt, max_tokens, temperature, top_p, seed, audience=audience)
 
 
 def last_event(info: m.SessionInfo) -> SessionEvent:

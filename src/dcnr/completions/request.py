@@ -9,8 +9,10 @@ from dcnr.completions.outputs import EndDetector
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.validation import fitting_tokens, only_scores
 from dcnr.inference_types import CONSTRAINTS, Ask, Constraint, Sampling
+from dcnr.privacy import Audience, Privacy
 
 _SEEDS = 2**31
+_TRUSTED_DATA = Privacy(audience=Audience.TRUSTED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,8 +49,8 @@ class CompletionParams:
     """Only requests with the same salt share entries of the prefix cache."""
     drafts: bool = True
     """Whether replicas may decode speculatively, which changes no token, but makes the timing depend on the text."""
-    trusted_only: bool = False
-    """Whether no untrusted PNode gets the request, not even after a failover, and so no auditor does."""
+    privacy: Privacy = _TRUSTED_DATA
+    """Decides which machines of a community get the request: as a replica, as one of its stages, after a failover, or as an auditor."""
     patient: bool = False
     """Whether the request waits for a loading replica even if that takes longer than ``client_patience_s`` to show progress."""
     validate: bool = False

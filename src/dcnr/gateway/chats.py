@@ -8,7 +8,7 @@ from typing import Any
 from dcnr.answers.outcome import AnswerType, Outcome
 from dcnr.answers.plan import AnswerRequest
 from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import ChatPrompt, Conversation, current_date, with_community_setting
+from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, current_date, with_community_setting
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import ChatInput, read_chat_input
 from dcnr.completions.parameters import read_completions, read_length
@@ -54,6 +54,7 @@ class ChatFields:
             return PendingAnswer(self.gateway, people.planner, request, self._generation)
         if people and fields.flag("community_prompt"):
             await people.library.refresh()
+            conversation = replace(conversation, model=allowed_model(model, people.library, ()))
             [conversation] = await with_community_setting([conversation], people.library)
         conversation = await conversation.truncated()
         prompt = await conversation.prompt()

@@ -27,7 +27,9 @@ from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
 from dcnr.gateway.unsupported import refuse_unsupported
+from dcnr.privacy import Audience, Privacy, audience_named
 from dcnr.session.release import CURRENT
+from dcnr.trust.readers import strictest
 
 DOCUMENTS_SUFFIX = "+documents"
 """The end of a model name that asks for passages, for programs that cannot add a field to their requests."""
@@ -72,6 +74,14 @@ class Gateway:
         """The URL that opens a passage in its document on the gateway's page."""
         return f"{self.url}/#/documents/{passage_id}"
 
+    def privacy(self, fields: Fields) -> Privacy:
+        """The privacy of a request's prompts. Its field ``audience`` can widen that of no person, but only narrow a person's own."""
+        asked = None if fields.get("audience") is None else audience_named(fields.get("audience"))
+        if self.caller is None:
+            return Privacy(audience=asked or Audience.TRUSTED)
+        own = self.caller.privacy
+        return strictest(own, replace(own, audience=asked or own.audience))
+
     def model_name(self, fields: Fields) -> str:
         return fields.text("model") or self.default_model
 
@@ -94,14 +104,14 @@ async def read_request(request: Request, *, chat: bool = False) -> tuple[Fields,
     fields = Fields.of(await request.body())
     refuse_unsupported(fields, chat=chat)
     gateway = gateway_of(request)
-    name = gateway.model_name(fields)
+    name, privacy = gateway.model_name(fields), gateway.privacy(fields)
     try:
-        return fields, await gateway.network.model(name)
+        return fields, (await gateway.network.model(name)).with_privacy(privacy)
     except UnknownName:  # A model's own name may end like that, and then takes precedence.
         if not (chat and name.endswith(DOCUMENTS_SUFFIX)):
             raise
     model = await gateway.network.model(name.removesuffix(DOCUMENTS_SUFFIX))
-    return fields.with_defaults(search_documents=True), model
+    return fields.with_defaults(search_documents=True), model.with_privacy(privacy)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -17,6 +17,7 @@ from dcnr.gateway.routes import Callers
 from dcnr.gateway.siblings import siblings_in
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.people.directory import key_sha256
+from dcnr.privacy import Audience, Privacy
 from dcnr.protocol import messages as m
 
 _FETCH_PAUSE_S = 0.1
@@ -37,6 +38,12 @@ class Caller:
     """The person's share of the queue: 1 without validated work, and ``person_weight_most`` with the most."""
     unconfirmed: bool = False
     organizer: bool = False
+    audience: Audience = Audience.TRUSTED
+    """The machines that may read the person's questions, beside her own."""
+
+    @property
+    def privacy(self) -> Privacy:
+        return Privacy(audience=self.audience, person=self.person)
 
     @property
     def kind(self) -> Callers:

@@ -8,6 +8,8 @@ from typing import Annotated
 from dcnr.ids import PeerId
 from dcnr.message import Message as Message
 from dcnr.message import Signed as Signed
+from dcnr.privacy import Privacy as Privacy
+from dcnr.privacy import Reader as Reader
 
 # The server overwrites a request's fields of these types with what the caller has proven (transport/grpc/stamping.py).
 CallerKey = Annotated[str, "caller's key"]
@@ -25,15 +27,6 @@ class Refusal(Message):
     kind: str
     reason: str
     reason_code: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Reader(Message):
-    """The standing of an admitted machine, which decides what it may read. One that is neither trusted nor a person's is a guest's."""
-
-    trusted: bool = False
-    person: str = ""
-    """Id of the confirmed person who owns the machine; '' = nobody does."""
 
 
 CallerReader = Annotated[Reader | None, "caller's or forwarded standing"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dcnr.ids import DatasetId, SessionId
-from dcnr.protocol.base import Message
+from dcnr.protocol.base import CallerReader, Message
 from dcnr.protocol.references import InlineTensor
 
 
@@ -50,6 +50,7 @@ class Forward(Message):
     """Step of the checkpoint that answered an earlier batch, 0 = initial weights; -1 = the newest."""
     last: bool = True
     """Whether this is the request's last batch, so that reserved memory can be released."""
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +77,7 @@ class Generate(Message):
     temperature: float
     top_p: float
     seed: int
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,13 +18,15 @@ from dcnr.inference_types import Range as Range
 from dcnr.inference_types import Sampling as Sampling
 from dcnr.inference_types import TokenLogprobs as TokenLogprobs
 from dcnr.inference_types import TokenSignature as TokenSignature
-from dcnr.protocol.base import ForwardedPeer, Message, Signed
+from dcnr.protocol.base import CallerReader, ForwardedPeer, Message, Privacy, Reader, Signed
 from dcnr.protocol.references import Neighbour, StateRef
 
 FINGERPRINT_DIGITS = 12
 """Leading digits of a replica's id and of its serving class that make up the fingerprint of its responses."""
 NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
+LEFT_OUT = "may not read the request"
+"""Part of the reason why a model has no replica, if that names PNodes that are left out for the privacy of its requests."""
 UNTRUSTED_SPLIT_GAIN = 1.5
 """Measured speedup over trusted replicas with which a split with untrusted stages is kept, and gets requests."""
 
@@ -112,10 +114,13 @@ class FollowReplicas(Message):
     unreachable: tuple[PeerId, ...] = ()
     """Those of ``avoid`` to which the connection has failed, or that were silent."""
     reporter: ForwardedPeer = ""
-    """Who reports ``unreachable`` and ``load``. Only the community's own gateways and producers are believed."""
+    """Who reports ``unreachable``, ``load`` and ``replicas``. Only the community's own gateways and producers are believed."""
     load: int = 0
     """Number of requests that the client has for the model, including those that it keeps in a queue of its own; 0 = only the replicas
     tell. It counts for as long as the subscription lasts."""
+    privacies: tuple[Privacy, ...] = ()
+    """The privacies of the client's requests, for each of which it needs a replica. A client that names none only gets trusted replicas."""
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +159,16 @@ class Replica(Message):
     """Why nothing can audit this untrusted replica, and what would help; '' = something can."""
     gpu: GpuState | None = None
     """The state of the GPU for this trusted replica's requests with :attr:`Ask.gpu`; ``None`` = it has none."""
+    readers: tuple[Reader, ...] = ()
+    """The standing of ``peer`` and of each of ``later_stages``; () = they are guests if the replica is ``audited``, and trusted otherwise."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangedStanding(Message):
+    """The present standing of a PNode whose trust or owner has recently changed."""
+
+    peer: PeerId
+    reader: Reader
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,6 +203,12 @@ class Replicas(Message):
     """Whether the model waits for its turn on PNodes whose memory other work has. Requests wait with it."""
     too_large: bool = False
     """Whether the model fits on none of the PNodes, nor on all together. Requests then fail at once with ``reason``."""
+    unserved: str = ""
+    """Why some requests have no replica that may read them, although there are ``replicas``."""
+    person: str = ""
+    """Id of the person who owns the subscriber's machine; '' = nobody does."""
+    changed: tuple[ChangedStanding, ...] = ()
+    """Clients cancel the requests that they have sent to these PNodes under another standing, and fail over."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,6 +43,7 @@ from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
 from dcnr.system.charter_files import read_draft
 from dcnr.training.dataset import tokenizer_key
+from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +54,6 @@ class CachedGenerator:
 
     answers: Answers
     model: Model
-    trusted_only: bool = False
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
         # Another release may have been promoted while the prompt was made, with another tokenizer or template.
@@ -61,8 +61,6 @@ class CachedGenerator:
             raise Unavailable(
                 f"{self.model.name!r} has just become another model: ask again", reason_code="model_changed"
             )
-        if self.trusted_only:
-            params = replace(params, trusted_only=True)
         async with aclosing(self.answers.generate(params)) as chunks:
             async for chunk in chunks:
                 yield chunk
@@ -92,7 +90,6 @@ class UncachedGenerator:
             )
 
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
-        assert not params.trusted_only, "on_trusted_pnodes refuses a model without a KV cache"
         if params.validate:
             await self._check_trusted()
         sampling = params.sampling
@@ -129,22 +126,23 @@ class TextModel(ChatModel):
 
     generator: CachedGenerator | UncachedGenerator
     context: int
+    privacy: Privacy = TRUSTED_DATA
 
     @property
     def serving(self) -> ServingState:
         if isinstance(self.generator, UncachedGenerator):
             return ServingState()
         replicas, model = self.generator.answers.replicas, self.generator.model
-        known = (*replicas.ready, *replicas.loading)
+        known = replicas.readable(self.privacy)
+        loading = [replica for replica in known if replica.state == "loading"]
         return ServingState(
             name="" if model.session or model.release is None else model.release.name,
-            replicas=len(replicas.ready),
-            progress=max((replica.progress for replica in replicas.loading), default=0.0),
-            reason=replicas.reason,
-            queued=replicas.queued,
+            replicas=len(known) - len(loading),
+            progress=max((replica.progress for replica in loading), default=0.0),
+            reason=replicas.why_unserved(self.privacy),
+            queued=replicas.queued and not known,
             weights=known[0].serving[:FINGERPRINT_DIGITS] if known else "",
             constraints=any(CONSTRAINTS in replica.features for replica in known),
-            trusted=any(not replica.audited for replica in known),
             busy=self.generator.answers.busy,
             unaudited=replicas.unaudited,
             validates=replicas.validate and any(replica.audited for replica in known),
@@ -155,19 +153,16 @@ class TextModel(ChatModel):
         """A warning for the user if this release's chat prompts may be wrong and importing it again would correct them; else ''."""
         return import_advice(self.generation, self.tokenizer.added, self.chat_template)
 
-    def on_trusted_pnodes(self) -> TextModel:
-        if isinstance(self.generator, UncachedGenerator):
-            raise Refused(
-                "the charter keeps documents on trusted PNodes, which a model without a KV cache cannot ensure"
-            )
+    def with_privacy(self, privacy: Privacy) -> TextModel:
+        if isinstance(self.generator, UncachedGenerator):  # It only uses trusted PNodes.
+            return replace(self, privacy=privacy)
         replicas = self.generator.answers.replicas
-        contexts = (replica.context for replica in (*replicas.ready, *replicas.loading) if not replica.audited)
-        return replace(
-            self, generator=replace(self.generator, trusted_only=True), context=max(contexts, default=self.context)
-        )
+        replicas.announce(privacy)
+        context = max((replica.context for replica in replicas.readable(privacy)), default=self.generator.model.context)
+        return replace(self, privacy=privacy, context=context)
 
     def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
-        return self.generator.stream(params)
+        return self.generator.stream(replace(params, privacy=self.privacy))
 
 
 class TextModels:
@@ -179,8 +174,11 @@ class TextModels:
         templates: ChatTemplates,
         precision: str = "",
         warn: Callable[[str], None] = logger.warning,
+        audience: Audience | None = None,
     ) -> None:
-        """``precision``: of the weights, as in ``Client.answers``. ``warn`` is called once for each release that should be imported again."""
+        """``precision``: of the weights, as in ``Client.answers``. ``warn`` is called once for each release that should be imported again.
+        ``audience``: as in ``Client.answers``, if all prompts are this process's own; ``None`` = each request sets its privacy."""
+        self._audience = audience
         self._client, self._templates, self._precision, self._warn = client, templates, precision, warn
         self._answers: dict[str, Answers] = {}
         """The inference client of each requested model name."""
@@ -305,7 +303,7 @@ class TextModels:
         if name not in self._answers:
             # Every vote brings new names, and each one's client has its last prompts, for routing.
             self._answers = {known: answers for known, answers in self._answers.items() if not answers.idle}
-            self._answers[name] = self._client.answers(name, self._precision)
+            self._answers[name] = self._client.answers(name, self._precision, self._audience or Audience.TRUSTED)
         answers = self._answers[name]
         try:
             model = await choose_generator(answers)
@@ -320,13 +318,14 @@ class TextModels:
         if model is None:
             await self._forget(name, answers)
             return await self._uncached_model(name)
-        return TextModel(
+        cached = TextModel(
             templates=self._templates,
             generator=CachedGenerator(answers=answers, model=model),
             context=model.context,
             tokenizer=await self._tokenizer(name, model.tokenizer),
             release=model.release,
         )
+        return cached.with_privacy(answers.replicas.privacy if self._audience else TRUSTED_DATA)
 
     async def _forget(self, name: str, answers: Answers) -> None:
         """Closes the inference client of a model name that gets no replicas, because requests could name any number of those."""

@@ -6,30 +6,10 @@ although its results need audits. What is derived from data, such as activations
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from enum import StrEnum
-
-from dcnr.protocol.base import Reader as Reader
+from dcnr.privacy import Audience as Audience
+from dcnr.privacy import Privacy as Privacy
+from dcnr.privacy import Reader as Reader
 from dcnr.trust.charter import Charter
-
-
-class Audience(StrEnum):
-    """The machines that may read some data. Each audience includes those before it."""
-
-    TRUSTED = "trusted"
-    MEMBERS = "members"
-    PUBLIC = "public"
-    """Every admitted machine, also those of guests."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Privacy:
-    """How private some data is."""
-
-    audience: Audience
-    person: str = ""
-    """Id of the person whose own machines may read the data too; '' = there is none."""
-
 
 GUEST = Reader()
 TRUSTED = Reader(trusted=True)

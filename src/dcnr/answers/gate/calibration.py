@@ -22,6 +22,7 @@ from dcnr.config import LIMITS
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.errors import DCNRError, Refused, Unavailable
 from dcnr.platform.durable import replace_whole
+from dcnr.trust.readers import TRUSTED_DATA
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +67,10 @@ class Calibrations:
             return None
         due = self._retry_at.get(weights, 0.0) <= asyncio.get_running_loop().time()
         if due and weights not in self._thresholds and weights not in self._running and not self._load(weights):
-            self._running[weights] = asyncio.create_task(self._calibrate(model, weights), name="calibration")
+            trusted = model.with_privacy(
+                TRUSTED_DATA
+            )  # Audits do not cover logprobs, and the result decides for everybody.
+            self._running[weights] = asyncio.create_task(self._calibrate(trusted, weights), name="calibration")
         return self._thresholds.get(weights)
 
     def state(self, model: TextModel) -> str:
@@ -139,8 +143,7 @@ async def _scores(model: TextModel, weights: str, cases: Sequence[Case]) -> list
             if not model.serving.busy:
                 break
             await asyncio.sleep(_POLL_S)
-        # Audits do not cover logprobs.
-        yes, no = await _logprobs(model.on_trusted_pnodes() if model.serving.trusted else model, question, weights)
+        yes, no = await _logprobs(model, question, weights)
         if not scores and max(yes, no) < _REPLY_LOGPROB_LEAST:
             break
         scores.append(yes - no)

@@ -38,7 +38,7 @@ class ClassMismatches:
             return
         if len(mismatched) >= MISMATCHES_MOST or not all(other.ready for other in others):
             return
-        unusable = {*served.recent_failures(), *mismatched}
+        unusable = {*served.no_substitutes(replica), *mismatched}
         if not replica.parts:  # It goes on serving while its substitute loads.
             served.load_another(effects.nodes.keys() - unusable)
         elif served.untrusted.fits_without(replica, unusable):

@@ -113,6 +113,7 @@ class ModelVersion:
             network=network.id,
             base=base_id(self.trained, self.states, self.precision),
             packed=packed_digest([sha256 for vnode, sha256 in self.states.items() if vnode not in adapters]),
+            privacy=lambda: self.source.privacy,
         )
 
     @cached_property

@@ -12,15 +12,15 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from dcnr.errors import DCNRError, UnknownName, UsageError
+from dcnr.errors import DCNRError, Refused, Unavailable, UnknownName, UsageError
 from dcnr.flow import Flow
 from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
-from dcnr.orchestrator.community.rules import believes_client, validates_responses
+from dcnr.orchestrator.community.rules import believes_client, reader_of, validates_responses
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference import contenders
+from dcnr.orchestrator.inference import contenders, demand
 from dcnr.orchestrator.inference.audit_queue import AuditQueue
 from dcnr.orchestrator.inference.claims import OngoingSessions, TrainingClaims
 from dcnr.orchestrator.inference.memory_advice import why_hopeless
@@ -33,6 +33,7 @@ from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
+from dcnr.trust.readers import GUEST, TRUSTED_DATA, may_read
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
@@ -59,8 +60,8 @@ class _Subscription:
     """The request ids of the subscribers whose reports are believed, each with the number of its requests."""
     preemptible: set[int] = field(default_factory=set)
     """The request ids of the subscribers that only keep the model loaded."""
-    older: set[int] = field(default_factory=set)
-    """The request ids of the subscribers that neither ask for signed tokens nor wait for verdicts."""
+    requests: dict[int, m.FollowReplicas] = field(default_factory=dict)
+    """The subscribers' requests, by their ids."""
 
     @property
     def sets(self) -> list[ReplicaSet]:
@@ -88,6 +89,8 @@ class ServedModels:
         self.turns = Turns(effects, ongoing, self._loaded)
         self._yielded: dict[PeerId, Instant] = {}
         """The PNodes that splits for speed and models without requests must leave to other work, each with the time until which they do."""
+        self._changed_until: dict[PeerId, float] = {}
+        """The PNodes whose standing has changed, each with the time until which a response that began before could still run."""
         self._watching = False
         """Whether :meth:`_watch_claims` runs."""
 
@@ -110,18 +113,18 @@ class ServedModels:
                 self._resolving.discard(request)
             if not connected:
                 return
+            demand.check_asker(message.reader, weights.source)
             if key not in self._subscriptions:
                 served, now = self._replica_set(weights), self._effects.now
                 subscription = _Subscription(name=message.target, precision=precision, served=served, renewed_at=now)
                 self._subscriptions[key] = subscription
                 self._effects.flows.start(self._renew(subscription, find))
         subscription = self._subscriptions[key]
-        subscription.followers[request] = None
-        if not message.validates:
-            subscription.older.add(request)
-        if message.replicas > 0:
-            subscription.batch_jobs[request] = message.replicas
+        demand.check_asker(message.reader, subscription.served.weights.source)
+        subscription.followers[request], subscription.requests[request] = None, message
         if believes_client(self._effects, message.reporter):
+            if message.replicas > 0:
+                subscription.batch_jobs[request] = message.replicas
             subscription.loads[request] = max(message.load, 0)
             subscription.served.mark_unreachable(message.unreachable)
         if message.preemptible:
@@ -151,7 +154,7 @@ class ServedModels:
         self._resolving.discard(request)
         for key, subscription in list(self._subscriptions.items()):
             subscription.preemptible.discard(request)
-            subscription.older.discard(request)
+            subscription.requests.pop(request, None)
             subscription.loads.pop(request, None)
             batch_job = subscription.batch_jobs.pop(request, 0)
             if subscription.followers.pop(request, self) is not self and not subscription.followers:
@@ -159,6 +162,31 @@ class ServedModels:
                 # The job's next model may need the memory.
                 unload = partial(ReplicaSet.end, reason="its evaluation has ended")
                 self._forget_unused(unload if batch_job else ReplicaSet.release)
+
+    def standing_changed(self, peer: PeerId) -> None:
+        """Acts on a machine's new trust or owner. Its own subscriptions begin again, and clients cancel their requests on it. Unless it is
+        trusted now, its replicas end too, because their prefix caches have prompts that it may no longer read."""
+        effects, reader, node = self._effects, self._reader(peer), self._effects.nodes[peer]
+        for subscription in list(self._subscriptions.values()):
+            for request in [id for id, message in subscription.requests.items() if message.reporter == peer]:
+                if subscription.requests[request].reader != reader:
+                    effects.refuse(request, Unavailable("the standing of this machine has changed"))
+                    self.gone(request)
+        for served in self._served.values():
+            if peer in served.told and not may_read(reader, served.weights.source.privacy):
+                served.replace_tokens()
+        hosting = [served for served in self._served.values() if any(peer in one.hosts for one in served.offered)]
+        if not (hosting or node.servings):  # As for each PNode that has just connected.
+            return
+        self._changed_until[peer] = effects.now + effects.limits.response_finish_s
+        if not reader.trusted:
+            for served in hosting:
+                served.reject(peer, "its standing in the community has changed", effects.limits.stage_silence_s)
+        self.reconcile()
+
+    def _reader(self, peer: PeerId) -> m.Reader:
+        node = self._effects.nodes.get(peer)
+        return GUEST if node is None else reader_of(self._effects, node)
 
     def is_served(self, release: str) -> bool:
         """Whether the release with this id is served, or about to be."""
@@ -318,7 +346,7 @@ class ServedModels:
         for served in dict.fromkeys(subscription.served for subscription in self._subscriptions.values()):
             # A turn lasts until heartbeats show the new replica's memory.
             starts = self.turns.is_queued(served.weights.id) and not any(replica.state for replica in served.offered)
-            if served not in idle and (starts or not served.replicas):
+            if served not in idle and (starts or served.unserved):
                 yield contenders.waiting_model(served)
         for auditors in self.audits.models.values():
             if auditors.awaited is not None:
@@ -334,8 +362,10 @@ class ServedModels:
         idle = self._idle()
         self._yielded = {peer: until for peer, until in self._yielded.items() if until > self._effects.now}
         self._lingering = {id: entry for id, entry in self._lingering.items() if entry[1] > self._effects.now}
+        self._changed_until = {peer: until for peer, until in self._changed_until.items() if until > self._effects.now}
         for served in self._served.values():
             served.batch_replicas, served.client_load, served.current = 0, 0, False
+            served.privacies = self._privacies(served)
             served.yield_memory(self._yielded, idle=served in idle)
         for subscription in self._subscriptions.values():
             served = subscription.served
@@ -350,7 +380,7 @@ class ServedModels:
         if self._effects.community is not None:
             self.audits.reconcile()
         self.turns.advance(list(self._waiters()))
-        for subscription in self._subscriptions.values():
+        for subscription in list(self._subscriptions.values()):
             newer = subscription.next
             # Without memory for both, the old weights have to go first, when they have no requests. They stay if the new ones cannot be
             # loaded for another reason, or if other work would get the memory.
@@ -360,7 +390,23 @@ class ServedModels:
                 newer.inherited_load = 0
                 subscription.served, subscription.next = newer, None
                 self._forget_unused(ReplicaSet.end)
+            self._refuse_non_readers(subscription)
             self._notify(subscription)
+
+    def _refuse_non_readers(self, subscription: _Subscription) -> None:
+        """Ends the subscriptions of those who may not read the weights that a name means by now."""
+        for request, message in list(subscription.requests.items()):
+            try:
+                demand.check_asker(message.reader, subscription.served.weights.source)
+            except Refused as error:
+                self._effects.refuse(request, error)
+                self.gone(request)
+
+    def _privacies(self, served: ReplicaSet) -> list[m.Privacy]:
+        subscriptions = (each for each in self._subscriptions.values() if served in each.sets)
+        requests = (request for each in subscriptions for request in each.requests.values())
+        effects = self._effects
+        return demand.distinct(effects, (one for request in requests for one in demand.announced(effects, request)))
 
     def _reconcile_regularly(self) -> None:
         self._timer_set = bool(self._subscriptions or self._effects.nodes.promised or self.audits.due())
@@ -378,15 +424,18 @@ class ServedModels:
         if served.offered and not known:
             why = f"clients cannot reach its PNode, because {nodes.route_problem(nodes[served.offered[0].peer])}"
         reason = "" if replicas else f"{why}. It will answer when that has changed"
-        queued, too_large = not replicas and self.turns.is_queued(weights.id), ""
-        if queued:
+        unserved = why if replicas and served.unserved else ""
+        queued, too_large = bool(unserved or not replicas) and self.turns.is_queued(weights.id), ""
+        if queued and not replicas:
             reason = f"{why}. It takes turns with the work that has the memory, and will answer then"
         elif not replicas:
             too_large = why_hopeless(weights)
             reason = too_large or reason
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         validate = validates_responses(self._effects)
+        changed = tuple(m.ChangedStanding(peer=peer, reader=self._reader(peer)) for peer in self._changed_until)
         coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted, validate
+        coarse += unserved, queued, changed
         loads = tuple(
             (replica.open, replica.prefill_tokens, replica.tokens_per_s, replica.prefill_per_s, replica.gpu)
             for replica in replicas
@@ -395,12 +444,14 @@ class ServedModels:
             routes = len(replicas) > 1 and not (
                 request in subscription.batch_jobs or request in subscription.preemptible
             )
+            asked = subscription.requests[request]
             view = (*coarse, loads) if routes else coarse
             if sent == view:
                 continue
             # The definition and the release only change with the weights.
             new_weights = sent is None or sent[0] != view[0]
             subscription.followers[request] = view
+            served.told.add(asked.reporter)
             update = m.Replicas(
                 target=subscription.name,
                 release=release.id if release is not None and weights.released else "",
@@ -418,10 +469,11 @@ class ServedModels:
                 validate=validate,
                 queued=queued,
                 too_large=bool(too_large),
+                unserved=unserved,
+                person="" if asked.reader is None else asked.reader.person,
+                changed=changed,
             )
-            self._effects.respond(
-                request, _for_older_client(update) if request in subscription.older else update, last=False
-            )
+            self._effects.respond(request, update if asked.privacies else _for_older_client(update), last=False)
 
     def _replica(self, peer: PeerId, replica: Replica) -> m.Replica:
         node, state = self._effects.nodes[peer], replica.state
@@ -447,12 +499,13 @@ class ServedModels:
             pipeline=replica.pipeline,
             unaudited=replica.unaudited,
             gpu=replica.gpu(self._effects),
+            readers=tuple(map(self._reader, replica.hosts)),
         )
 
 
 def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
     """The operator's warning if the replicas of a model cannot answer all requests; or ''."""
-    effects, name, replicas = served.effects, served.weights.name, served.replicas.values()
+    effects, name, replicas = served.effects, served.weights.name, served.replicas
     if warning := served.split_warning:
         return warning
     if not replicas and is_queued:
@@ -460,21 +513,22 @@ def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
     if not replicas:
         is_missed = served.reason and not served.yielded and any(node.usable for node in effects.nodes.values())
         return f"Nothing serves {name!r}: {served.reason}. Add a PNode, or give one more memory." if is_missed else ""
-    trusted_documents = effects.community is not None and effects.community.charter.trusted_documents
-    if trusted_documents and not any(replica.trusted(effects) for replica in replicas):
+    if TRUSTED_DATA in served.unserved:
         return (
-            f"Questions about documents fail, because the charter keeps them from the untrusted PNodes that serve {name!r}. "
+            f"Only untrusted PNodes serve {name!r}, and they may not read private requests: {served.reason}. "
             "Add a trusted PNode, or give one more memory."
         )
     return ""
 
 
 def _for_older_client(update: m.Replicas) -> m.Replicas:
-    """Hides the replicas whose responses an older client could not have audited, or would release before their audit."""
-    usable = tuple(one for one in update.replicas if not one.pipeline and not (one.audited and update.validate))
+    """Hides the untrusted replicas from a client that would send them any request."""
+    usable = tuple(one for one in update.replicas if not one.audited)
+    distrusted = *update.distrusted, *(one.peer for one in update.changed if not one.reader.trusted)
+    update = replace(update, distrusted=distrusted)
     if usable or not update.replicas:
         return replace(update, replicas=usable)
-    reason = "only untrusted PNodes serve this model, and this client or gateway is too old to have their responses checked: upgrade it"
+    reason = "only untrusted PNodes serve this model, and this client or gateway is too old to use them: upgrade it"
     return replace(update, replicas=(), reason=reason)
 
 
@@ -482,5 +536,6 @@ def _coarse(replica: m.Replica) -> _View:
     """The fields of a replica whose change every subscriber must hear of. Loads change all the time, and only matter for routing."""
     progress = int(20 * replica.progress)
     gpu_class = None if replica.gpu is None else replica.gpu.serving_class
-    abilities = replica.serving_class, replica.context, replica.audited, replica.unaudited, gpu_class
-    return replica.serving, replica.peer, replica.addresses, abilities, replica.state, progress, replica.waiting > 0
+    abilities = replica.serving_class, replica.context, replica.readers, replica.unaudited, gpu_class
+    route = replica.peer, replica.addresses, replica.token
+    return replica.serving, route, abilities, replica.state, progress, replica.waiting > 0

@@ -9,12 +9,13 @@ from itertools import accumulate
 from dcnr.ids import Incarnation, PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.community.rules import may_serve_on_gpu, trusts
+from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.splitting import Split, states_of
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
+from dcnr.trust.readers import Privacy
 from dcnr.trust.stages import Pipeline, layout_digest
 
 _STALLED_S = 300.0
@@ -69,6 +70,10 @@ class Replica:
 
     def trusted(self, effects: Effects) -> bool:
         return all(trusts(effects, effects.nodes[host]) for host in self.hosts)
+
+    def reads(self, effects: Effects, privacy: Privacy) -> bool:
+        """Whether all PNodes of the replica may read a request."""
+        return all(reads(effects, effects.nodes[host], privacy) for host in self.hosts)
 
     def credible_load(self, effects: Effects) -> int:
         """The load that counts for scaling. An untrusted PNode cannot claim more than one request beyond a batch."""

@@ -12,7 +12,7 @@ from dcnr.model.compatibility import announced
 from dcnr.model.inference_memory import InferenceMemory
 from dcnr.model.memory import mb
 from dcnr.model.weight_formats import PAGED_KV_CACHE, WeightFormat
-from dcnr.orchestrator.community.rules import may_serve_on_gpu, trusts
+from dcnr.orchestrator.community.rules import may_serve_on_gpu, reads, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.protocol.heartbeats import ServingState
 from dcnr.protocol.registration import NO_TORCH
@@ -27,7 +27,9 @@ from dcnr.training.recipe import (
     missing_features,
     remedy_for,
 )
+from dcnr.trust.readers import TRUSTED_DATA, Privacy
 
+UNREADABLE_WEIGHTS: Final = "not allowed to read these weights, which come from the community's data"
 TYPICAL_TOKENS: Final = 100
 """Length of a typical completion. PNodes are ranked by the time for it, with the latency to the first token."""
 _TOKEN_BYTES: Final = 200
@@ -65,6 +67,8 @@ class ReplicaNeeds:
     """Id of the base, whose replicas on a PNode share a process; '' = this one shares nothing."""
     packed: str = ""
     """Digest of the base's packed weights, which training may have mapped already."""
+    privacy: Callable[[], Privacy] = lambda: TRUSTED_DATA
+    """Returns the privacy of the weights, which can change while they are served."""
 
     @property
     def features(self) -> list[str]:
@@ -223,6 +227,8 @@ def unfit(need: ReplicaNeeds, effects: Effects, node: Node, *, trusted: bool = T
         return "without the node types of this model, install the version or package that has them"
     if not trusts(effects, node) and (trusted or not node.operator_known):
         return "not certified by an operator whom the community trusts"
+    if not reads(effects, node, need.privacy()):
+        return UNREADABLE_WEIGHTS
     return ""
 
 

@@ -1,31 +1,36 @@
 """Scales and repairs the replicas of one model version.
 
 There is one on a fast and near PNode, a spare on another machine, more while requests wait, and a replacement for each that is lost, paused
-or much slower than others. None of this is logged: PNodes drop a replica whose lease no orchestrator renews. Each orchestrator decides
+or much slower than others. An untrusted PNode only gets one for requests that it may read, and every request gets one that may read it.
+None of this is logged: PNodes drop a replica whose lease no orchestrator renews. Each orchestrator decides
 alone, but all use the same id (:attr:`.ModelVersion.id`), so that a PNode loads a model once for all of them.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import reads, trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.demand import NO_TRUSTED_PNODE, left_out
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica, new_replica
-from dcnr.orchestrator.inference.replica_placement import answer_speeds, choose_pnode, room_on
+from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS, answer_speeds, choose_pnode, room_on
 from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
+from dcnr.trust.readers import TRUSTED_DATA, Privacy, strictest
 
 _YIELDED = "training or another model needs the memory"
+_VALID_TOKENS = 2
+"""Number of an orchestrator's newest access tokens that a PNode accepts for a replica."""
 _FIRST_WAVE = 4
 """Number of PNodes that load a model together for a batch job. Later waves are as large as the number of ready replicas."""
 
@@ -72,6 +77,10 @@ class ReplicaSet:
     untrusted: UntrustedSplits = field(init=False)
     reason: str = ""
     """The reason why no further replica could be added."""
+    privacies: Sequence[Privacy] = (TRUSTED_DATA,)
+    """The privacies of the requests that clients have announced, the strictest first."""
+    told: set[str] = field(default_factory=set)
+    """The peer ids of the clients that know the access tokens of the replicas."""
     current: bool = False
     """Whether clients follow this model version as ``current``."""
     has_due_audits: bool = False
@@ -129,7 +138,21 @@ class ReplicaSet:
         ready = [replica for replica in self.replicas.values() if replica.ready]
         begun = [replica.begun_at for replica in self.replicas.values() if not replica.ready]
         growing = any(self.effects.now - at < self.effects.limits.serving_retry_s for at in begun)
-        return bool(ready) and (_capacity(ready) >= self.inherited_load or not growing)
+        covers = all(self._reading(ready, privacy) for privacy in self.privacies)
+        return bool(ready) and ((covers and _capacity(ready) >= self.inherited_load) or not growing)
+
+    @property
+    def unserved(self) -> list[Privacy]:
+        """The privacies of the requests that no ready or loading replica may read."""
+        return [privacy for privacy in self.privacies if not self._reading(self.replicas.values(), privacy)]
+
+    def _reading(self, replicas: Iterable[Replica], privacy: Privacy) -> list[Replica]:
+        return [replica for replica in replicas if replica.reads(self.effects, privacy)]
+
+    def no_substitutes(self, replica: Replica) -> dict[PeerId, str]:
+        """The PNodes that cannot take the place of a replica's host: they have recently failed, or may not read its requests."""
+        privacy = next((one for one in self.privacies if replica.reads(self.effects, one)), TRUSTED_DATA)
+        return left_out(self.effects, privacy) | self.recent_failures()
 
     @property
     def load(self) -> int:
@@ -191,6 +214,14 @@ class ReplicaSet:
         for peer in [peer for peer, replica in self.replicas.items() if host in replica.hosts]:
             self._dismiss(peer, reason)
 
+    def replace_tokens(self) -> None:
+        """Revokes the access tokens of all replicas. Subscribers get the new ones."""
+        self.told.clear()
+        for replica in self.offered:
+            for _ in range(_VALID_TOKENS):
+                replica.token = self.effects.draw_key()
+                replica.lease(self.weights, preemptible=replica not in self.replicas.values(), current=self.current)
+
     def yield_memory(self, peers: Collection[PeerId], *, idle: bool) -> None:
         """Keeps the split for speed off these PNodes until the next call, and all replicas if the model is ``idle``."""
         self._claimed, self.yielded = peers, peers if idle else ()
@@ -244,20 +275,45 @@ class ReplicaSet:
         if len(staying) < self.batch_replicas and now >= self._search_at:
             self._spread(len(staying), len(ready))
             return
+        unserved = [privacy for privacy in self.privacies if not self._reading(staying.values(), privacy)]
+        if staying and unserved and now >= self._search_at and (self._grow(unserved) or self._end_wider(unserved)):
+            return
         loading = [replica.begun_at for replica in staying.values() if not replica.ready]
         if loading and not ready:
             self._adopt_loaded()
         # Another PNode may load faster. More than two would only share the uplinks of the peers that have the weights.
         if len(loading) > 1 or (loading and now - loading[0] < self.effects.limits.serving_retry_s):
             return
-        load = max(sum(replica.credible_load(self.effects) for replica in ready.values()), self.client_load)
-        if _are_too_few(ready.values(), load) or not ready or _capacity(ready.values()) < self.inherited_load:
+        overloaded = self._overloaded(ready.values(), ready.values())
+        if overloaded or not ready or _capacity(ready.values()) < self.inherited_load:
             self._needed_at = now
             if now >= self._search_at:
-                self._grow()
+                self._grow(overloaded or self.privacies)
         elif now - self._compared_at >= self.effects.limits.rebalance_every_s and not self.batch_replicas:
             self._compared_at = now
-            self._rebalance(ready, load)
+            self._rebalance(ready)
+
+    def _overloaded(self, ready: Collection[Replica], remaining: Collection[Replica]) -> list[Privacy]:
+        """The privacies whose requests on the ``ready`` replicas exceed what those of the ``remaining`` ones run that may read them."""
+        overloaded = []
+        for privacy in self.privacies:
+            readers = self._reading(ready, privacy)
+            load = max(sum(replica.credible_load(self.effects) for replica in readers), self.client_load)
+            if readers and _are_too_few(self._reading(remaining, privacy), load):
+                overloaded.append(privacy)
+        return overloaded
+
+    def _end_wider(self, unserved: Sequence[Privacy]) -> bool:
+        """Ends an idle split whose PNodes are needed for one that may read the ``unserved`` requests too. Returns whether it has."""
+        for replica in [one for one in self.replicas.values() if one.pipeline and not one.load]:
+            served = [privacy for privacy in self.privacies if replica.reads(self.effects, privacy)]
+            for privacy in unserved:
+                omitted = left_out(self.effects, privacy) | self.recent_failures()
+                serves_all = all(strictest(privacy, other) == privacy for other in served)
+                if serves_all and not self.has_due_audits and self.untrusted.fits_without(replica, omitted):
+                    self._dismiss(replica.peer, "some requests are too private for one of its PNodes")
+                    return True
+        return False
 
     def _avoid_without_route(self) -> None:
         """Stops counting the replicas on PNodes that have had no route for longer than it takes to attach to a relay again."""
@@ -275,10 +331,13 @@ class ReplicaSet:
         if isinstance(candidate, Node):
             self._add(candidate)
 
-    def _grow(self) -> bool:
-        """Adds a replica if a PNode can take one, and returns whether it has."""
-        candidate, effects = self._best(), self.effects
-        self.reason = candidate if isinstance(candidate, str) else ""
+    def _grow(self, privacies: Sequence[Privacy]) -> bool:
+        """Adds a replica for the first of these privacies for which a PNode can take one, and returns whether it has."""
+        effects, candidates = self.effects, map(self._best, privacies)
+        candidate = strictest_reason = next(candidates)
+        if isinstance(strictest_reason, str):
+            candidate = next((other for other in candidates if not isinstance(other, str)), strictest_reason)
+        self.reason = strictest_reason if isinstance(strictest_reason, str) else ""
         if not isinstance(candidate, str):
             self._add(candidate)
         elif not self.replicas:
@@ -307,7 +366,7 @@ class ReplicaSet:
     def _spread(self, count: int, ready: int) -> None:
         """Adds replicas for batch jobs to the ``count`` that there are, in waves, because all download the weights over one uplink."""
         for _ in range(count, min(self.batch_replicas, ready + max(ready, _FIRST_WAVE))):
-            if not self._grow():
+            if not self._grow(self.privacies):
                 return
 
     def _leaves(self, peer: PeerId) -> bool:
@@ -328,6 +387,9 @@ class ReplicaSet:
             if reason := replica.why_barred(node, effects) or self._why_replaced(replica, host):
                 self.untrusted.failed(replica, host, reason if host in self._avoided else "")
                 self._dismiss(peer, reason)
+                return
+            if node.operator_known and not reads(effects, node, self.weights.source.privacy):
+                self._dismiss(peer, f"PNode {host[:12]} is {UNREADABLE_WEIGHTS}")
                 return
             state = replica.state_on(node)
             if state is None and node.leaving:  # Clients and standbys would wait for it as for one that loads.
@@ -370,10 +432,10 @@ class ReplicaSet:
         if not (replica.pipeline and replica.ready and host == replica.peer and host in self._avoided):
             return ""
         reported_at = self._avoided[host] - self.effects.limits.serving_retry_s
-        replaced = self.untrusted.heeds(replica, reported_at, self.recent_failures())
+        replaced = self.untrusted.heeds(replica, reported_at, self.no_substitutes(replica))
         return "a client does not reach it" if replaced else ""
 
-    def _rebalance(self, ready: dict[PeerId, Replica], load: int) -> None:
+    def _rebalance(self, ready: dict[PeerId, Replica]) -> None:
         """Adds a replica on a much faster PNode, on one with a much longer context, or a spare on a second machine; or ends the slowest
         one if it is not needed any more."""
         effects, need = self.effects, self.weights.need
@@ -382,19 +444,23 @@ class ReplicaSet:
         rivals, omitted = [ready[peer] for peer in trusted], self._omitted()
         signing = next((one for one in self.replicas.values() if one.pipeline and not one.trusted(effects)), None)
         fast = signing.peer if signing and signing.ready and self.untrusted.proves_faster(signing, rivals) else None
-        order = sorted(ready, key=lambda peer: (peer not in trusted, -speed(effects.nodes[peer]), peer))
+        unread = {peer for peer in ready if not any(ready[peer].reads(effects, one) for one in self.privacies)}
+        order = sorted(ready, key=lambda peer: (peer not in trusted, peer in unread, -speed(effects.nodes[peer]), peer))
         beside = effects.nodes.beside(order[0])
         # Loading can take a minute, for which all requests would wait if the only machine with a replica were lost.
         spare = next((peer for peer in order if peer in trusted and peer not in beside), None)
-        longest = min(order, key=lambda peer: (peer not in trusted, need.context_class(ready[peer].context)))
-        extra = [peer for peer in order[1:] if peer not in (spare, longest, fast)]
+        longest = min(
+            order, key=lambda peer: (peer not in trusted, peer in unread, need.context_class(ready[peer].context))
+        )
+        firsts = [next((peer for peer in order if ready[peer].reads(effects, one)), None) for one in self.privacies]
+        extra = [peer for peer in order[1:] if peer in unread or peer not in (spare, longest, fast, *firsts)]
         remaining = [replica for peer, replica in ready.items() if peer not in extra[-1:]]
-        if not extra or _are_too_few(remaining, load):
+        if not extra or self._overloaded(ready.values(), remaining):
             self._needed_at = effects.now
         elif effects.now - self._needed_at >= effects.limits.serving_ttl_s:
             self._dismiss(extra[-1], "the others are enough")
             return
-        candidate = self._best()
+        candidate, closed = self._best(TRUSTED_DATA), left_out(effects, self.privacies[-1])
         least = effects.limits.serving_gain * speed(effects.nodes[order[0]]) if trusted else 0.0
         if isinstance(candidate, Node) and trusts(effects, candidate) and speed(candidate) > least:
             self._add(candidate)
@@ -402,7 +468,9 @@ class ReplicaSet:
             self._add(longer)
         elif not trusted:
             self._move_to_trusted()
-        elif not signing and (split := self.untrusted.faster(rivals, {*omitted, *self._avoided, *self._claimed})):
+        elif not signing and (
+            split := self.untrusted.faster(rivals, {*omitted, *closed, *self._avoided, *self._claimed})
+        ):
             self._add(split)
         elif spare is None:
             # Half of its memory stays free for training.
@@ -458,8 +526,9 @@ class ReplicaSet:
         """The PNodes that would have room for a first replica if they ``freed`` these bytes, each with the memory that it lacks now. The
         order of preference is that of :meth:`_best`."""
         need, effects, nodes = self.weights.need, self.effects, self.effects.nodes
-        for trusted in (True, False):
-            rooms, gains = stage_rooms(need, effects, self._failed, trusted=trusted), {}
+        untrusted = [(False, {*self._failed, *left_out(effects, one)}) for one in self.unserved or self.privacies]
+        for trusted, omitted in ((True, set(self._failed)), *untrusted):
+            rooms, gains = stage_rooms(need, effects, omitted, trusted=trusted), {}
             for peer in filter(rooms.__contains__, (*freed, *rooms)):
                 emptied_bytes = nodes.free_bytes(nodes[peer], None) + freed.get(peer, 0)
                 missing_bytes = need.missing_on(nodes[peer], effects)
@@ -475,7 +544,7 @@ class ReplicaSet:
                         self.weights.layout, need, effects, {peer: rooms[peer] + added[peer] for peer in rooms}
                     )
                 else:
-                    split = self.untrusted.with_freed(added, self._failed)
+                    split = self.untrusted.with_freed(added, omitted)
                 if split is not None:
                     return {part.host.peer: added[part.host.peer] for part in split.parts}
         return {}
@@ -488,17 +557,18 @@ class ReplicaSet:
             self._add(candidate)
         return isinstance(candidate, Node)
 
-    def _best(self) -> Node | Split | str:
-        """Where to add a replica: a trusted PNode, else pipeline stages for the first replica or a batch job, else the same with
-        untrusted PNodes; or why nowhere. The first replica goes where the context is longest, and further ones where they are fastest."""
+    def _best(self, privacy: Privacy) -> Node | Split | str:
+        """Where to add a replica for requests of a privacy: a trusted PNode, else pipeline stages for the first replica or a batch job,
+        else the same with the untrusted PNodes that may read them; or why nowhere. The first replica goes where the context is longest, and
+        further ones where they are fastest."""
         need, effects, failed = self.weights.need, self.effects, self.recent_failures()
-        without = {*self.replicas, *self._avoided}
-        candidate = choose_pnode(need, effects, without, failed, longest=not self.replicas)
+        without, is_first = {*self.replicas, *self._avoided}, not self._reading(self.replicas.values(), privacy)
+        candidate = choose_pnode(need, effects, without, failed, longest=is_first)
         if isinstance(candidate, str) and self._avoided and not self.replicas:
             candidate = choose_pnode(need, effects, (), failed)  # Other clients may reach it.
         if isinstance(candidate, Node):
             return candidate
-        splits, omitted = not self.replicas or self.batch_replicas, self._omitted()
+        splits, omitted = is_first or self.batch_replicas, self._omitted()
         if splits:
             free, layout = stage_rooms(need, effects, omitted), self.weights.layout
             if (
@@ -509,11 +579,14 @@ class ReplicaSet:
                 return split
         if effects.community is None or self.making_room:
             return candidate
-        candidate = choose_pnode(need, effects, without, failed, trusted=False)
+        closed = left_out(effects, privacy)
+        candidate = choose_pnode(need, effects, without, failed | closed, trusted=False)
         if isinstance(candidate, Node) or not splits:
             return candidate
         former = self.former.get(need.model)
-        return self.untrusted.place(omitted, former.replica.parts if former else ()) or candidate
+        if not any(node.usable and node.operator for node in effects.nodes.values()):
+            candidate = f"{candidate}; {NO_TRUSTED_PNODE}"
+        return self.untrusted.place({*omitted, *closed}, former.replica.parts if former else ()) or candidate
 
     def _split_like_others(self, free: Mapping[PeerId, int]) -> Split | None:
         """The stages of another replica of the same base, if this one fits beside them: equal stages map the same weights."""

@@ -10,6 +10,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Release
 from dcnr.model import metrics
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.demand import check_asker
 from dcnr.orchestrator.inference.evaluation import Evaluation
 from dcnr.orchestrator.inference.forward import ForwardPasses, ForwardRequest, batch_problem
 from dcnr.orchestrator.inference.read_only import MakeRoom, Registry
@@ -36,6 +37,7 @@ class Serving:
 
     def generate(self, request: int, message: m.Generate, source: ModelSource) -> None:
         """Streams tokens from the source's newest checkpoint."""
+        check_asker(message.reader, source)
         base, network = self._registry.newest(source), source.served
         if problem := generation_problem(network):
             raise UsageError(problem)
@@ -54,6 +56,7 @@ class Serving:
 
     def forward(self, request: int, message: m.Forward, source: ModelSource) -> None:
         """Computes one batch with the checkpoint that ``message`` names, else the newest one, else the initial weights."""
+        check_asker(message.reader, source)
         base = self._forward_base(source, message.step)
         if base is None:
             what = "no readable checkpoint" if message.step < 0 else f"no checkpoint of step {message.step} any more"

@@ -11,7 +11,7 @@ import dataclasses
 import math
 import typing
 from collections.abc import Callable
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 from operator import attrgetter
 from typing import Any
 
@@ -142,7 +142,7 @@ def _is_scalar(hint: Any) -> bool:
 
 
 def _is_enum(hint: Any) -> bool:
-    return isinstance(hint, type) and issubclass(hint, IntEnum)
+    return isinstance(hint, type) and issubclass(hint, IntEnum | StrEnum)
 
 
 def _item(owner: type[Any], name: str, hint: Any) -> tuple[_Convert, _Convert]:
@@ -155,7 +155,7 @@ def _item(owner: type[Any], name: str, hint: Any) -> tuple[_Convert, _Convert]:
     if hint is TensorRef:
         return _encode_tensor, decode_tensor
     if _is_enum(hint):
-        return int, hint
+        return attrgetter("value"), hint
     conversion = _conversion(hint)
     return (lambda value: _encode(conversion, value)), (lambda proto: _decode(conversion, proto))
 

@@ -40,6 +40,8 @@ from dcnr.transport.grpc.uploads import OutgoingObject, read, send
 logger = logging.getLogger(__name__)
 _T = TypeVar("_T")
 _METHODS = {m.name: m for name in ("Data", "Serving") for m in services_pb2.DESCRIPTOR.services_by_name[name].methods}
+_AT = " at "
+"""Separates the id of the only PNode to which a pooled connection may lead from its addresses."""
 
 
 class DataClient:
@@ -218,7 +220,7 @@ class DataClient:
 
     async def answer(self, addresses: Sequence[str], question: Ask) -> AsyncGenerator[Answered]:
         """Stream the response to an inference request, without retries. Raises the PNode's refusal, :class:`Unreachable` if it is silent."""
-        address = ",".join(addresses)
+        address = question.peer + _AT + ",".join(addresses)
         self._pnodes.add(address)
         streamed = self._streamed(address, "Answer", to_proto(question))
         async with self._connected(address) as connection, aclosing(streamed) as replies:
@@ -490,14 +492,21 @@ class DataClient:
 
     async def _open(self, addresses: str) -> Channel:
         """Open a channel to the first reachable one of a PNode's comma-separated addresses."""
+        expected, _, listed = addresses.rpartition(_AT)
         reasons = []
-        for address in addresses.split(","):
+        for address in listed.split(","):
             try:
-                return await self._opener.open_channel(
+                channel = await self._opener.open_channel(
                     address, transport.message_bytes(self._limits), to_orchestrator=addresses not in self._pnodes
                 )
+                # Machines in different homes have equal private addresses, and a router passes one on to another machine.
+                if not expected or self._opener.peer_at(address) in (None, expected):
+                    return channel
+                self._opener.forget(address)
+                await channel.close()
+                raise Unreachable(f"another machine answers at {address}")
             except DCNRError as error:
-                if address == addresses:
+                if address == listed:
                     raise
                 reasons.append(f"{address}: {error}")
         raise Unreachable("; ".join(reasons))
@@ -506,7 +515,7 @@ class DataClient:
         """Give up a connection with its pinned certificates. A pinned address is not probed, so it would hide the PNode's other addresses,
         or a new PNode at its place."""
         if self._channels.get(addresses, failed) is failed:  # Otherwise another call has connected since.
-            for address in addresses.split(","):
+            for address in addresses.rpartition(_AT)[2].split(","):
                 self._opener.forget(address)
         self._give_up(addresses, failed)
 

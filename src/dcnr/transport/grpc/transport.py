@@ -16,6 +16,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, WireError
+from dcnr.ids import PeerId
 from dcnr.membership.identity import TLS_NAME
 from dcnr.platform.accounts import is_own_connection
 from dcnr.platform.machine_name import alias
@@ -96,6 +97,9 @@ class Channels(Protocol):
     def forget(self, address: str) -> None:
         """Drop what is cached about an address, because it did not answer, or showed another certificate."""
 
+    def peer_at(self, address: str) -> PeerId | None:
+        """The peer that has last proven itself at an address; ``None`` = nobody has."""
+
 
 class PlainChannels:
     """Opens channels without encryption."""
@@ -111,6 +115,9 @@ class PlainChannels:
         return open_channel(target, self._limits, receive_bytes, http_proxy)
 
     def forget(self, address: str) -> None: ...
+
+    def peer_at(self, address: str) -> PeerId | None:
+        return None
 
 
 def is_other_certificate(error: DCNRError) -> bool:

@@ -2092,34 +2092,38 @@ class ReleaseDeleted(_message.Message):
     def __init__(self, release: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
 
 class Generate(_message.Message):
-    __slots__ = ("target", "prompt", "max_tokens", "temperature", "top_p", "seed")
+    __slots__ = ("target", "prompt", "max_tokens", "temperature", "top_p", "seed", "reader")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
     MAX_TOKENS_FIELD_NUMBER: _ClassVar[int]
     TEMPERATURE_FIELD_NUMBER: _ClassVar[int]
     TOP_P_FIELD_NUMBER: _ClassVar[int]
     SEED_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     target: str
     prompt: _containers.RepeatedScalarFieldContainer[int]
     max_tokens: int
     temperature: float
     top_p: float
     seed: int
-    def __init__(self, target: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., temperature: _Optional[float] = ..., top_p: _Optional[float] = ..., seed: _Optional[int] = ...) -> None: ...
+    reader: Reader
+    def __init__(self, target: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., temperature: _Optional[float] = ..., top_p: _Optional[float] = ..., seed: _Optional[int] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class Forward(_message.Message):
-    __slots__ = ("target", "inputs", "rows", "step", "last")
+    __slots__ = ("target", "inputs", "rows", "step", "last", "reader")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     INPUTS_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     target: str
     inputs: _containers.RepeatedCompositeFieldContainer[InlineTensor]
     rows: int
     step: int
     last: bool
-    def __init__(self, target: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InlineTensor, _Mapping]]] = ..., rows: _Optional[int] = ..., step: _Optional[int] = ..., last: bool = ...) -> None: ...
+    reader: Reader
+    def __init__(self, target: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InlineTensor, _Mapping]]] = ..., rows: _Optional[int] = ..., step: _Optional[int] = ..., last: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class Forwarded(_message.Message):
     __slots__ = ("session", "step", "output", "shape", "dtype", "data")
@@ -2170,7 +2174,7 @@ class Sampling(_message.Message):
     def __init__(self, temperature: _Optional[float] = ..., top_k: _Optional[int] = ..., top_p: _Optional[float] = ..., min_p: _Optional[float] = ..., repetition_penalty: _Optional[float] = ..., presence_penalty: _Optional[float] = ..., frequency_penalty: _Optional[float] = ..., seed: _Optional[int] = ...) -> None: ...
 
 class Ask(_message.Message):
-    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt", "constraint", "no_drafts", "signed", "gpu")
+    __slots__ = ("serving", "token", "prompt", "max_tokens", "sampling", "given", "stop", "logprobs", "prompt_logprobs", "min_tokens", "cache_salt", "constraint", "no_drafts", "signed", "gpu", "peer")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     PROMPT_FIELD_NUMBER: _ClassVar[int]
@@ -2186,6 +2190,7 @@ class Ask(_message.Message):
     NO_DRAFTS_FIELD_NUMBER: _ClassVar[int]
     SIGNED_FIELD_NUMBER: _ClassVar[int]
     GPU_FIELD_NUMBER: _ClassVar[int]
+    PEER_FIELD_NUMBER: _ClassVar[int]
     serving: str
     token: str
     prompt: _containers.RepeatedScalarFieldContainer[int]
@@ -2201,7 +2206,8 @@ class Ask(_message.Message):
     no_drafts: bool
     signed: bool
     gpu: bool
-    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: bool = ..., signed: bool = ..., gpu: bool = ...) -> None: ...
+    peer: str
+    def __init__(self, serving: _Optional[str] = ..., token: _Optional[str] = ..., prompt: _Optional[_Iterable[int]] = ..., max_tokens: _Optional[int] = ..., sampling: _Optional[_Union[Sampling, _Mapping]] = ..., given: _Optional[int] = ..., stop: _Optional[_Iterable[int]] = ..., logprobs: _Optional[int] = ..., prompt_logprobs: bool = ..., min_tokens: _Optional[int] = ..., cache_salt: _Optional[str] = ..., constraint: _Optional[_Union[Constraint, _Mapping]] = ..., no_drafts: bool = ..., signed: bool = ..., gpu: bool = ..., peer: _Optional[str] = ...) -> None: ...
 
 class Constraint(_message.Message):
     __slots__ = ("grammar", "logit_bias", "tokenizer", "feature")
@@ -2324,7 +2330,7 @@ class AnswerAudited(_message.Message):
     def __init__(self, answer: _Optional[str] = ..., receipt: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class FollowReplicas(_message.Message):
-    __slots__ = ("target", "precision", "avoid", "replicas", "preemptible", "validates", "unreachable", "reporter", "load")
+    __slots__ = ("target", "precision", "avoid", "replicas", "preemptible", "validates", "unreachable", "reporter", "load", "privacies", "reader")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     PRECISION_FIELD_NUMBER: _ClassVar[int]
     AVOID_FIELD_NUMBER: _ClassVar[int]
@@ -2334,6 +2340,8 @@ class FollowReplicas(_message.Message):
     UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
     REPORTER_FIELD_NUMBER: _ClassVar[int]
     LOAD_FIELD_NUMBER: _ClassVar[int]
+    PRIVACIES_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     target: str
     precision: str
     avoid: _containers.RepeatedScalarFieldContainer[str]
@@ -2343,10 +2351,28 @@ class FollowReplicas(_message.Message):
     unreachable: _containers.RepeatedScalarFieldContainer[str]
     reporter: str
     load: int
-    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ..., validates: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reporter: _Optional[str] = ..., load: _Optional[int] = ...) -> None: ...
+    privacies: _containers.RepeatedCompositeFieldContainer[Privacy]
+    reader: Reader
+    def __init__(self, target: _Optional[str] = ..., precision: _Optional[str] = ..., avoid: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., preemptible: bool = ..., validates: bool = ..., unreachable: _Optional[_Iterable[str]] = ..., reporter: _Optional[str] = ..., load: _Optional[int] = ..., privacies: _Optional[_Iterable[_Union[Privacy, _Mapping]]] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+
+class Privacy(_message.Message):
+    __slots__ = ("audience", "person")
+    AUDIENCE_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    audience: str
+    person: str
+    def __init__(self, audience: _Optional[str] = ..., person: _Optional[str] = ...) -> None: ...
+
+class ChangedStanding(_message.Message):
+    __slots__ = ("peer", "reader")
+    PEER_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
+    peer: str
+    reader: Reader
+    def __init__(self, peer: _Optional[str] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class Replica(_message.Message):
-    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages", "pipeline", "unaudited", "gpu")
+    __slots__ = ("serving", "peer", "addresses", "token", "serving_class", "state", "progress", "tokens_per_s", "open", "waiting", "latency_s", "audited", "features", "context", "prefill_per_s", "prefill_tokens", "later_stages", "pipeline", "unaudited", "gpu", "readers")
     SERVING_FIELD_NUMBER: _ClassVar[int]
     PEER_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -2367,6 +2393,7 @@ class Replica(_message.Message):
     PIPELINE_FIELD_NUMBER: _ClassVar[int]
     UNAUDITED_FIELD_NUMBER: _ClassVar[int]
     GPU_FIELD_NUMBER: _ClassVar[int]
+    READERS_FIELD_NUMBER: _ClassVar[int]
     serving: str
     peer: str
     addresses: _containers.RepeatedScalarFieldContainer[str]
@@ -2387,10 +2414,11 @@ class Replica(_message.Message):
     pipeline: bytes
     unaudited: str
     gpu: GpuState
-    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ...) -> None: ...
+    readers: _containers.RepeatedCompositeFieldContainer[Reader]
+    def __init__(self, serving: _Optional[str] = ..., peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., token: _Optional[str] = ..., serving_class: _Optional[str] = ..., state: _Optional[str] = ..., progress: _Optional[float] = ..., tokens_per_s: _Optional[float] = ..., open: _Optional[int] = ..., waiting: _Optional[int] = ..., latency_s: _Optional[float] = ..., audited: bool = ..., features: _Optional[_Iterable[str]] = ..., context: _Optional[int] = ..., prefill_per_s: _Optional[float] = ..., prefill_tokens: _Optional[int] = ..., later_stages: _Optional[_Iterable[str]] = ..., pipeline: _Optional[bytes] = ..., unaudited: _Optional[str] = ..., gpu: _Optional[_Union[GpuState, _Mapping]] = ..., readers: _Optional[_Iterable[_Union[Reader, _Mapping]]] = ...) -> None: ...
 
 class Replicas(_message.Message):
-    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate", "queued", "too_large")
+    __slots__ = ("target", "release", "session", "step", "network", "tokenizer", "context", "definition", "description", "replicas", "reason", "distrusted", "unaudited", "validate", "queued", "too_large", "unserved", "person", "changed")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
@@ -2407,6 +2435,9 @@ class Replicas(_message.Message):
     VALIDATE_FIELD_NUMBER: _ClassVar[int]
     QUEUED_FIELD_NUMBER: _ClassVar[int]
     TOO_LARGE_FIELD_NUMBER: _ClassVar[int]
+    UNSERVED_FIELD_NUMBER: _ClassVar[int]
+    PERSON_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
     target: str
     release: str
     session: str
@@ -2423,7 +2454,10 @@ class Replicas(_message.Message):
     validate: bool
     queued: bool
     too_large: bool
-    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: bool = ..., queued: bool = ..., too_large: bool = ...) -> None: ...
+    unserved: str
+    person: str
+    changed: _containers.RepeatedCompositeFieldContainer[ChangedStanding]
+    def __init__(self, target: _Optional[str] = ..., release: _Optional[str] = ..., session: _Optional[str] = ..., step: _Optional[int] = ..., network: _Optional[str] = ..., tokenizer: _Optional[str] = ..., context: _Optional[int] = ..., definition: _Optional[bytes] = ..., description: _Optional[bytes] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., reason: _Optional[str] = ..., distrusted: _Optional[_Iterable[str]] = ..., unaudited: _Optional[str] = ..., validate: bool = ..., queued: bool = ..., too_large: bool = ..., unserved: _Optional[str] = ..., person: _Optional[str] = ..., changed: _Optional[_Iterable[_Union[ChangedStanding, _Mapping]]] = ...) -> None: ...
 
 class ValidateSession(_message.Message):
     __slots__ = ("session", "top_k")

@@ -1,0 +1,55 @@
+"""Which PNodes may read the requests that clients have announced for a model."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dcnr.errors import Refused
+from dcnr.ids import PeerId
+from dcnr.membership.callers import BECOME_A_MEMBERS
+from dcnr.orchestrator.community.rules import believes_client, reads
+from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.source import ModelSource
+from dcnr.protocol import messages as m
+from dcnr.protocol.inference import LEFT_OUT
+from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read
+
+NO_TRUSTED_PNODE = "no trusted PNode is connected: switch one on, or add one with `dcnr invite --trusted`"
+
+
+def check_asker(reader: Reader | None, source: ModelSource) -> None:
+    """Raises :class:`Refused` if a caller may not read a model's weights. Its outputs are derived from them."""
+    if reader is not None and not may_read(reader, source.privacy):
+        raise Refused(
+            f"these weights come from the community's data, which this machine may not read. {BECOME_A_MEMBERS}",
+            reason_code="guest_machine",
+        )
+
+
+def announced(effects: Effects, message: m.FollowReplicas) -> list[Privacy]:
+    """The privacies of a subscriber's requests. Only the community's gateways ask for other people than their machine's owner."""
+    privacies = list(message.privacies or [TRUSTED_DATA])
+    if not believes_client(effects, message.reporter):
+        privacies = [Privacy(audience=privacy.audience) for privacy in privacies]
+    if message.reader is not None and (owner := message.reader.person):
+        privacies += [Privacy(audience=privacy.audience, person=owner) for privacy in privacies]
+    return privacies
+
+
+def distinct(effects: Effects, privacies: Iterable[Privacy]) -> list[Privacy]:
+    """The privacies that differ in the connected PNodes that may read them, the strictest first."""
+    owners = {node.person for node in effects.nodes.values() if node.usable}
+    kinds = set()
+    for privacy in privacies:
+        is_own = privacy.audience is Audience.TRUSTED and privacy.person in owners
+        kinds.add(privacy if is_own else Privacy(audience=privacy.audience))
+    return sorted(kinds, key=lambda privacy: (list(Audience).index(privacy.audience), privacy.person))
+
+
+def left_out(effects: Effects, privacy: Privacy) -> dict[PeerId, str]:
+    """The PNodes that may not read requests of this privacy, each with the reason."""
+    return {
+        peer: f"{'a member' if node.person else 'a guest'}'s machine, which {LEFT_OUT}"
+        for peer, node in effects.nodes.items()
+        if not reads(effects, node, privacy)
+    }
