@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from functools import partial
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class Asked[T]:
@@ -67,12 +65,12 @@ class Flows:
         self.everywhere: dict[Flow[Any], None] = {} if beside is None else beside.everywhere
         """Running flows of all related scopes. The simulator searches it for flows that never end."""
 
-    def start(self, flow: Flow[T], then: Callable[[T], None] = lambda result: None) -> None:
+    def start[T](self, flow: Flow[T], then: Callable[[T], None] = lambda result: None) -> None:
         """Runs ``flow`` to its first ``await``, and resumes it with every result. ``then`` gets its return value."""
         self._running[flow] = self.everywhere[flow] = None
         self._resume(flow, None, then)
 
-    def run(self, flow: Flow[T]) -> Asked[T]:
+    def run[T](self, flow: Flow[T]) -> Asked[T]:
         """Returns an awaitable that runs ``flow`` in this scope, so that it continues even if the awaiting flow is stopped."""
         return Asked(partial(self.start, flow))
 
@@ -84,7 +82,7 @@ class Flows:
             if not flow.cr_running:  # type: ignore[attr-defined]
                 flow.close()
 
-    def _resume(self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
+    def _resume[T](self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
         while flow in self._running:  # A loop, because a long chain of immediate answers must not fill the stack.
             try:
                 asked = flow.send(answer)
@@ -107,7 +105,7 @@ class Flows:
                 return
             answer = reply.answers[0]
 
-    def _wake(self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
+    def _wake[T](self, flow: Flow[T], answer: Any, then: Callable[[T], None]) -> None:
         # The garbage collector closes the flows of a discarded state machine in any order, and one's ``finally`` may wake another.
         if flow.cr_frame is not None:  # type: ignore[attr-defined]
             self._resume(flow, answer, then)

@@ -5,18 +5,15 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import Any, Concatenate, TypeVar
-
-Owner = TypeVar("Owner")
-T = TypeVar("T")
+from typing import Any, Concatenate
 
 
-def function_of[**P, Options](options: Callable[P, Options]) -> Callable[[Callable[[Options], T]], Callable[P, T]]:
+def function_of[T, **P, Options](options: Callable[P, Options]) -> Callable[[Callable[[Options], T]], Callable[P, T]]:
     """Turns ``function(options)`` into a function that takes the fields of ``options``."""
     return lambda function: _expose(lambda *args, **kwargs: function(options(*args, **kwargs)), function, options)
 
 
-def method_of[**P, Options](
+def method_of[Owner, T, **P, Options](
     options: Callable[P, Options],
 ) -> Callable[
     [Callable[[Owner, Options], Coroutine[Any, Any, T]]], Callable[Concatenate[Owner, P], Coroutine[Any, Any, T]]

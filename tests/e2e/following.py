@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.client.blocking import Client, Run
 from dcnr.errors import Unavailable
@@ -17,7 +17,6 @@ ENDLESS = 10_000
 WORK_FOR_ALL: dict[str, Any] = {"batch_size": 48, "microbatches": 48}
 """Options for a test that waits for a contributor's audit. The updater finishes a few tiny microbatches before the others have loaded the
 step's weights, so that they would get work only by chance."""
-Kind = TypeVar("Kind")
 
 
 def recorded[Kind](client: Client, run: Run, kind: type[Kind]) -> list[Kind]:
@@ -34,11 +33,11 @@ class Following:
         self._events = iter(run)
         self.seen: list[SessionEvent] = []
 
-    def all(self, kind: type[Kind]) -> list[Kind]:
+    def all[Kind](self, kind: type[Kind]) -> list[Kind]:
         """Of the events so far."""
         return [event for event in self.seen if isinstance(event, kind)]
 
-    def until(self, kind: type[Kind], condition: Callable[[Kind], object] = lambda event: True) -> Kind:
+    def until[Kind](self, kind: type[Kind], condition: Callable[[Kind], object] = lambda event: True) -> Kind:
         """The next such event."""
         for event in self._events:
             self.seen.append(event)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.config import LIMITS, Limits
 from dcnr.ids import DatasetId, Epoch, Incarnation, Instance, PeerId, SessionId, Sha256
@@ -46,8 +46,6 @@ ADDRESS = "orchestrator:1"
 NOTHING = m.Signed(body=b"", key=b"", signature=b"")
 EDGE = 1
 """From ``relu_0``, which the other PNode hosts, to ``output`` here."""
-
-M = TypeVar("M")
 
 
 def tickets(
@@ -141,13 +139,13 @@ class Lab:
 
     # --- what it wants -------------------------------------------------------------------------------------
 
-    def take(self, kind: type[M]) -> list[M]:
+    def take[M](self, kind: type[M]) -> list[M]:
         """Effects of a kind, once."""
         found: list[M] = [effect for effect in self.out if isinstance(effect, kind)]
         self.out = [effect for effect in self.out if not isinstance(effect, kind)]
         return found
 
-    def sent(self, kind: type[M], peer: PeerId = ORCHESTRATOR) -> list[M]:
+    def sent[M](self, kind: type[M], peer: PeerId = ORCHESTRATOR) -> list[M]:
         """Messages of a kind to a peer, once."""
         sends = [e for e in self.out if isinstance(e, Send) and e.peer == peer and isinstance(e.message, kind)]
         self.out = [effect for effect in self.out if effect not in sends]

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from itertools import chain, count, product
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import pytest
@@ -67,7 +67,6 @@ NETWORK = RECORD_HERE.computed(WRITTEN)
 SESSION, OWNER = SessionId("s" * 32), PeerId("o" * 32)
 SHARED = tasks.shared(SESSION)
 SLICES = 3
-M = TypeVar("M", bound=m.Message)
 
 
 def columns() -> dict[str, np.ndarray[Any, Any]]:
@@ -211,7 +210,7 @@ class PNode:
         tensor = from_array(np.ascontiguousarray(values))
         return TensorRef(handle=self.table.put(tensor), shape=values.shape, dtype=str(values.dtype))
 
-    def said(self, kind: type[M]) -> M:
+    def said[M: m.Message](self, kind: type[M]) -> M:
         """The newest message of a kind."""
         return next(message for message in reversed(self.sent) if isinstance(message, kind))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import settings
@@ -26,7 +26,6 @@ from dcnr.training.recipe import Recipe
 SESSION, OWNER = SessionId("s" * 32), PeerId("o" * 32)
 A, B, FIXED = VNodeId("a"), VNodeId("b"), VNodeId("fixed")
 GUARD = m.Neighbour(peer=PeerId("g" * 32), incarnation=Incarnation(boot=1, nonce="g"), addresses=("guard:1",))
-E = TypeVar("E", bound=Effect)
 
 
 def name(vnode: VNodeId, step: int) -> Sha256:
@@ -110,7 +109,7 @@ class Bench:
             copies.append((vnode, Handle(self._handles)))
         job.done(tasks.SnapshotDone(copies=tuple(copies)))
 
-    def take(self, kind: type[E]) -> list[E]:
+    def take[E: Effect](self, kind: type[E]) -> list[E]:
         found = [effect for effect in self.out if isinstance(effect, kind)]
         self.out = [effect for effect in self.out if not isinstance(effect, kind)]
         return found

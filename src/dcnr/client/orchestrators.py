@@ -7,7 +7,6 @@ import contextlib
 import logging
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, nullcontext
-from typing import TypeVar
 
 from dcnr.client.ports import Calls, DataCalls, Toolkit
 from dcnr.config import Limits
@@ -16,8 +15,6 @@ from dcnr.protocol.messages import GetStatus, Message, Refusal, SessionInfo, Ses
 from dcnr.reason_codes import make_error
 
 logger = logging.getLogger(__name__)
-
-Reply = TypeVar("Reply", bound=Message)
 
 
 class OrchestratorPool:
@@ -55,7 +52,7 @@ class OrchestratorPool:
             await self.expect(GetStatus(), Status)
         return self.data
 
-    async def expect(self, message: Message, kind: type[Reply], prefer: str = "") -> Reply:
+    async def expect[Reply: Message](self, message: Message, kind: type[Reply], prefer: str = "") -> Reply:
         """Make a unary call. Raises :class:`ProtocolError` if the reply is not of ``kind``, and a :class:`Refusal`'s error.
         ``prefer``: the address of the orchestrator to ask first, in place of the current one."""
         tried: set[str] = set()

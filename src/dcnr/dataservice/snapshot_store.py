@@ -9,7 +9,7 @@ import re
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import ExitStack, suppress
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from dcnr.config import Limits
@@ -26,7 +26,6 @@ _UPLOADS_PER_SENDER = 16
 """Most concurrent uploads of one sender for one step. They wait only for each other, so a sender that stalls delays nobody else."""
 _PIECE_BYTES_MOST = 32 << 20
 """Largest piece that is served, because each request holds its piece in memory."""
-T = TypeVar("T")
 
 
 class SnapshotStore:
@@ -126,7 +125,7 @@ class SnapshotStore:
         session, sha256 = _object_in(key)
         digest, size = hashlib.sha256(), 0
 
-        async def on_disk(work: Callable[..., T], *arguments: Any) -> T:
+        async def on_disk[T](work: Callable[..., T], *arguments: Any) -> T:
             running = asyncio.ensure_future(asyncio.to_thread(work, *arguments))
             try:
                 return await asyncio.shield(running)

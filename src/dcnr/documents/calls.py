@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import replace
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from dcnr.protocol import messages as m
 
-Reply = TypeVar("Reply", bound=m.Message)
 READ_DOCUMENTS = 256
 """Most documents in one :class:`~dcnr.protocol.documents.ReadDocuments`."""
 
 
 class Calls(Protocol):
-    async def expect(self, message: m.Message, kind: type[Reply]) -> Reply: ...
+    async def expect[Reply: m.Message](self, message: m.Message, kind: type[Reply]) -> Reply: ...
 
 
 async def list_documents(calls: Calls, revision: str = "") -> m.DocumentList:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from dcnr.answers.ports import TextModel
 from dcnr.people.examples import RatedExample
 from dcnr.protocol.base import Message
 
-Reply = TypeVar("Reply", bound=Message)
 ReadExamples = Callable[[str, bytes], tuple[list[RatedExample], dict[str, str]]]
 """Reads an uploaded file, given its name and content. Returns its examples, and by heading how it was read. It blocks."""
 
@@ -48,7 +47,7 @@ class NetworkState(LiveState, Protocol):
 class PeopleCalls(Protocol):
     """A client for the requests of :mod:`dcnr.protocol.people`. Both methods raise the orchestrator's refusal."""
 
-    async def expect(self, message: Message, kind: type[Reply]) -> Reply: ...
+    async def expect[Reply: Message](self, message: Message, kind: type[Reply]) -> Reply: ...
 
     async def document(self, message: Message) -> dict[str, Any]: ...
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import product
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import numpy as np
 from safetensors.numpy import save
@@ -222,9 +222,6 @@ class _StoredRelease(ReleaseMetadata, Protocol):
         """References to the weights of each VNode, which are equal for equal weights."""
 
 
-Candidate = TypeVar("Candidate", bound=_StoredRelease)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdapterFolder:
     """A LoRA adapter in a local ``peft`` folder. Implements the port ``PretrainedAdapter`` of the client library."""
@@ -237,7 +234,7 @@ class AdapterFolder:
     _stored: Mapping[str, Mapping[str, FileTensor]] = field(repr=False)
     """The tensors ``A`` and ``B`` of each module."""
 
-    def base_among(self, releases: Sequence[Candidate]) -> Candidate:
+    def base_among[Candidate: _StoredRelease](self, releases: Sequence[Candidate]) -> Candidate:
         """Finds the release that ``base_model_name_or_path`` means. Raises :class:`UnknownName`, and :class:`UsageError` if several do."""
         named, revision = self.config.base, self.config.revision
         path = Path(named.replace("\\", "/"))

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class SeededRandom:
@@ -25,7 +22,7 @@ class SeededRandom:
         """Returns a uniform random number in [0, 1)."""
         return self.word() / 2**64
 
-    def sample(self, values: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, values: Sequence[T], count: int) -> list[T]:
         """At most ``count`` of the values, each at most once, in random order."""
         if len(values) <= count:
             return self.sample_all(values)
@@ -34,7 +31,7 @@ class SeededRandom:
             chosen[self.word() % len(values)] = None
         return [values[index] for index in chosen]
 
-    def sample_all(self, values: Sequence[T]) -> list[T]:
+    def sample_all[T](self, values: Sequence[T]) -> list[T]:
         """All values in random order (Fisher and Yates)."""
         shuffled = list(values)
         for last in range(len(shuffled) - 1, 0, -1):

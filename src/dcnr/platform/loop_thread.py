@@ -12,12 +12,10 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from dcnr.errors import UsageError
 from dcnr.platform import processes
-
-T = TypeVar("T")
 
 
 def _handle_exception(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -99,7 +97,7 @@ class LoopThread:
         self._thread = threading.Thread(target=self._loop.run_forever, name="dcnr-client", daemon=True)
         self._thread.start()
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run ``work`` on the loop and wait for it; interrupting the wait cancels it. Raises :class:`UsageError` if the client is closed."""
         try:
             self.check_process()
@@ -119,11 +117,11 @@ class LoopThread:
             self._open.discard(call)
         raise UsageError(self._closed_message)
 
-    def _start_unless_stopping(self, call: _Call[T]) -> None:
+    def _start_unless_stopping[T](self, call: _Call[T]) -> None:
         if not self._stopping:  # Otherwise nothing would cancel its task. :meth:`stop` abandons it.
             call.start()
 
-    def _wait_for(self, call: _Call[T], start: Callable[[], None]) -> T:
+    def _wait_for[T](self, call: _Call[T], start: Callable[[], None]) -> T:
         try:
             self._loop.call_soon_threadsafe(start)
             return call.result(self._loop)
@@ -140,7 +138,7 @@ class LoopThread:
                 "processes with multiprocessing.get_context('spawn')"
             )
 
-    def iterate(self, items: AsyncIterator[T]) -> Generator[T]:
+    def iterate[T](self, items: AsyncIterator[T]) -> Generator[T]:
         """Turn an asynchronous iterator into a blocking generator, by fetching each item on this thread's event loop."""
         end = object()
         asking: asyncio.Task[Any] | None = None

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from dcnr.errors import NotFound
 from dcnr.ids import Sha256
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.session.release import shared_key
 
-T = TypeVar("T")
 _REMEMBERED = 10_000
 """Most store keys for which it is remembered that a session's object is found among the weights of a release."""
 
@@ -23,7 +21,7 @@ class SharedStore(ForwardingStore):
     _shared: frozenset[str] = frozenset()
     """Keys of session objects that were found among the weights of releases."""
 
-    async def _read_or_shared(self, key: str, read: Callable[[str], Awaitable[T]]) -> T:
+    async def _read_or_shared[T](self, key: str, read: Callable[[str], Awaitable[T]]) -> T:
         other = shared_key(key)
         if not other:
             return await read(key)

@@ -11,7 +11,6 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from dcnr.config import Limits
 from dcnr.errors import CorruptObject, DCNRError, NotFound, Refused, Unreachable
@@ -46,7 +45,6 @@ from dcnr.runtime.tensors import CountedTable, trimmed_to
 from dcnr.session.pieces import Piece
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 _WEIGHT_DOWNLOADS_MOST = 4
 """Objects for the weight cache that are downloaded from one peer at a time. Each is in memory until it is written."""
 
@@ -88,7 +86,7 @@ class Transfers:
         self._thread.shutdown(wait=True, cancel_futures=True)
         self.retainer.stop()
 
-    def _in_order(self, work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
+    def _in_order[T](self, work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         return asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
 
     async def _delete(self, what: str, work: Callable[..., None], *arguments: object) -> None:

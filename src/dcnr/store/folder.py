@@ -24,7 +24,7 @@ from concurrent.futures import Executor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, NoReturn, ParamSpec, TypeVar
+from typing import BinaryIO, NoReturn
 
 from dcnr.errors import AlreadyExists, CorruptObject, NotFound, StoreError, StoreUnavailable
 from dcnr.ids import AUDIT, Sha256
@@ -33,8 +33,6 @@ from dcnr.platform.durable import lock, open_file, remove, sync_folder, warn_uns
 from dcnr.session.lineage import IDENTITY_KEY
 from dcnr.store.names import checked, full
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _TEMPORARY = ".tmp"
 _NAMES_LOCK = ".names.lock"
 FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -311,10 +309,10 @@ class FolderStore:
         except OSError as error:
             raise self._unavailable(error, target) from error
 
-    def _in_thread(self, work: Callable[..., _T], *arguments: object) -> asyncio.Future[_T]:
+    def _in_thread[T](self, work: Callable[..., T], *arguments: object) -> asyncio.Future[T]:
         return asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
 
-    async def _blocking(self, target: Path, work: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
+    async def _blocking[**P, T](self, target: Path, work: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Run ``work`` in a thread and map its errors. A canceled caller waits for the thread, whose file it would otherwise remove."""
         task = self._in_thread(partial(work, *arguments, **options))
         try:

@@ -27,7 +27,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
 from functools import cache
-from typing import TypeVar
 
 import obstore
 from obstore import store as obstores
@@ -39,7 +38,6 @@ from dcnr.ids import Sha256, sha256_of
 from dcnr.store.names import checked, full, without_conditional_writes
 from dcnr.store.s3_errors import S3Failure
 
-_T = TypeVar("_T")
 PART_BYTES = 5 << 20
 """The smallest part that S3 accepts. An upload holds three parts: one being filled and ``_PARTS_AT_ONCE`` being sent."""
 _PARTS_AT_ONCE = 2
@@ -274,10 +272,10 @@ class S3Store:
 
     # --- inside --------------------------------------------------------------------------------------------
 
-    async def _thread(self, work: Callable[[], _T]) -> _T:
+    async def _thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._calls, work)
 
-    async def _call(self, key: str, work: Callable[[], _T]) -> _T:
+    async def _call[T](self, key: str, work: Callable[[], T]) -> T:
         try:
             return await self._thread(work)
         except (BaseError, OSError) as error:

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import psutil
 
@@ -24,7 +24,6 @@ from dcnr.platform import processes
 if TYPE_CHECKING:
     from dcnr.platform.children import AsyncChild, ChildProcess
 
-_Child = TypeVar("_Child", "ChildProcess", "AsyncChild")
 _TICK_S = 0.1
 """Interval of the throttle's decisions: too short for a fan to follow, and ten times the resolution of processor times."""
 _STOPPED_MOST_S = 4.0
@@ -64,7 +63,9 @@ class Throttle:
         self._user_s = self._system_s = 0.0
         """Processor time of the worker processes, including those that have ended."""
 
-    def track(self, child: _Child, pausable: Callable[[], bool] = lambda: False) -> _Child:
+    def track[Child: (ChildProcess, AsyncChild)](
+        self, child: Child, pausable: Callable[[], bool] = lambda: False
+    ) -> Child:
         """Measures and limits the processor time of a new worker process, and returns that process."""
         with suppress(psutil.Error):  # It has ended already.
             self._started.put(_Worker(process=psutil.Process(child.pid), pausable=pausable))

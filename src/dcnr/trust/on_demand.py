@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TypeVar
-
-Key = TypeVar("Key")
 
 
-class OnDemand(Mapping[Key, bytes]):
+class OnDemand[Key](Mapping[Key, bytes]):
     """Maps each of ``keys`` to ``read(key)``, which is called at every access."""
 
     def __init__(self, keys: Iterable[Key], read: Callable[[Key], bytes]) -> None:

@@ -8,12 +8,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from dcnr.errors import CorruptObject, Unavailable
 from dcnr.platform import files
-
-Result = TypeVar("Result")
 
 _THREADS = 4
 _NOT_DAMAGE = "SQLITE_FULL", "SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_READONLY", "SQLITE_BUSY"
@@ -26,7 +23,7 @@ class Threads:
     def __init__(self) -> None:
         self._pool = ThreadPoolExecutor(_THREADS)
 
-    async def run(self, function: Callable[..., Result], *arguments: object) -> Result:
+    async def run[Result](self, function: Callable[..., Result], *arguments: object) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._pool, function, *arguments)
 
 

@@ -8,14 +8,12 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from dcnr.cli.flags import spelled
 from dcnr.cli.show.output import warn
 from dcnr.errors import DCNRError, UsageError
 from dcnr.system.sizes import UNITS, parse_size
 
-T = TypeVar("T")
 NONE = "none"
 _CORES_MOST = 256
 
@@ -27,7 +25,7 @@ class Interview:
     answers: dict[str, str]
     yes: bool
 
-    def answer(self, option: str, question: str, parse: Callable[[str], T], default: str = "") -> T:
+    def answer[T](self, option: str, question: str, parse: Callable[[str], T], default: str = "") -> T:
         if self.yes and default:
             self.answers.setdefault(option, default)
         if option in self.answers:

@@ -16,7 +16,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 import numpy as np
@@ -33,7 +33,6 @@ from dcnr.training.dataset import Column, Manifest
 from dcnr.training.origin import Origin, OriginFile
 
 logger = logging.getLogger(__name__)
-_T = TypeVar("_T")
 _ATTEMPTS = 3
 _MALFORMED = (
     ArithmeticError,
@@ -140,7 +139,7 @@ class RemoteTables:
                 break
         self._kept.keep(run[at].sha256, data)
 
-    async def _with_retries(self, manifest: Manifest, read: Callable[..., _T], *arguments: Any) -> _T:
+    async def _with_retries[T](self, manifest: Manifest, read: Callable[..., T], *arguments: Any) -> T:
         """Call ``read`` in a worker thread, with retries."""
         loop = asyncio.get_running_loop()
         for attempt in range(1, _ATTEMPTS + 1):

@@ -7,13 +7,11 @@ import contextvars
 import math
 from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import DCNRError
-
-_T = TypeVar("_T")
 
 
 class _Handle:
@@ -95,7 +93,7 @@ class VirtualLoop:
         task.add_done_callback(self._ended)
         return task
 
-    def start(self, work: Coroutine[Any, Any, _T]) -> None:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> None:
         """Start a coroutine as a task, from outside the loop."""
         self.call_soon(self.create_task, work)
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
@@ -37,7 +37,6 @@ ENTRY_KEYS: Mapping[str, tuple[str, ...]] = {
     "costs": ("name", "node_id", "slot_id", "target", "weight"),
     "metrics": ("name", "type", "node_id", "slot_id"),
 }
-_Entry = TypeVar("_Entry")
 _AT = re.compile(r"line (\d+)(?:, column (\d+))?: ")
 _CONTROL = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Characters that YAML does not allow. The parser refuses them without their position."""
@@ -274,7 +273,7 @@ class _FileParser:
             metrics=tuple(self._read(root, "metrics", self._metric)),
         )
 
-    def _read(self, root: _Map, key: str, read: Callable[[_Map], _Entry | None]) -> Iterator[_Entry]:
+    def _read[Entry](self, root: _Map, key: str, read: Callable[[_Map], Entry | None]) -> Iterator[Entry]:
         """Yields the parsed entries of a model file's list ``key``, such as ``nodes``. Invalid ones are reported and skipped."""
         listed = root.entries.get(key)
         if listed is None or (isinstance(listed, _Text) and listed.null):

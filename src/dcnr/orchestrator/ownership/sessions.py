@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from dcnr.errors import DCNRError, InvalidData, ProtocolError, UnknownName, UsageError
 from dcnr.flow import Asked, Flow
@@ -39,7 +38,6 @@ _DELETED_KEPT = 100
 """Bound on the number of remembered deleted sessions, because every PNode that connects gets a message for each. The log of an older one is
 read again if a PNode reports it, as after a restart."""
 _NETWORK_CHARACTERS = 64
-T = TypeVar("T")
 
 
 class Sessions:
@@ -363,7 +361,7 @@ class Sessions:
             raise UsageError(ambiguous(name, [owner.id for owner in sorted(named, key=lambda o: o.record.age)]))
         return named[0]
 
-    async def find_new(self, name: str, find: Callable[[str], T]) -> T:
+    async def find_new[T](self, name: str, find: Callable[[str], T]) -> T:
         """Looks ``name`` up with ``find``, retrying after a look at the store for what others have created. Raises :class:`UnknownName`."""
         try:
             return find(name)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, Protocol
 
 from dcnr.config import Limits
 from dcnr.dataservice.pacer import Pacer
@@ -25,8 +25,6 @@ from dcnr.store.standby.remote import RemoteStore, in_epoch
 from dcnr.store.standby.replication import Replication, Turn
 from dcnr.store.standby.reports import Standbys
 from dcnr.store.standby.served import ServedMirror
-
-T = TypeVar("T")
 
 _ROUND_S = 1.0
 """Pause before an address is tried again, and between two looks at the queue."""
@@ -86,7 +84,7 @@ class StoreLink:
         if self.feeds is not None:
             self.feeds.cancel()
 
-    async def during(self, work: Coroutine[Any, Any, T]) -> T:
+    async def during[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs ``work``. Raises :class:`Unreachable` when the link is lost first: a frozen process keeps its connections open."""
         task, lost = asyncio.ensure_future(work), asyncio.ensure_future(self.lost.wait())
         try:

@@ -9,7 +9,7 @@ import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -38,7 +38,6 @@ from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
 from dcnr.transport.grpc.uploads import OutgoingObject, read, send
 
 logger = logging.getLogger(__name__)
-_T = TypeVar("_T")
 _METHODS = {m.name: m for name in ("Data", "Serving") for m in services_pb2.DESCRIPTOR.services_by_name[name].methods}
 _AT = " at "
 """Separates the id of the only PNode to which a pooled connection may lead from its addresses."""
@@ -449,14 +448,14 @@ class DataClient:
 
     # --- retries -------------------------------------------------------------------------------------------
 
-    async def _retried(
+    async def _retried[T](
         self,
         peer: PeerId | None,
-        attempt: Callable[[str, float], Awaitable[_T]],
+        attempt: Callable[[str, float], Awaitable[T]],
         again: tuple[type[DCNRError], ...] = (Unreachable, StoreUnavailable),
         progress: TransferProgress | None = None,
         address: str = "",
-    ) -> _T:
+    ) -> T:
         """Run ``attempt``, and retry it with backoff after the errors in ``again``. ``address`` is set if the server is a PNode."""
         limits, loop = self._limits, asyncio.get_running_loop()
         patience_s = limits.begun_kept_s if address else limits.transfer_timeout_s

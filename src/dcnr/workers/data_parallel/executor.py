@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from dcnr.compute import environment
 from dcnr.compute.engine import Engines, no_engines
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from dcnr.workers.gpu.offload import Gpu, Offload
 
 _NOTHING: Final = t.Sliced(slices=())
-_T = TypeVar("_T")
 Connect = Callable[[str], MemberCalls]
 """Function that connects to the group machine at an address."""
 
@@ -222,14 +221,14 @@ class _OpenModel:
     def _partition(self, vnode: VNodeId) -> ModelPartition:
         return self._partitions[self.whole.hosts[vnode]]
 
-    def _each(self, call: Callable[[ModelPartition], _T]) -> list[_T]:
+    def _each[T](self, call: Callable[[ModelPartition], T]) -> list[T]:
         """Calls ``call`` on all partitions concurrently, and returns the results."""
         if len(self._partitions) == 1:
             return [call(part) for part in self._partitions.values()]
         with ThreadPoolExecutor(len(self._partitions)) as pool:
             return list(pool.map(call, self._partitions.values()))
 
-    def _merged(self, call: Callable[[ModelPartition], Mapping[VNodeId, _T]]) -> dict[VNodeId, _T]:
+    def _merged[T](self, call: Callable[[ModelPartition], Mapping[VNodeId, T]]) -> dict[VNodeId, T]:
         return {vnode: value for part in self._each(call) for vnode, value in part.items()}
 
     # --- microbatches ------------------------------------------------------------------------------------------
