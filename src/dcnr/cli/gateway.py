@@ -222,7 +222,7 @@ class CommunityKeys:
             self._report.write_bytes(access.encode())
         elif access == LocalAccess.KEYLESS:
             warn(
-                f"warning: {url} needs no key, because this community was founded before version 0.4. A reverse proxy on this machine "
+                f"warning: {url} needs no key, because this community was founded before version 0.4. A reverse proxy under this account "
                 f"would give everybody the owner's rights. To demand a key, add --api-key-file {quote(str(self._file))}"
             )
         # A service's log does not get the key again at each start.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -54,11 +54,12 @@ def application(
     read_document: documents.ReadDocument | None = None,
     url: str = "",
     reader_version: int = 0,
+    shared_models: Callable[[], frozenset[str]] = frozenset,
 ) -> Starlette:
     """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints.
 
     ``default_model``: the model for requests that name none; '' = ``current``. ``url``: the address in links; '' = the public URL.
-    ``reader_version``: the version of the readers that ``read_document`` uses.
+    ``reader_version``: the version of the readers that ``read_document`` uses. ``shared_models``: as in :class:`Gateway`.
     """
     routes = [
         *monitoring.ROUTES,
@@ -90,6 +91,7 @@ def application(
         people=people,
         default_model=default_model or CURRENT,
         url=url or access.public_url,
+        shared_models=shared_models,
     )
     return app
 

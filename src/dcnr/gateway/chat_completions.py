@@ -15,7 +15,7 @@ from dcnr.gateway.annotations import URL_CITATION, url_citations
 from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.generation import gateway_of, read_request
 from dcnr.gateway.responding import respond
-from dcnr.gateway.routes import MEMBERS, Route
+from dcnr.gateway.routes import MODEL_USERS, Route
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
 from dcnr.inference.chat.output import ToolCall
@@ -75,4 +75,4 @@ def _call_entry(call: ToolCall, tool: Tool) -> dict[str, Any]:
     return {"id": f"call_{secrets.token_hex(12)}", "type": kind, kind: details}
 
 
-ROUTES = (Route("/v1/chat/completions", _chat, MEMBERS, methods=["POST"]),)
+ROUTES = (Route("/v1/chat/completions", _chat, MODEL_USERS, methods=["POST"]),)

@@ -15,7 +15,7 @@ from dcnr.completions.structured import read_structure
 from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_generation, read_request
 from dcnr.gateway.responding import respond
-from dcnr.gateway.routes import MEMBERS, Route
+from dcnr.gateway.routes import MODEL_USERS, Route
 from dcnr.gateway.tokenization import finite, token_text
 from dcnr.gateway.writing import ChoiceFormat, ChoiceWriter
 from dcnr.inference_types import TokenLogprobs
@@ -103,4 +103,4 @@ class _Formatter:
         return entries
 
 
-ROUTES = (Route("/v1/completions", _complete, MEMBERS, methods=["POST"]),)
+ROUTES = (Route("/v1/completions", _complete, MODEL_USERS, methods=["POST"]),)

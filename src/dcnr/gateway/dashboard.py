@@ -18,7 +18,7 @@ from dcnr.gateway.ports import LiveState, NetworkState
 from dcnr.gateway.routes import ANYONE, Callers, Route
 
 
-def routes(live: LiveState, limits: Limits) -> list[Route]:
+def routes(live: LiveState, limits: Limits, callers: Callers = ANYONE) -> list[Route]:
     """The routes of a dashboard's state."""
     viewers: Counter[bool] = Counter()
 
@@ -51,7 +51,7 @@ def routes(live: LiveState, limits: Limits) -> list[Route]:
         headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
         return ViewerStream(patches(request.state.keyed), media_type="text/event-stream", headers=headers)
 
-    return [Route("/api/v1/state", state, ANYONE), Route("/api/v1/events", events, ANYONE)]
+    return [Route("/api/v1/state", state, callers), Route("/api/v1/events", events, callers)]
 
 
 def details(watched: NetworkState) -> list[Route]:

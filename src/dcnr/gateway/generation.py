@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -26,6 +26,8 @@ from dcnr.gateway.personal_keys import Caller
 from dcnr.gateway.personal_models import People, PersonalModels
 from dcnr.gateway.ports import TextModels
 from dcnr.gateway.queue_places import PAGE_HEADER, QueuePlaces, Waiter
+from dcnr.gateway.routes import Callers, not_the_owners_account
+from dcnr.gateway.shared_models import CACHE_SALT, SharedModels
 from dcnr.gateway.unsupported import refuse_unsupported
 from dcnr.privacy import Audience, Privacy, audience_named
 from dcnr.session.release import CURRENT
@@ -48,6 +50,9 @@ class Gateway:
     """The model for requests that name none. It is listed first, because programs often take the first one."""
     url: str = ""
     """The address of the gateway's page, as in personal links. It never depends on a request's headers."""
+    shared_models: Callable[[], frozenset[str]] = frozenset
+    """Returns the names of the model that other accounts of this machine may ask without a key."""
+    is_other_account: bool = False
     caller: Caller | None = None
     """The person whose key the request has; ``None`` = it has none, or a key of the gateway."""
     open_request: OpenRequest | None = None
@@ -66,6 +71,8 @@ class Gateway:
         """Streams a completion, and enters the request in ``places``. A person's completion first waits in the fair queue."""
         self.places.enter(self.waiter, model.serving.name)
         params = replace(params, patient=self.waiter.is_patient)
+        if self.is_other_account:
+            params = replace(params, cache_salt=CACHE_SALT)
         if self.people and self.caller and not params.is_empty:
             return self.people.complete(self.caller, self.waiter, model, params)
         return complete(model, params)
@@ -92,6 +99,10 @@ def gateway_of(request: Request) -> Gateway:
     waiter = Waiter(person=caller.person if caller else "", page=request.headers.get(PAGE_HEADER, ""))
     waiter = request.scope["state"].setdefault("waiter", waiter)  # All calls for one request get the same.
     gateway: Gateway = replace(request.app.state.gateway, waiter=waiter)
+    if request.state.caller_kind is Callers.OTHER_ACCOUNT:
+        if not (names := gateway.shared_models()):
+            raise not_the_owners_account()
+        return replace(gateway, network=SharedModels(gateway.network, names), people=None, is_other_account=True)
     if gateway.people is None or caller is None:
         return gateway
     network, open_request = PersonalModels(gateway.network), request.state.open_request

@@ -26,6 +26,7 @@ from dcnr.gateway.monitoring import HEALTH, Metrics
 from dcnr.gateway.personal_keys import Caller, PersonalKeys
 from dcnr.gateway.routes import Callers, Route, admitted_callers, check_caller
 from dcnr.people.directory import KEY_PREFIX, UNKNOWN_KEY
+from dcnr.platform.accounts import is_own_connection
 
 _DOCUMENT_UPLOAD = "/api/v1/documents/upload"
 _UPLOADS_OPEN = 4
@@ -61,7 +62,7 @@ class Access:
     """The gateway's access policy: API keys, host names and origins."""
 
     keys: tuple[str, ...] = ()
-    """API keys, of which a request needs one; () = only a forwarded request does."""
+    """API keys, of which a request needs one; () = this account needs none, unless a proxy has forwarded its request."""
     later_keys: Callable[[], Awaitable[tuple[str, ...]]] | None = None
     """Returns the API keys of a gateway whose community decides whether it needs any. Raises :class:`DCNRError` while they are not known."""
     hosts: frozenset[str] | None = None
@@ -121,11 +122,16 @@ def _bearer(headers: Headers) -> str:
     return content.strip() if scheme.lower() == "bearer" else ""
 
 
-def _caller_kind(access: Access, headers: Headers, caller: Caller | None) -> Callers:
+def _caller_kind(access: Access, scope: Scope, headers: Headers, caller: Caller | None) -> Callers:
     """Classifies a request whose key, if it has one, is valid."""
     if caller is not None:
         return caller.kind
-    return Callers.VISITOR if access.needs_key(headers) and "authorization" not in headers else Callers.OWNER
+    if access.needs_key(headers):
+        return Callers.OWNER if "authorization" in headers else Callers.VISITOR
+    if access.hosts is None:  # A program has opened it to every machine without a key.
+        return Callers.OWNER
+    client, server = scope.get("client"), scope.get("server")
+    return Callers.OWNER if client and server and is_own_connection(client, server) else Callers.OTHER_ACCOUNT
 
 
 def _is_sibling(origin: str, access: Access, keys: PersonalKeys | None) -> bool:
@@ -248,12 +254,12 @@ class RequestGuard:
             access = await self._access_to(scope["path"], headers, public=public)
             refused, caller = await self._authorize(access, headers, admission, public=public)
             if refused is None:
-                caller_kind = _caller_kind(access, headers, caller)
+                caller_kind = _caller_kind(access, scope, headers, caller)
                 check_caller(caller_kind, admitted, scope["path"])
         except DCNRError as error:
             refused, caller = refusal(error), None
-        keyed = refused is None and caller_kind is not Callers.VISITOR
-        kind = _kind_of(scope["path"], keyed=keyed, personal=caller is not None)
+        is_stranger = refused is not None or (public and caller_kind in Callers.VISITOR | Callers.OTHER_ACCOUNT)
+        kind = _kind_of(scope["path"], keyed=not is_stranger, personal=caller is not None)
         limits = self._limits_by_kind[kind]
         self._open[kind] += 1
         self._metrics.open.inc()
@@ -263,7 +269,7 @@ class RequestGuard:
                 own_key = access.has_key(_bearer(headers))
                 own_origin = access.is_same_origin(headers)
                 same_origin = own_origin or (self._is_of_sibling(headers) and not own_key)
-                scope["state"] = {"keyed": keyed and caller is None, "caller": caller, "same_origin": same_origin}
+                scope["state"] = {"keyed": caller_kind is Callers.OWNER, "caller": caller, "same_origin": same_origin}
                 scope["state"] |= {"own_key": own_key, "private": access.hosts is not None and not access.public_url}
                 scope["state"] |= {"own_origin": own_origin, "caller_kind": caller_kind}
                 content = await self._admitted_body(scope, receive, kind, caller, admission)

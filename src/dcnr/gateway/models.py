@@ -10,7 +10,7 @@ from starlette.responses import JSONResponse, Response
 
 from dcnr.gateway.generation import DOCUMENTS_SUFFIX, gateway_of
 from dcnr.gateway.ports import Listed
-from dcnr.gateway.routes import MEMBERS, Route
+from dcnr.gateway.routes import MODEL_USERS, Route
 
 
 async def _list(request: Request) -> Response:
@@ -40,4 +40,4 @@ def _entry(model: Listed) -> dict[str, Any]:
     return entry | {"max_model_len": model.context, "context_length": model.context}
 
 
-ROUTES = (Route("/v1/models", _list, MEMBERS), Route("/v1/models/{name:path}", _retrieve, MEMBERS))
+ROUTES = (Route("/v1/models", _list, MODEL_USERS), Route("/v1/models/{name:path}", _retrieve, MODEL_USERS))

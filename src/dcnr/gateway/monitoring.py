@@ -9,7 +9,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from dcnr.gateway.routes import ANYONE, Callers, Route
+from dcnr.gateway.routes import ANYONE, SCRAPERS, Route
 
 HEALTH = "/healthz"
 
@@ -50,4 +50,4 @@ async def _metrics(request: Request) -> Response:
     return Response(generate_latest(metrics.registry), media_type=CONTENT_TYPE_LATEST)
 
 
-ROUTES = (Route(HEALTH, _health, ANYONE), Route("/metrics", _metrics, Callers.OWNER))
+ROUTES = (Route(HEALTH, _health, ANYONE), Route("/metrics", _metrics, SCRAPERS))

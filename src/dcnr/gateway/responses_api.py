@@ -22,7 +22,7 @@ from dcnr.gateway.chats import ChatFields
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gateway, gateway_of, read_request
 from dcnr.gateway.responding import respond
-from dcnr.gateway.routes import MEMBERS, Route
+from dcnr.gateway.routes import MODEL_USERS, Route
 from dcnr.gateway.tokenization import logprob_entries
 from dcnr.gateway.unsupported import refuse_unsupported_in_responses
 from dcnr.gateway.writing import ResponseWriter, event
@@ -194,4 +194,4 @@ class _ItemWriter(ResponseWriter):
         }
 
 
-ROUTES = (Route("/v1/responses", _create, MEMBERS, methods=["POST"]),)
+ROUTES = (Route("/v1/responses", _create, MODEL_USERS, methods=["POST"]),)

@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Scope
 
-from dcnr.errors import Refused
+from dcnr.errors import NotAdmitted, Refused
 from dcnr.gateway.errors import path_advice
 from dcnr.people.joining import not_confirmed
 from dcnr.people.organizers import not_an_organizer
@@ -21,13 +21,15 @@ class Callers(Flag):
 
     VISITOR = auto()
     """Somebody without a key, at a server that needs one."""
+    OTHER_ACCOUNT = auto()
+    """A program of another account of this machine, at a server on loopback that has no keys."""
     UNCONFIRMED = auto()
     """A person who has joined by a link, and whom nobody has confirmed yet."""
     MEMBER = auto()
     """A confirmed person who is no organizer."""
     ORGANIZER = auto()
     OWNER = auto()
-    """The holder of one of the server's API keys, or a caller who needs none."""
+    """The holder of one of the server's API keys, or without any, the account that has started it."""
 
 
 ANYONE = ~Callers(0)
@@ -36,6 +38,10 @@ MEMBERS = Callers.MEMBER | MODERATORS
 """Those who may read the community's data."""
 PEOPLE = Callers.UNCONFIRMED | MEMBERS
 """The callers of the routes that only have a person's own data."""
+MODEL_USERS = MEMBERS | Callers.OTHER_ACCOUNT
+"""The callers of the OpenAI-compatible API. :func:`~dcnr.gateway.generation.gateway_of` decides which models each one reaches."""
+SCRAPERS = Callers.OWNER | Callers.OTHER_ACCOUNT
+"""The callers of ``/metrics``."""
 
 
 class Route(routing.Route):
@@ -64,10 +70,19 @@ def admitted_callers(routes: Iterable[Route], scope: Scope) -> Callers:
     return with_other_method.callers if with_other_method else Callers.OWNER
 
 
+def not_the_owners_account() -> NotAdmitted:
+    return NotAdmitted(
+        "another account of this machine has started this server, and only that account needs no key. To let others in, such as a "
+        "proxy or a container, start a gateway with --api-key-file FILE"
+    )
+
+
 def check_caller(caller: Callers, admitted: Callers, path: str) -> None:
-    """Raises :class:`Refused`, with what the caller lacks, unless a route admits the caller."""
+    """Raises :class:`Refused` or :class:`NotAdmitted`, with what the caller lacks, unless a route admits the caller."""
     if caller in admitted:
         return
+    if caller is Callers.OTHER_ACCOUNT:
+        raise not_the_owners_account()
     if Callers.MEMBER in admitted:
         raise not_confirmed()
     if Callers.ORGANIZER in admitted:

@@ -13,7 +13,7 @@ from dcnr.completions.ports import Tokenizer
 from dcnr.completions.prompts import read_tokens
 from dcnr.completions.text_stream import TextChunk
 from dcnr.gateway.generation import gateway_of, read_request
-from dcnr.gateway.routes import MEMBERS, Route
+from dcnr.gateway.routes import MODEL_USERS, Route
 
 _LEAST_LOGPROB = -9999.0
 """The logprob that is reported for impossible tokens."""
@@ -86,7 +86,7 @@ async def _tokenizer_info(request: Request) -> Response:
 
 
 ROUTES = (
-    Route("/tokenize", _tokenize, MEMBERS, methods=["POST"]),
-    Route("/detokenize", _detokenize, MEMBERS, methods=["POST"]),
-    Route("/tokenizer_info", _tokenizer_info, MEMBERS),
+    Route("/tokenize", _tokenize, MODEL_USERS, methods=["POST"]),
+    Route("/detokenize", _detokenize, MODEL_USERS, methods=["POST"]),
+    Route("/tokenizer_info", _tokenizer_info, MODEL_USERS),
 )

@@ -1,4 +1,4 @@
-"""The dashboard of a volunteer's PNode. It is only reachable from that machine."""
+"""The dashboard of a volunteer's PNode. Only the account that runs the PNode reaches it."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def application(machine: VolunteerPNode) -> Starlette:
 
     routes = [
         *StaticFiles("volunteer.html").routes(),
-        *dashboard.routes(machine, LIMITS),
+        *dashboard.routes(machine, LIMITS, Callers.OWNER),
         Route("/api/v1/settings", change, Callers.OWNER, methods=["POST"]),
     ]
     return guarded_app(routes, Access(hosts=frozenset()), LIMITS)[0]

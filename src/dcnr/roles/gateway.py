@@ -133,6 +133,7 @@ async def serve_gateway(
         if model:
             models.aliases = dict.fromkeys(options.model_aliases, model)
             await models.keep_loaded(model)
+        served = frozenset((model, *options.model_aliases) if model else ())
         local = LocalKeys(client, lambda found: options.keys_for(url, found))
         access = access if access.keys else replace(access, later_keys=local.get)
         app = application(
@@ -145,6 +146,7 @@ async def serve_gateway(
             read_document=read_upload,
             reader_version=READER_VERSION,
             url=url,
+            shared_models=lambda: served if local.access is LocalAccess.NO_COMMUNITY else frozenset(),
         )
         server = server_of(app, tls=tls)
 

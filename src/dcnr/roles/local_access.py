@@ -20,7 +20,7 @@ _RECHECK_S = 2.0
 
 
 class LocalAccess(StrEnum):
-    """What a gateway asks of clients on its own machine, and so of a reverse proxy there that adds no header."""
+    """What a gateway asks of the programs of its own account, and so of a reverse proxy among them that adds no header."""
 
     NO_COMMUNITY = "no community"
     KEYLESS = "keyless"
@@ -35,6 +35,7 @@ class LocalKeys:
         self._client, self._keys_for = client, keys_for
         self._keys: tuple[str, ...] = ()
         self._problem = "no orchestrator has answered yet"
+        self.access: LocalAccess | None = None
         self.known = asyncio.Event()
 
     async def get(self) -> tuple[str, ...]:
@@ -47,13 +48,13 @@ class LocalKeys:
 
     async def watch(self) -> None:
         """Asks until a key is needed: while the gateway runs, a new community may be founded at the address of its network."""
-        access, community = None, None
-        while access is not LocalAccess.KEYED:
+        community = None
+        while self.access is not LocalAccess.KEYED:
             try:
                 if (found := (await self._client.status()).community) != community:
                     self.known.clear()
                     now = await self._ask() if found else LocalAccess.NO_COMMUNITY
-                    self._keys, access, community = self._keys_for(now), now, found
+                    self._keys, self.access, community = self._keys_for(now), now, found
                 self.known.set()
             except (DCNRError, OSError) as error:
                 self._problem = str(error)

@@ -19,7 +19,7 @@ from starlette.responses import Response
 from dcnr.config import LIMITS
 from dcnr.gateway.application import guarded_app
 from dcnr.gateway.middleware import Access
-from dcnr.gateway.routes import Callers, Route
+from dcnr.gateway.routes import SCRAPERS, Route
 from dcnr.roles.web import server_of
 
 
@@ -44,7 +44,7 @@ class MetricsEndpoint:
             return Response(generate_latest(SimpleNamespace(collect=lambda: families)), media_type=CONTENT_TYPE_LATEST)
 
         access = Access(keys=self.keys, hosts=None if self.keys else frozenset())
-        server = server_of(guarded_app([Route("/metrics", scrape, Callers.OWNER)], access, LIMITS)[0])
+        server = server_of(guarded_app([Route("/metrics", scrape, SCRAPERS)], access, LIMITS)[0])
         serving = asyncio.create_task(server.serve(sockets=[self.listener]))
         try:
             yield
