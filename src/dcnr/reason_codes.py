@@ -36,6 +36,8 @@ _TEXTS: tuple[tuple[str, Callable[[str, str], bool], str], ...] = (
     ("gpu_unsuited", contains, "per microbatch"),
     ("gpu_unsuited", contains, "only in float32"),
     ("name_refused", str.startswith, "name: "),
+    ("excluded", contains, "its producers and governors can admit it again"),
+    ("excluded", contains, "or was excluded with the invite by which it joined"),
 )
 """A code, and how its texts are recognized. The first row that matches applies. Released versions send and match these words, so they
 never change."""

@@ -205,9 +205,11 @@ class Library:
             changed = listed.revision != self._revision
             if changed:
                 listed = await list_documents(self._calls)
-        except (NotInThisVersion, Refused):  # A gateway that was excluded would never learn of a removal.
+        except (NotInThisVersion, Refused) as error:  # A gateway that was excluded would never learn of a removal.
             changed = True
             listed = m.DocumentList(revision="", documents=(), more=False, trusted_only=self.trusted_only)
+            # The vectors are derived from the documents, but take too long to compute for a refusal that may pass.
+            listed = replace(listed, encoder_off=error.reason_code in ("excluded", "guest_machine"))
         self._revision, self.trusted_only = listed.revision, listed.trusted_only
         self.community, self.instructions = listed.community, listed.instructions
         if changed:

@@ -293,14 +293,15 @@ def search(
 
     from dcnr.answers.library import Library
     from dcnr.roles.client import connect_async
+    from dcnr.roles.forgetting import search_folder
 
     async def show() -> None:
         async with (
             connect_async(find_network(network)) as client,
-            aclosing(Library(client, state_folder() / "search", background=False)) as library,
+            aclosing(Library(client, search_folder(state_folder(), as_machine=client.as_machine), background=False)) as library,
         ):
+            await library.refresh(wait=True)  # First, because it deletes the index if this machine is refused.
             count = len(await client.documents())
-            await library.refresh(wait=True)
             deadline = time.monotonic() + _ENCODING_S
             with progress_bar(in_bytes=False) as progress:
                 while library.encoding and (wait or time.monotonic() < deadline):

@@ -306,10 +306,11 @@ def pause(
 
 
 def leave(home: PNodeHomeOption = None) -> None:
-    """Leave the community. Ends the PNode and deletes the files of its sessions and models; its identity stays in its home folder."""
+    """Leave the community. Ends the PNode and deletes the files of its sessions, models and documents; its identity stays in its home folder."""
     import psutil
 
     from dcnr.cli.service.lifecycle import remove_services_of
+    from dcnr.roles.forgetting import forget_documents
     from dcnr.roles.joining import leave as forget
     from dcnr.system.home_cleanup import clear
     from dcnr.system.settings import PAUSED
@@ -324,6 +325,7 @@ def leave(home: PNodeHomeOption = None) -> None:
             psutil.Process(process).wait(_END_S)
     if user_of(folder):
         raise Unavailable(f"process {process} has not ended yet: try again")
+    forget_documents(folder)
     forget(folder)
     clear(folder)
     remove(folder / PAUSED)

@@ -259,3 +259,5 @@ class Toolkit:
     verify: Verify
     community: str = ""
     """Id of the community that the client connects to; '' = a network without TLS and identities."""
+    as_machine: bool = False
+    """Whether the client reads in the name of this machine's PNode, because the charter does not name its user."""

@@ -48,6 +48,8 @@ class HomeCollector:
         """Estimated disk space of each session that was accepted here."""
         self._refusal = "", Instant(0.0)
         """Why the disk limit last refused work or a write, and until when that is reported."""
+        self.excluded = False
+        """Whether the community has excluded this PNode. No orchestrator then says what is public, so all files are deleted."""
         hosts.reserve_disk = contributors.reserve_disk = self._reserve
 
     @property
@@ -93,10 +95,16 @@ class HomeCollector:
             self._scan_at = None
             self._out.append(ScanHome())
 
-    def link_up(self, now: Instant) -> None:
-        """Schedules the report of the home's unused files again, because an orchestrator that has not seen it has connected."""
+    def report_again(self, now: Instant) -> None:
+        """Schedules the report of the home's unused files, because an orchestrator has connected, or may answer differently now."""
         self._report_at, self._is_disk_due = now, True
         self._report(now)
+
+    def exclude(self, now: Instant) -> None:
+        """Deletes the files of all sessions and models, at once and after each scan, until ``excluded`` is reset."""
+        self.excluded = True
+        if self._scan_at is not None:
+            self._scan_at = now
 
     def scanned(self, now: Instant, scan: HomeScanned) -> None:
         if now >= self._refusal[1] or scan.room_bytes > self._scan.room_bytes:
@@ -106,8 +114,10 @@ class HomeCollector:
         if scan.refused:
             self._refuse(f"{DISK_LIMIT} of {mb(scan.limit_bytes)} has no room for further files")
         for name in scan.sessions:
-            if _is_transient(name) and not self._uses(name):
+            if self.excluded or (_is_transient(name) and not self._uses(name)):
                 self._hosts.purge(name)
+        if self.excluded and (objects := tuple(dict.fromkeys((*scan.weights, *scan.packed_from, *scan.shards)))):
+            self._out.append(Evict(objects=objects))
         self._weights.scanned(now, scan, self._uses)
         self._report(now)
 

@@ -72,6 +72,7 @@ from dcnr.pnode.tasks import handles_of
 from dcnr.pnode.weight_cache import WeightCache
 from dcnr.protocol import messages as m
 from dcnr.protocol.messages import FrameStatus
+from dcnr.trust.readers import Reader, documents_privacy, may_read
 
 INT8_WITHDRAWN = "int8_withdrawn"
 """Kind of the event after which the PNode must no longer announce that it trains on int8 weights."""
@@ -252,6 +253,8 @@ class PNodeMachine:
             case LinkDown():
                 self._links.down(now, event)
                 self._weights.link_down(event.peer)
+                if not event.peer and event.reason_code == "excluded":  # An orchestrator has refused the registration.
+                    self._excluded()
             case Computed() | ComputeFailed():
                 self._returned(event)
             case WorkerActive():
@@ -350,6 +353,31 @@ class PNodeMachine:
                 for member in self._processes.group.members
             },
         )
+
+    def may_hold_documents(self) -> bool:
+        """Whether this machine may keep the community's documents, as far as it knows."""
+        standing = self._standing()
+        if self._community is None or standing is None:
+            return not self._home.excluded
+        return not self._home.excluded and may_read(standing, documents_privacy(self._community.charter))
+
+    def _standing(self) -> Reader | None:
+        """This PNode's standing in its community; ``None`` = no orchestrator has told it."""
+        community = self._community
+        if community is None or community.operator is None:
+            return None
+        return Reader(trusted=bool(community.operator), person=community.person)
+
+    def _excluded(self) -> None:
+        """Ends all work and deletes its files, unless the refusal was that of a standby that knows less than the store."""
+        if self._home.excluded or self._authority.store_orchestrators():
+            return
+        for host in list(self._hosts.values()):
+            self._hosts.drop(host)
+        for contributor in self._contributors.active():
+            contributor.end()
+        self._servings.end_all()
+        self._home.exclude(self._now)
 
     def _restarted(self, session: SessionId, reason: str) -> None:
         """Reports the restart of a worker process. Orchestrators are told at once, before the failures that follow from it."""
@@ -459,7 +487,8 @@ class PNodeMachine:
             # A quarantine may have ended while this machine slept. If not, the orchestrator repeats it on the new connection.
             if self._quarantine is not None:
                 self._quarantine = self._quarantine[0], self._now
-            self._home.link_up(self._now)
+            self._home.excluded = self._home.excluded and self._authority.is_standby(event.peer)
+            self._home.report_again(self._now)
             self._heartbeat(complete=True)
             self._weights.link_up(event)
         self._contributors.link_up(event.peer)
@@ -623,7 +652,7 @@ class PNodeMachine:
         if community is None:
             return
         charters = community.charters
-        before = charters.frozen
+        before, rights = charters.frozen, (self._standing(), charters.envelopes)
         try:
             community.hear(self._from_standby(community, news) if self._authority.is_standby(peer) else news)
         except DCNRError as error:
@@ -635,6 +664,8 @@ class PNodeMachine:
         if charters.frozen not in ("", before):
             self._out.append(Emit(kind="charter_fork", data={"reason": charters.frozen}))
         self._hosts.void(community.charter.orchestrators)
+        if (self._standing(), charters.envelopes) != rights:
+            self._home.report_again(self._now)
         self._remember()
 
     def _from_standby(self, community: Community, news: m.CommunityNews) -> m.CommunityNews:

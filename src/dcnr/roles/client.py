@@ -350,6 +350,7 @@ def _resolve_address(address: str, data_from: Sequence[str]) -> tuple[str, Toolk
         open_calls=partial(OrchestratorClient, security=security),
         open_data=partial(NumpyDataClient, security=security),
         community=invite.community,
+        as_machine=security.machine is not None,
     )
     return ",".join(invite.addresses), toolkit
 

@@ -107,6 +107,7 @@ async def serve_gateway(
     from dcnr.gateway.application import application
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
+    from dcnr.roles.forgetting import search_folder
     from dcnr.roles.text_models import TextModels
 
     address = address_of(options.listen, listener)
@@ -126,7 +127,7 @@ async def serve_gateway(
         TextModels(client, templates, options.precision, options.warn) as models,
         DashboardFeed(client, access.public_url) as watch,
     ):
-        library = Library(client, options.home / "search", options.network)
+        library = Library(client, search_folder(options.home, as_machine=client.as_machine), options.network)
         limits = within_descriptors(client.limits)
         forecast = None if options.forecast_training is None else partial(options.forecast_training, client)
         people = People(client, _read_examples, limits, library, options.home / "gate", forecast)

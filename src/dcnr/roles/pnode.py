@@ -66,9 +66,11 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
         allocator.keep_freed_memory()
     with process_in(options.home, quiet=tell is not None) as (folder, sink):
         if options.invite is not None and not supervised():
+            from dcnr.roles.forgetting import forgetting_if_refused
             from dcnr.roles.joining import join_first
 
-            asyncio.run(join_first(folder, options.invite, options.http_proxy, os.environ))
+            joining = join_first(folder, options.invite, options.http_proxy, os.environ)
+            asyncio.run(forgetting_if_refused(joining, folder.path))
         if tell is not None:
             tell(f"others see this machine as {options.name or invented(folder.peer)}")
         capabilities = _capabilities(options)

@@ -45,6 +45,7 @@ from dcnr.roles.capabilities import default_memory_bytes
 from dcnr.roles.copy_keeper import CopyKeeper
 from dcnr.roles.descriptors import within_descriptors
 from dcnr.roles.disk_check import check_disk
+from dcnr.roles.forgetting import forget_when, forgetting_if_refused
 from dcnr.roles.group import lead
 from dcnr.roles.joining import Membership, presence
 from dcnr.roles.kernel_process import KernelProcess
@@ -305,8 +306,7 @@ class PNodeProcess:
     # --- registration --------------------------------------------------------------------------------------
 
     async def _register(self, address: str) -> Registered:
-        if self.member is not None:
-            await _exit_on(NotAdmitted, self.member.join(address))
+        await self._join(address)
         if self.reach is not None:
             await self.reach.ready(address)
         reply = await self._register_with_admission(address)
@@ -321,8 +321,13 @@ class PNodeProcess:
         except Refused:
             if self.member is None or self.member.is_admitted:
                 raise
-        await _exit_on(NotAdmitted, self.member.join(address))
+        await self._join(address)
         return await self.registrations.register(address)
+
+    async def _join(self, address: str) -> None:
+        """Gets the admission to the community, if there is one. A PNode that is refused deletes what it holds, and ends."""
+        if self.member is not None:
+            await _exit_on(NotAdmitted, forgetting_if_refused(self.member.join(address), self.folder.path))
 
     async def _send_registration(self, address: str) -> Registered:
         self.driver.post(AddressesChanged(addresses=self.hub.descriptor.addresses))
@@ -433,6 +438,7 @@ class PNodeProcess:
         if self.security is not None:
             yield warn_of_expiry(machine.peer, self.security.community, options.tell)
         if self.member is not None:
+            yield forget_when(lambda: not machine.may_hold_documents(), self.folder.path)
             yield check_disk(self.driver.joined, narrator.ask, self.folder, tell)
             yield CopyKeeper(
                 member=self.member,

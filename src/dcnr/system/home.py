@@ -21,6 +21,7 @@
     serving/<hash>.packed                      a served model's weights in the layout of the kernels
     copy/                                      the machine's copy of the store (:mod:`dcnr.roles.copy`); never counted or deleted
     tables/<sha256>                            cached shards of remote tables
+    search/                                    the search caches of commands and gateways (:mod:`dcnr.roles.forgetting`); never counted
     cache/                                     the shaders of a GPU's driver, in a systemd service; never counted or deleted
 
 :mod:`dcnr.system.home_space` enforces the disk limit, and :mod:`dcnr.pnode.home` decides which sessions are deleted.

@@ -14,6 +14,8 @@ KERNELS = "kernels"
 """Folder of a home with the machine code of compiled kernels, a few megabytes."""
 DISK_WARNING = "disk_warning.txt"
 """File of a home that says why the community's model does not fit; it is empty if that fits."""
+SEARCH = "search"
+"""Folder of a home with the search caches of commands and gateways."""
 OWN_NAMES = (
     KERNELS,
     DISK_WARNING,

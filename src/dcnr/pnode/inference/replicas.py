@@ -165,6 +165,11 @@ class LocalReplicas:
         if (model := self._models.get(serving)) is not None:
             model.leases.pop(peer, None)
 
+    def end_all(self) -> None:
+        """Ends the leases of all replicas, as if each orchestrator had."""
+        for model in self._models.values():
+            model.leases = {}
+
     def _admit(self, now: Instant, peer: PeerId, message: m.ServeModel) -> LocalReplica | None:
         """Returns a new replica that starts or has failed; ``None`` = preempted replicas have to end first."""
         model = LocalReplica(message=message, status=Served(serving=message.serving, state="failed"))
