@@ -298,7 +298,9 @@ def search(
     async def show() -> None:
         async with (
             connect_async(find_network(network)) as client,
-            aclosing(Library(client, search_folder(state_folder(), as_machine=client.as_machine), background=False)) as library,
+            aclosing(
+                Library(client, search_folder(state_folder(), as_machine=client.as_machine), background=False)
+            ) as library,
         ):
             await library.refresh(wait=True)  # First, because it deletes the index if this machine is refused.
             count = len(await client.documents())

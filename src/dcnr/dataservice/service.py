@@ -1,6 +1,7 @@
 """The data service of an orchestrator: serves datasets, examples ("rows") and state objects from a store, independent of the transport.
 
-PNodes need no store access, only a token for one session's objects or one dataset's rows (:mod:`dcnr.session.tokens`). The hash of every
+PNodes need no store access, only a token for one session's objects or one dataset's rows (:mod:`dcnr.session.tokens`). In a community,
+the server also has each call authorized by its caller's standing (:meth:`DataService.authorize`). The hash of every
 content-addressed object is verified. A shard is read and hashed whole at first use, and then in pages through a small cache. State objects,
 which may be larger than an orchestrator's memory, are streamed in chunks.
 """
@@ -12,16 +13,18 @@ import hashlib
 import re
 import sys
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 
 import numpy as np
 
 from dcnr.config import LIMITS, Limits
+from dcnr.dataservice.access import AskMachine, check_read
 from dcnr.dataservice.rows import RowReader, check, damaged
 from dcnr.errors import AlreadyExists, CorruptObject, InvalidData, NotFound, Refused, StoreUnavailable, WireError
 from dcnr.ids import SessionId, Sha256, is_sha256, sha256_of
 from dcnr.machine import Event, ObjectRefused
+from dcnr.membership.callers import Caller
 from dcnr.protocol.messages import RowsRef
 from dcnr.runtime.ports import ColumnData, Store, Tables
 from dcnr.session import tokens
@@ -38,6 +41,7 @@ from dcnr.training.dataset import (
     tokenizer_key,
 )
 from dcnr.trust.evidence import PREFIX, description_key
+from dcnr.trust.read_requests import rows_key
 
 _MANIFEST_S = 60.0
 """Time after which a manifest is read again, because another orchestrator may have deleted its dataset, whose rows are cached here."""
@@ -71,11 +75,13 @@ class DataService:
         unfinished: Callable[[str], Awaitable[Sequence[str]]] | None = None,
         tables: Tables | None = None,
         refused: Callable[[Event], None] = lambda event: None,
+        ask: AskMachine | None = None,
     ) -> None:
         """``secret`` and ``clock`` (monotonic seconds) must be those with which tokens are created.
 
         ``unfinished`` returns the unfinished sessions that read a dataset; ``None`` = there are none. ``tables`` reads remote tables;
         ``None`` = datasets with such tables are refused. ``refused`` gets :class:`~dcnr.machine.ObjectRefused` for each bad upload.
+        ``ask`` passes a request to the orchestrator's state machine, which a community needs.
         """
         self._reading = asyncio.Semaphore(2)
         """Bounds the number of shards that are read concurrently for verification."""
@@ -87,6 +93,7 @@ class DataService:
         self._limits = limits
         self._unfinished = unfinished
         self._refused = refused
+        self._ask = ask
         self._changing = asyncio.Lock()
         """Serializes adding and deleting datasets, so that no shard is deleted while a manifest that names it is checked."""
         self._manifests: OrderedDict[str, tuple[Manifest, float]] = OrderedDict()
@@ -94,6 +101,24 @@ class DataService:
         self._rows = RowReader(store.get, tables, limits)
         self._verified: OrderedDict[Sha256, _TokenMaxima] = OrderedDict()
         """Dataset shards whose hash was verified, with their highest token ids, so that registering a dataset need not read them again."""
+
+    # --- who may read --------------------------------------------------------------------------------------
+
+    async def authorize(self, caller: Caller | None, key: str) -> bool:
+        """Raises :class:`Refused` unless a caller may have an object now. Returns whether it is public."""
+        if caller is None:
+            return True
+        assert self._ask is not None, "the data service of a community needs its state machine"
+        if (piece := piece_in(key)) is not None:
+            key = weights_key(piece.sha256)
+        if not (match := _DATASET_OBJECT.fullmatch(key)):
+            return await check_read(self._ask, caller, key)
+        # A caller has mostly just read the manifest, which saves listing all datasets for each shard.
+        if recent := _naming(match[1], {id: manifest for id, (manifest, _) in self._manifests.items()}):
+            with suppress(Refused):
+                return await check_read(self._ask, caller, key, recent)
+        manifests = {id: Manifest.from_bytes(data) for id, data in await self.list_datasets()}
+        return await check_read(self._ask, caller, key, _naming(match[1], manifests))
 
     # --- rows ----------------------------------------------------------------------------------------------
 
@@ -104,7 +129,9 @@ class DataService:
         that this is allowed. Raises :class:`Refused` for a wrong token, :class:`InvalidData` for rows that do not exist,
         :class:`CorruptObject` with the name of a damaged shard, :class:`NotFound` and :class:`StoreUnavailable`.
         """
-        tokens.check(self._secret, ref.token, f"rows/{ref.dataset}", self._clock())
+        if not ref.token:
+            raise Refused("this machine only gets the examples of the sessions in which it takes part")
+        tokens.check(self._secret, ref.token, rows_key(ref.dataset), self._clock())
         return await self._rows.rows(await self._manifest(ref.dataset), ref)
 
     # --- objects -------------------------------------------------------------------------------------------
@@ -226,7 +253,6 @@ class DataService:
             return Sha256(match[1])
         if match := _DATASET_OBJECT.fullmatch(key):
             return Sha256(match[1])
-        # Any member of the community may check the evidence of a wrong result.
         if right == "read" and (match := _EVIDENCE.fullmatch(key)):
             return Sha256(match[1])
         raise Refused(f"{key!r} is not an object of the data service")
@@ -434,6 +460,15 @@ class _TokenMaxima:
         for dtype, highest in self.highest.items():
             numbers = np.frombuffer(data, np.dtype(dtype).newbyteorder("<"), len(data) // ITEM_BYTES[dtype])
             self.highest[dtype] = max(highest, int(numbers.max(initial=0)))
+
+
+def _naming(sha256: str, manifests: Mapping[str, Manifest]) -> tuple[str, ...]:
+    """Returns the ids of the datasets that have the shard or the tokenizer with this hash."""
+    return tuple(
+        id
+        for id, manifest in manifests.items()
+        if sha256 in manifest.shard_sizes() or (manifest.tokenizer and manifest.tokenizer.sha256 == sha256)
+    )
 
 
 def _missing(key: str) -> InvalidData:

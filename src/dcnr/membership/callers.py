@@ -34,6 +34,11 @@ class Caller:
     reader: Reader | None = GUEST
     """The caller's standing at the start of the call; ``None`` = the server does not know it yet."""
 
+    def has_lost_rights(self, before: Caller) -> bool:
+        """Whether the caller may now do or read less than ``before``."""
+        reads_as_much = before.reader in (None, GUEST, self.reader) or (self.reader or GUEST).trusted
+        return not (reads_as_much and before.roles <= self.roles)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:

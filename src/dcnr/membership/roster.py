@@ -57,6 +57,8 @@ class Node:
     """Key of the upload grants for the PNode (:mod:`dcnr.session.grants`); empty = it is too old for them."""
     inventory_at: Instant = Instant(0.0)
     """Earliest time at which the orchestrator checks the PNode's next list of stored files for what it may delete: a rate limit."""
+    inventory_idle_until: Instant = Instant(0.0)
+    """Time until which an idle orchestrator only checks such a list if it names something that the PNode may not read."""
     restart: tuple[int, Instant] = (0, Instant(0.0))
     """Number of the PNode's last worker restart that the orchestrator emitted as an event, and the earliest time for the next one."""
     quarantine: str = ""

@@ -1,5 +1,5 @@
-"""Tells PNodes which files in their homes (:mod:`dcnr.pnode.home`) nobody needs any more. The answer follows from the store, so every
-orchestrator can give it, also for sessions that ended before its start."""
+"""Tells PNodes which files in their homes (:mod:`dcnr.pnode.home`) nobody needs any more, or they may no longer hold. The answer follows
+from the store, so every orchestrator can give it, also for sessions that ended before its start."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from dcnr.errors import DCNRError, ProtocolError
 from dcnr.ids import LogIndex, PeerId, SessionId, Sha256
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
+from dcnr.orchestrator.community.rules import reader_of, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import ID_CHARACTERS, Sessions
 from dcnr.orchestrator.phase import ENDED, Phase
@@ -17,7 +18,10 @@ from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import CheckpointManifest
 from dcnr.session.log import log_key, manifest_key
+from dcnr.trust.readers import documents_privacy, may_read
 
+_ANY_ENTRY = LogIndex(2**31 - 1)
+"""A log index beyond all others, with which a PNode deletes a session's files whatever it has heard of that session."""
 _IDLE_PAUSE_S = 600.0
 """Time for which an idle orchestrator ignores a PNode's inventories after one without garbage, because each costs reads of the store."""
 
@@ -35,23 +39,49 @@ class Homes:
     def heard(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
         """Starts checking a PNode's inventory. That costs store reads, so inventories are rate-limited; the PNode repeats them."""
         effects = self._effects
-        if peer not in self._busy and not self._sessions.reading and node.inventory_at <= effects.now:
+        if peer in self._busy or self._sessions.reading or effects.now < node.inventory_at:
+            return
+        if effects.now >= node.inventory_idle_until or any(
+            self._forbidden(node, inventory.sessions, inventory.objects)
+        ):
             node.inventory_at = Instant(effects.now + effects.limits.home_scan_s / 2)
             self._busy.add(peer)
             effects.flows.start(self._answer(peer, node, inventory), lambda _: self._busy.discard(peer))
 
+    def _forbidden(
+        self, node: Node, sessions: Iterable[SessionId], objects: Iterable[Sha256]
+    ) -> tuple[list[SessionId], list[Sha256]]:
+        """Returns those of a PNode's sessions and cached objects that it may not read, as far as they have been read from the store.
+        What is not known, such as a served checkpoint, may be derived from any of the community's documents."""
+        community = self._effects.community
+        if community is None or not node.operator_known:
+            return [], []
+        reader, unknown = reader_of(self._effects, node), documents_privacy(community.charter)
+        owners = self._sessions.owners
+        return (
+            [id for id in sessions if not may_read(reader, owners[id].privacy if id in owners else unknown)],
+            [sha256 for sha256 in objects if not may_read(reader, self._releases.object_privacy(sha256) or unknown)],
+        )
+
     async def _answer(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
         sessions, limits = self._sessions, self._effects.limits
-        objects = await self._unneeded(inventory.objects[: limits.inventory_objects])
+        cached = inventory.objects[: limits.inventory_objects]
+        objects = await self._unneeded(cached)
         names = inventory.sessions[: limits.inventory_sessions]
         for session in names:
             await self._refresh(session)
+            if (owner := sessions.owners.get(session)) is not None and not trusts(self._effects, node):
+                await owner.access.refresh()
         # Nothing is awaited from here on, so the answer arrives before the tickets of a session that is resumed later.
+        forbidden_sessions, forbidden_objects = self._forbidden(node, names, cached)
+        objects = tuple(sorted({*objects, *forbidden_objects}))
         ended, dormant = [], []
         for session in names:
             owner = sessions.owners.get(session)
             if session in sessions.deleted:
                 ended.append(m.EndedSession(session=session, last=LogIndex(sessions.deleted[session].before)))
+            elif session in forbidden_sessions:
+                ended.append(m.EndedSession(session=session, last=_ANY_ENTRY))
             elif owner is None or owner.phase is Phase.SUSPENDED:
                 dormant.append(session)
             elif owner.phase in ENDED:
@@ -59,7 +89,7 @@ class Homes:
         if ended or dormant or objects:
             self._effects.send(peer, m.Unneeded(ended=tuple(ended), dormant=tuple(dormant), objects=objects))
         if self._effects.pace.idle and not ended and not objects:
-            node.inventory_at = Instant(self._effects.now + _IDLE_PAUSE_S)
+            node.inventory_idle_until = Instant(self._effects.now + _IDLE_PAUSE_S)
 
     async def _refresh(self, session: SessionId) -> None:
         """Rereads a session that another orchestrator may have created, resumed or deleted. A running one is left to its owner."""

@@ -27,8 +27,8 @@ from dcnr.session.release import (
     tokenizer_of,
 )
 from dcnr.training.dataset import TokenizerRef
-from dcnr.trust.readers import COMMUNITY_DATA, Privacy
-from dcnr.trust.weights import release_privacy
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy, documents_privacy
+from dcnr.trust.weights import is_public
 
 
 class StoredReleases:
@@ -46,8 +46,11 @@ class StoredReleases:
         """The functions that drop what other parts keep about releases that do not exist any more."""
         self._unreadable: set[str] = set()
         """Ids of the releases that were already reported as unreadable."""
-        self._privacies: dict[str, Privacy] = {}
-        """The privacy of each release about which somebody has asked, by id."""
+        self._is_public: dict[str, bool] = {}
+        """Whether each release about which somebody has asked is public, by id."""
+        self._holders: dict[Sha256, list[str]] = {}
+        """The ids of the releases that have each object of weights, as of the releases ``_holders_of``."""
+        self._holders_of: set[str] = set()
 
     async def fresh(self) -> None:
         """Catches up with the release log, to which other orchestrators write too."""
@@ -121,12 +124,24 @@ class StoredReleases:
         return {one.sha256: one.size_bytes for release in self.readable.values() for one in release.weights.values()}
 
     def privacy(self, id: str) -> Privacy:
-        """The privacy of the weights of the release with this id. One that was not read is the community's."""
-        if id not in self.described:
-            return COMMUNITY_DATA
-        if id not in self._privacies:
-            self._privacies[id] = release_privacy(self.described[id], self.readable)
-        return self._privacies[id]
+        """The privacy of the weights of the release with this id. Unless they are known to be public, they may have been trained on the
+        community's documents."""
+        if id in self.described and id not in self._is_public:
+            self._is_public[id] = is_public(self.described[id], self.readable)
+        if self._is_public.get(id):
+            return PUBLIC_DATA
+        community = self._effects.community
+        return COMMUNITY_DATA if community is None else documents_privacy(community.charter)
+
+    def object_privacy(self, sha256: Sha256) -> Privacy | None:
+        """The privacy of the weights of one VNode; ``None`` = no release has them. Those of a private adapter's public base are public."""
+        if self._holders_of != self.described.keys():
+            self._holders_of, self._holders = set(self.described), {}
+            for id, release in self.described.items():
+                for one in release.weights.values():
+                    self._holders.setdefault(one.sha256, []).append(id)
+        privacies = [self.privacy(id) for id in self._holders.get(sha256, ())]
+        return PUBLIC_DATA if PUBLIC_DATA in privacies else next(iter(privacies), None)
 
     def names_of(self, network: str) -> list[str]:
         """Names of a model's releases, oldest first."""

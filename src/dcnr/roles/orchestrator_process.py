@@ -221,6 +221,7 @@ class OrchestratorProcess:
             unfinished=partial(_unfinished, self._driver.clients),
             tables=tables,
             refused=self._driver.post,
+            ask=self._driver.clients.call,
         )
 
     async def _listen(self, store: _OpenedStore, calls: ClientCalls, data: DataService) -> LinkHub:

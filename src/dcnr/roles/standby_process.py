@@ -149,7 +149,7 @@ class StandbyProcess:
         self.hub = hub = await wiring.listen(
             self._options.listen,
             StandbyCalls(machine=driver.clients, follower=follower, takeover=takeover),
-            DataService(_PacedReads(served, self._pace.up), wiring.secret, clock.monotonic),
+            DataService(_PacedReads(served, self._pace.up), wiring.secret, clock.monotonic, ask=driver.clients.call),
             security=self._security,
             commands=commands,
             pace=self._pace,

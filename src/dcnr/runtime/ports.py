@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.inference_types import TokenSignature
 from dcnr.machine import DrawAgain, Event, GpuGrant, Handle, HomeScanned, ResizeCaches, Serve, TensorRef
+from dcnr.membership.callers import Caller
 from dcnr.model.packed_base import PackedBase
 from dcnr.platform.durable import Content
 from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
@@ -338,6 +339,10 @@ class InferenceService(Protocol):
 
 class DataService(ObjectService, Protocol):
     """The data service inside an orchestrator."""
+
+    async def authorize(self, caller: Caller | None, key: str) -> bool:
+        """Raises :class:`~dcnr.errors.Refused` unless a caller may have an object now, whatever its token. Returns whether every admitted
+        machine may. ``caller`` is ``None`` without a community."""
 
     async def rows(self, ref: RowsRef) -> list[ColumnData]: ...
 

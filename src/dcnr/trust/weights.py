@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dcnr.ids import Sha256
 from dcnr.session.release import Release
 from dcnr.training.release_metadata import is_trained
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Audience, Privacy
+from dcnr.trust.readers import PUBLIC_DATA, Audience, Privacy
 
 AUDIENCE = "audience"
 """Key in the origin of a checkpoint's release that says that its session was public. Without it, the weights are the community's."""
@@ -18,21 +18,21 @@ def recorded_privacy(session: Privacy) -> dict[str, str]:
     return {AUDIENCE: Audience.PUBLIC.value} if session == PUBLIC_DATA else {}
 
 
-def release_privacy(release: Release, releases: Mapping[str, Release]) -> Privacy:
-    """Returns the privacy of a release as a whole. ``releases``: those of the store by id, oldest first.
+def is_public(release: Release, releases: Mapping[str, Release]) -> bool:
+    """Whether all weights of a release are public. ``releases``: those of the store by id, oldest first.
 
     An imported model is public, unless it is known to be trained: its files say so, or an older private release has the same weights.
     An adapter is at least as private as its base.
     """
     if not _is_public_origin(release):
-        return COMMUNITY_DATA
+        return False
     if release.base_id:
         base = releases.get(release.base_id)
-        if base is None or release_privacy(base, releases) != PUBLIC_DATA:
-            return COMMUNITY_DATA
+        if base is None or not is_public(base, releases):
+            return False
     own = _own_objects(release)
     original = next((one for one in releases.values() if _own_objects(one) == own), release)
-    return PUBLIC_DATA if _is_public_origin(original) else COMMUNITY_DATA
+    return _is_public_origin(original)
 
 
 def _is_public_origin(release: Release) -> bool:

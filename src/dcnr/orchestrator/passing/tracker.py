@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import itertools
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from dcnr.ids import PeerId, Sha256
 from dcnr.machine import PiecesHashed, StoreHashPieces
+from dcnr.orchestrator.community.rules import reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.passing.swarm import ORIGIN, Route, Swarm
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.protocol import messages as m
 from dcnr.session.pieces import Piece, cut, piece_token
 from dcnr.session.tokens import SECRET_BYTES_MOST
+from dcnr.trust.readers import PUBLIC_DATA, TRUSTED_DATA
 
 _CHECK_S = 2.0
 """Interval at which deadlines and the reachability of PNodes are checked while somebody downloads."""
@@ -76,6 +79,7 @@ class WeightTracker:
             wanted={each.sha256: set(each.offsets) for each in message.wanted[:most]},
             route=self._route(peer),
         )
+        self._decline_private(peer, cache, [sha256 for sha256 in cache.wanted if sha256 in self._numbers])
         for sha256 in (*message.objects[:most], *cache.wanted):
             if sha256 in self._numbers:
                 self._count(cache, sha256)
@@ -91,6 +95,26 @@ class WeightTracker:
         if cache.wanted and not self._checking:
             self._checking = True
             self._effects.flows.start(self._check())
+
+    def _decline_private(self, peer: PeerId, cache: _Cache, objects: Iterable[Sha256]) -> None:
+        """Sends an untrusted PNode to the data service for private weights, which checks its standing at each use. A PNode that hands out
+        pieces cannot: it does not know the standing of others, and its tokens do not expire."""
+        node = self._effects.nodes.get(peer)
+        if node is not None and reads(self._effects, node, TRUSTED_DATA):
+            return
+        private = tuple(sha256 for sha256 in objects if self._releases.object_privacy(sha256) != PUBLIC_DATA)
+        for sha256 in private:
+            del cache.wanted[sha256]
+            for number in self._numbers.get(sha256, {}).values():
+                cache.wants &= ~(1 << number)
+        if private:
+            self._effects.send(peer, m.NotPassed(objects=private))
+
+    def standing_changed(self, peer: PeerId) -> None:
+        """Orders no more pieces of private weights for a PNode that has lost its trust."""
+        if (cache := self._caches.get(peer)) is not None:
+            self._decline_private(peer, cache, [sha256 for sha256 in cache.wanted if sha256 in self._numbers])
+            self._update(peer, cache)
 
     def _count(self, cache: _Cache, sha256: Sha256) -> None:
         """Adds the pieces of an object to those that a PNode has and wants."""
@@ -155,6 +179,8 @@ class WeightTracker:
             number = self._numbers[sha256][piece.offset] = next(free)
             self._pieces[number] = piece, digest
         for peer, cache in self._caches.items():
+            if sha256 in cache.wanted:
+                self._decline_private(peer, cache, [sha256])
             if sha256 in cache.objects or sha256 in cache.wanted:
                 self._count(cache, sha256)
                 self._update(peer, cache)

@@ -232,6 +232,24 @@ class Security:
         self.check_available(call)
         return caller
 
+    def watch(self, context: Any) -> Callable[[], Caller]:
+        """Returns a function that gives the caller of an admitted call as it is now. A stream calls it before each message: it raises
+        :class:`Refused` once the caller is blocked, and :class:`Unreachable` once it has lost a right, so that it must ask anew."""
+        if not transport.is_encrypted(context):
+            return lambda: _LOCAL
+        caller, changes = self._proven(context), self.community.changes
+
+        def current() -> Caller:
+            nonlocal caller, changes
+            if changes != self.community.changes:
+                now = self._proven(context)
+                if now.has_lost_rights(caller):
+                    raise Unreachable("this machine has lost rights in the community during the call")
+                caller, changes = now, self.community.changes
+            return caller
+
+        return current
+
     def check_server(self, address: str, descriptor: Descriptor) -> None:
         """Raises :class:`Refused` if the peer at an address claims to be another one."""
         pin = self._pins.get(address)

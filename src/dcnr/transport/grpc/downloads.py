@@ -14,6 +14,7 @@ from dcnr.errors import Unreachable, WireError
 from dcnr.runtime.ports import ObjectService
 from dcnr.transport.grpc import transport
 from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.status import Watch
 from dcnr.transport.grpc.transport import BROKEN
 from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
 
@@ -55,11 +56,14 @@ async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGene
     return size, chunks
 
 
-async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _requests: Any, context: Any) -> None:
+async def serve_read(
+    data: ObjectService, limits: Limits, uplink: Uplink, watch: Watch, _requests: Any, context: Any
+) -> None:
     """Handle ``Data.ReadObject`` on a PNode: stream an object in pieces, as fast as the reader's acknowledgments allow."""
     request = await transport.read(context)
     if request is transport.EOF:
         return
+    check_caller = watch(context)
     size, chunks = await open_object(data, request)
     window = ConnectionWindow(limits, uplink)
     sent = arrived = request.start
@@ -74,6 +78,7 @@ async def serve_read(data: ObjectService, limits: Limits, uplink: Uplink, _reque
                 rest = rest[len(piece) :]
                 await window.begin(len(piece), last=False)
                 sent += len(piece)
+                check_caller()
                 await context.write(services_pb2.DataChunk(data=bytes(piece)))
 
     async def listen() -> None:

@@ -22,8 +22,9 @@ from grpc_reflection.v1alpha import reflection
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import AddressInUse, DCNRError, Refused, UsageError, WireError
+from dcnr.ids import sha256_of
 from dcnr.machine import Instant
-from dcnr.membership.callers import ACCESS
+from dcnr.membership.callers import ACCESS, Caller
 from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
@@ -31,6 +32,7 @@ from dcnr.platform import machine
 from dcnr.protocol.messages import Refusal, Register
 from dcnr.reason_codes import make_error
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
+from dcnr.training.dataset import manifest_key
 from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.channel import call_kind
 from dcnr.transport.grpc.codec import from_proto, to_proto
@@ -43,6 +45,8 @@ from dcnr.transport.grpc.stamping import identity_fields, stamped
 from dcnr.transport.grpc.uplink import Uplink
 from dcnr.transport.grpc.uploads import UploadReceiver
 from dcnr.transport.grpc.version_gate import VersionGate, check_call
+from dcnr.trust.evidence import description_key
+from dcnr.trust.read_requests import rows_key
 
 if TYPE_CHECKING:
     from dcnr.transport.grpc.credentials import Security
@@ -169,11 +173,13 @@ async def serve(
     if membership:
         # Who asks a server for its identity cannot prove anything to it yet. The others check the caller themselves.
         handlers.append(_handler(_MEMBERSHIP, membership, enter))
+    watch = status.watch_nobody if security is None else security.watch
     if data is not None:
-        methods = {**_dataset_methods(data, hub.limits), **_object_methods(data, hub.limits, admit)}
+        methods = _dataset_methods(data, hub.limits, watch)
+        methods |= _object_methods(data, hub.limits, admit, None, watch, data.authorize)
         handlers.append(_handler(_DATA, methods, admit))
     elif objects is not None:
-        handlers.append(_handler(_DATA, _object_methods(objects, hub.limits, admit, hub.uplink), admit))
+        handlers.append(_handler(_DATA, _object_methods(objects, hub.limits, admit, hub.uplink, watch), admit))
     if answers is not None:
         handlers.append(_handler(_SERVING, {"Answer": _answer(answers)}, admit))
     handlers.append(_handler(REACHABILITY, hub.dial_back.methods, admit))
@@ -395,9 +401,11 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         return _reply(await calls.call(message_of(request, context)))
 
     async def stream(request: Any, context: Any) -> AsyncIterator[Any]:
+        check_caller = (status.watch_nobody if security is None else security.watch)(context)
         replies = calls.stream(message_of(request, context))
         try:
             async for reply in replies:
+                check_caller()
                 yield _reply(reply)
         finally:
             close = getattr(replies, "aclose", None)
@@ -434,26 +442,35 @@ def _answer(answers: InferenceService) -> Callable[[Any, Any], AsyncIterator[Any
 # --- data --------------------------------------------------------------------------------------------------
 
 
-def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..., Any]]:
+def _dataset_methods(data: DataService, limits: Limits, watch: status.Watch) -> dict[str, Callable[..., Any]]:
     async def create_dataset(request: services_pb2.CreateDataset, _context: Any) -> Any:
         return services_pb2.DatasetCreated(dataset=await data.create_dataset(request.manifest))
 
-    async def get_dataset(request: services_pb2.GetDataset, _context: Any) -> Any:
+    async def get_dataset(request: services_pb2.GetDataset, context: Any) -> Any:
         dataset, manifest = await data.get_dataset(request.name)
+        await data.authorize(watch(context)(), manifest_key(dataset))
         return services_pb2.DatasetManifest(dataset=dataset, manifest=manifest)
 
-    async def list_datasets(_request: services_pb2.ListDatasets, _context: Any) -> AsyncIterator[Any]:
+    async def list_datasets(_request: services_pb2.ListDatasets, context: Any) -> AsyncIterator[Any]:
+        caller = watch(context)
         for dataset, manifest in await data.list_datasets():
+            try:
+                await data.authorize(caller(), manifest_key(dataset))
+            except Refused:
+                continue
             yield services_pb2.DatasetManifest(dataset=dataset, manifest=manifest)
 
     async def delete_dataset(request: services_pb2.DeleteDataset, _context: Any) -> Any:
         return services_pb2.DatasetDeleted(dataset=await data.delete_dataset(request.name))
 
-    async def get_evidence(request: services_pb2.GetEvidence, _context: Any) -> Any:
-        return services_pb2.EvidenceDescription(description=await data.get_evidence(request.name))
+    async def get_evidence(request: services_pb2.GetEvidence, context: Any) -> Any:
+        sealed = await data.get_evidence(request.name)
+        await data.authorize(watch(context)(), description_key(sha256_of(sealed)))
+        return services_pb2.EvidenceDescription(description=sealed)
 
-    async def get_rows(request: messages_pb2.RowsRef, _context: Any) -> AsyncIterator[Any]:
-        pieces = _new_pieces(limits)
+    async def get_rows(request: messages_pb2.RowsRef, context: Any) -> AsyncIterator[Any]:
+        pieces, caller = _new_pieces(limits), watch(context)
+        await data.authorize(caller(), rows_key(request.dataset))
         columns = await data.rows(from_proto(request))
         if any(column.dtype == "int64" and transport.is_padded(bytes(column.data)) for column in columns):
             yield grpc.Compression.Deflate
@@ -463,6 +480,7 @@ def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..
             header = messages_pb2.Tensor(shape=column.shape, dtype=column.dtype, digest=digest)
             chunk = services_pb2.RowsChunk(column=column.name, tensor=header, size=len(content))
             for piece in _pieces(content, pieces):
+                caller()
                 chunk.data = piece
                 yield chunk
                 chunk = services_pb2.RowsChunk()
@@ -478,20 +496,28 @@ def _dataset_methods(data: DataService, limits: Limits) -> dict[str, Callable[..
 
 
 def _object_methods(
-    data: ObjectService, limits: Limits, admit: status.Admit, uplink: Uplink | None = None
+    data: ObjectService,
+    limits: Limits,
+    admit: status.Admit,
+    uplink: Uplink | None = None,
+    watch: status.Watch = status.watch_nobody,
+    authorize: Callable[[Caller | None, str], Awaitable[bool]] | None = None,
 ) -> dict[str, Callable[..., Any]]:
-    """Returns the RPC handlers for uploads and downloads of objects. ``uplink``: a PNode's send window; ``None`` for an orchestrator."""
+    """Returns the RPC handlers for uploads and downloads of objects. ``uplink``: a PNode's send window; ``None`` for an orchestrator.
+    ``authorize``: as in :class:`~dcnr.runtime.ports.DataService`; ``None`` for a PNode, where tokens alone decide."""
 
-    def check(context: Any, key: str) -> None:
-        """Authorize an upload: dataset shards need the right to add datasets. Objects of sessions have tokens instead."""
+    async def check(context: Any, key: str) -> None:
+        """Authorize an upload: dataset shards need the right to add datasets. A session's token only works for those who may read it."""
         if key.startswith("datasets/"):
             admit(context, "CreateDataset")
+        elif key.startswith("sessions/") and authorize is not None:
+            await authorize(watch(context)(), key)
 
     async def put_object(_requests: Any, context: Any) -> Any:
         first = await transport.read(context)
         if first is transport.EOF or not first.key:
             raise WireError("an upload must start with its key")
-        check(context, first.key)
+        await check(context, first.key)
         if not 0 <= first.size <= limits.object_bytes:
             raise WireError(f"{first.key}: {first.size} bytes announced, at most {limits.object_bytes} are allowed")
         async with aclosing(_uploaded(first, context)) as chunks:
@@ -503,8 +529,15 @@ def _object_methods(
             await _read_rest(chunks)
         return services_pb2.ObjectStored()
 
-    async def get_object(request: services_pb2.GetObject, _context: Any) -> AsyncIterator[Any]:
-        if request.signed and (signed := await data.signed_object(request.key, request.token)) is not None:
+    async def get_object(request: services_pb2.GetObject, context: Any) -> AsyncIterator[Any]:
+        caller = watch(context)
+        is_public = authorize is not None and await authorize(caller(), request.key)
+        # Nobody checks who uses a presigned URL.
+        if (
+            request.signed
+            and is_public
+            and (signed := await data.signed_object(request.key, request.token)) is not None
+        ):
             yield services_pb2.DataChunk(size=signed[0], url=signed[1])
             return
         size, chunks = await open_object(data, request)
@@ -513,6 +546,7 @@ def _object_methods(
             yield services_pb2.DataChunk(size=size, start=request.start)
             async for chunk in chunks:
                 for piece in _pieces(memoryview(chunk), pieces):
+                    caller()
                     yield services_pb2.DataChunk(data=piece)
 
     receiver = UploadReceiver(data, limits, check, patient=uplink is not None)
@@ -521,7 +555,7 @@ def _object_methods(
         "SendObject": receiver.serve,
         "GetObject": get_object,
     }
-    return methods if uplink is None else methods | {"ReadObject": partial(serve_read, data, limits, uplink)}
+    return methods if uplink is None else methods | {"ReadObject": partial(serve_read, data, limits, uplink, watch)}
 
 
 async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes]:

@@ -10,10 +10,13 @@ import grpc
 
 from dcnr import errors
 from dcnr.errors import DCNRError, Refused, Unreachable
+from dcnr.membership.callers import Caller
 from dcnr.reason_codes import make_error
 
 Admit = Callable[[Any, str], object]
 """Authorization check: raises :class:`~dcnr.errors.Refused` if the caller (a gRPC context) may not make the call of this name."""
+Watch = Callable[[Any], Callable[[], Caller | None]]
+"""Like :meth:`dcnr.transport.grpc.credentials.Security.watch`. Without a community, the caller is ``None``."""
 
 _KIND = "dcnr-error-kind"
 _REASON = "dcnr-error-reason-bin"
@@ -58,6 +61,11 @@ async def abort(context: Any, error: DCNRError) -> NoReturn:
         ((_KIND, type(error).__name__), (_REASON, reason.encode()[:_REASON_BYTES]), (_REASON_CODE, error.reason_code)),
     )
     raise AssertionError("abort raises")
+
+
+def watch_nobody(_context: Any) -> Callable[[], None]:
+    """The :data:`Watch` of a network without a community."""
+    return lambda: None
 
 
 def admit_all(_context: Any, _call: str) -> None:

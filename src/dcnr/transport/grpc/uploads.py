@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any
@@ -230,7 +230,7 @@ class UploadReceiver:
         self,
         data: ObjectService,
         limits: Limits,
-        check: Callable[[Any, str], None] = lambda _context, _key: None,
+        check: Callable[[Any, str], Awaitable[None]] | None = None,
         *,
         patient: bool = False,
     ) -> None:
@@ -248,7 +248,8 @@ class UploadReceiver:
         if first is transport.EOF:
             return
         try:
-            self._check(context, first.key)
+            if self._check is not None:
+                await self._check(context, first.key)
             arriving = self._find(first)
         except DCNRError as error:
             await self._end(context, error)
