@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import DatasetId, Epoch, Instance, LogIndex, NetworkId, PeerId, SessionId, Sha256, VNodeId
 from dcnr.protocol.auditing import AuditTally, Fault, Unaudited
-from dcnr.protocol.base import Message
+from dcnr.protocol.base import CallerPeer, CallerReader, Message
 from dcnr.protocol.hosting import Twin
 from dcnr.protocol.references import Location
 
@@ -35,6 +35,7 @@ class SessionQuery(Message):
     """Asks for the status of sessions. ``session`` is a name, an id or a unique prefix of one, or empty for all (newest last)."""
 
     session: str = ""
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,6 +147,7 @@ class FollowSession(Message):
     after_step: int = 0
     evaluations: bool = False
     """Whether all earlier ``evaluated`` events of the session are sent too. Older orchestrators ignore this."""
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +156,7 @@ class FollowEvents(Message):
 
     after: int = 0
     follow: bool = False
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,6 +188,8 @@ class ReadSession(Message):
     """Asks for all that a client needs to verify or load a session: record, log, manifests, and access tokens."""
 
     session: str
+    reader: CallerReader = None
+    caller: CallerPeer = PeerId("")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

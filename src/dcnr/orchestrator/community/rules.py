@@ -52,6 +52,14 @@ def believes_client(effects: Effects, client: str) -> bool:
     return any(client == peer_of(bytes.fromhex(key)) for key in (*charter.producers, *charter.standbys))
 
 
+def has_role(effects: Effects, client: str) -> bool:
+    """Whether the client with this peer id is more than a PNode: the charter names it, or it is a command of the server."""
+    if effects.community is None or believes_client(effects, client):
+        return True
+    charter = effects.community.charter
+    return any(client == peer_of(bytes.fromhex(key)) for key in (*charter.keys, *charter.orchestrators))
+
+
 def may_audit(effects: Effects, peer: PeerId, facts: AuditFacts | None = None) -> bool:
     """Whether a PNode is eligible as an auditor of pipeline stages, gradient sums or responses. ``facts``: those of the audited session,
     in which an untrusted PNode never audits again after a verdict against it."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -28,7 +30,7 @@ from dcnr.model.graph import canonical_json, from_canonical_json
 from dcnr.model.network import Network
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.ledger import StoredLedger
-from dcnr.orchestrator.community.rules import check_charter, check_limit
+from dcnr.orchestrator.community.rules import check_charter, check_limit, has_role
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
@@ -46,6 +48,7 @@ from dcnr.orchestrator.requests.fit import fit_of_model, fit_of_session
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.full_store import adds_data, store_full
 from dcnr.orchestrator.requests.inference_targets import InferenceTargets
+from dcnr.orchestrator.requests.reading import check_session, reads_session
 from dcnr.orchestrator.requests.releases.cleanup import Cleanup
 from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
@@ -54,6 +57,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.log import Extension, definition_key
 from dcnr.training import dataset
 from dcnr.trust.standing import WITHDRAWN_TEXT
+from dcnr.trust.readers import GUEST, Reader
 
 T = TypeVar("T")
 
@@ -182,6 +186,12 @@ class Clients:
             left_out=owner.access.left_out() if is_restricted else "",
         )
 
+    async def _list(self, owners: Sequence[Owner], reader: Reader | None) -> m.SessionList:
+        """Describes sessions. Of one that the caller may not read, it learns the progress, but nothing that is derived from examples."""
+        hidden = [owner.id for owner in owners if not await reads_session(reader, owner)]
+        infos = map(self._info, owners)
+        return m.SessionList(sessions=tuple(_without_results(one) if one.session in hidden else one for one in infos))
+
     async def answer(self, request: int, message: Any) -> m.Message | None:
         """Answers a client request; ``None`` = the response is sent separately. Raises :class:`DCNRError` to refuse the request."""
         health = self._leases.store_health
@@ -222,34 +232,35 @@ class Clients:
                 return await self.audiences.describe(datasets)
             case m.PublishDataset(dataset=id):
                 return await self.audiences.publish(id)
-            case m.SessionQuery(session=""):
+            case m.SessionQuery(session="", reader=reader):
                 await self._wait_briefly(sessions.all_fresh())
                 await self._read_missing_releases()
-                return m.SessionList(sessions=tuple(self._info(owner) for owner in sessions.oldest_first()))
-            case m.SessionQuery(session=name):
+                return await self._list(sessions.oldest_first(), reader)
+            case m.SessionQuery(session=name, reader=reader):
                 await self._read_missing_releases()
                 owner = await sessions.fresh(await sessions.find_new(name, sessions.find))
-                return m.SessionList(sessions=() if owner.phase is Phase.DELETED else (self._info(owner),))
+                return await self._list([] if owner.phase is Phase.DELETED else [owner], reader)
             case m.ControlSession(session=name):
                 return await self._as_owner(name, partial(self._control, request, message))
             case m.RecordVerification(session=name):
                 return await self._as_owner(name, partial(self.releases.unchecked.verified, message))
             case m.CollectGarbage(session=name):
                 return await self._as_owner(name, partial(self._collect, message))
-            case m.FollowSession(session=name, after_step=after, evaluations=wanted):
+            case m.FollowSession(session=name, after_step=after, evaluations=wanted, reader=reader):
                 owner = await self._owned(name)
+                await check_session(reader, owner)
                 if wanted:
                     await owner.history.evaluations()
                     owner = await self._owned(name)  # Reading a long log takes time, in which the owner may change.
                 with suppress(InvalidData):  # Without the data, the numbers of tokens are too high.
                     await owner.history.count_targets()
                 self._followers.follow(request, owner, after, await owner.history.evaluations() if wanted else ())
-            case m.FollowEvents(after=after, follow=follow):
-                self._followers.follow_all(request, after, follow=follow)
+            case m.FollowEvents(after=after, follow=follow, reader=reader):
+                self._followers.follow_all(request, after, follow=follow, reader=reader)
             case m.Locate(session=name, vnode=vnode):
                 return self._locate(await self._from_log(name), vnode)
             case m.ReadSession(session=name):
-                return await self._read(await self._from_log(name))
+                return await self._read(await self._from_log(name), message)
             case m.ValidateSession(session=name, top_k=k):
                 owner = await self._from_log(name)
                 await _check_dataset(owner)
@@ -402,8 +413,12 @@ class Clients:
             log_index=LogIndex(owner.state.instance),
         )
 
-    async def _read(self, owner: Owner) -> m.SessionFiles:
-        """A session's record and complete log, with access tokens, so that a client can verify or load it."""
+    async def _read(self, owner: Owner, asked: m.ReadSession) -> m.SessionFiles:
+        """A session's record and complete log, with access tokens, so that a client can verify or load it. A PNode's machine gets no
+        token for the examples of a private session in which it takes no part."""
+        await check_session(asked.reader, owner)
+        takes_part = asked.caller in owner.participants() or owner.strategy.computes(asked.caller)
+        gets_rows = has_role(self._effects, asked.caller) or takes_part or await reads_session(GUEST, owner)
         entries = await read_entries(self._effects, owner.id, 1)
         try:
             commits = replay(entries).commits
@@ -416,7 +431,7 @@ class Clients:
             entries=tuple(entries),
             commits=tuple(m.CommitInfo(step=c.step, manifest=c.manifest) for c in commits if c.manifest is not None),
             token=self._effects.token(f"objects/{owner.id}/read"),
-            rows_token=self._effects.token(f"rows/{owner.record.dataset}"),
+            rows_token=self._effects.token(f"rows/{owner.record.dataset}") if gets_rows else "",
         )
 
 
@@ -424,6 +439,8 @@ async def _check_dataset(owner: Owner) -> None:
     """Reads who may take part in a session. Raises :class:`Refused` if nobody may get its examples."""
     if (await owner.access.refresh()).withdrawn:
         raise Refused(f"its dataset {WITHDRAWN_TEXT}")
+def _without_results(info: m.SessionInfo) -> m.SessionInfo:
+    return replace(info, loss=math.nan, validation="", reason="" if info.state == Phase.FAILED else info.reason)
 
 
 def _is_extended(owner: Owner, message: m.ControlSession) -> bool:

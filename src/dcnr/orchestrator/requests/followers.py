@@ -17,6 +17,7 @@ from dcnr.orchestrator.phase import Phase
 from dcnr.orchestrator.store_health import RECOVERED, STALLED, StoreHealth
 from dcnr.protocol import messages as m
 from dcnr.session import events
+from dcnr.trust.readers import Reader, documents_privacy, may_read
 
 
 @dataclass(slots=True, kw_only=True)
@@ -25,6 +26,8 @@ class Follower:
 
     session: SessionId | None
     seen: int = 0
+    reader: Reader | None = None
+    """The client's standing; ``None`` = there is no community."""
 
 
 class Followers:
@@ -40,17 +43,26 @@ class Followers:
         """Forgets a stream that its client has closed."""
         self._followers.pop(request, None)
 
-    def follow_all(self, request: int, after: int, *, follow: bool) -> None:
-        """Send the stored events after number ``after``, then new ones if ``follow``."""
+    def follow_all(self, request: int, after: int, *, follow: bool, reader: Reader | None = None) -> None:
+        """Send the stored events after number ``after``, then new ones if ``follow``, except those of sessions that the client may not read."""
         effects = self._effects
         stored = merge(effects.events, effects.step_events, key=lambda record: record.sequence)
-        records = [record for record in stored if record.sequence > after]
+        records = [record for record in stored if record.sequence > after and self._is_for(reader, record)]
         for record in records:
             effects.respond(request, record, last=not follow and record is records[-1])
         if follow:
-            self._followers[request] = Follower(session=None)
+            self._followers[request] = Follower(session=None, reader=reader)
         elif not records:
             effects.respond(request, m.EventRecord(sequence=after, unix_s=0.0, kind="", session="", data="{}"))
+
+    def _is_for(self, reader: Reader | None, record: m.EventRecord) -> bool:
+        """Whether a client may have an event. Losses and the reasons of failures are derived from a session's examples."""
+        community = self._effects.community
+        if reader is None or community is None or not record.session:
+            return True
+        owner = self._sessions.owners.get(SessionId(record.session))
+        is_known = owner is not None and owner.access.is_known
+        return may_read(reader, owner.privacy if owner and is_known else documents_privacy(community.charter))
 
     def follow(self, request: int, owner: Owner, after_step: int, evaluations: Iterable[Mapping[str, Any]]) -> None:
         """Send a new follower ``evaluations``, the placement and the steps so far, in order, and then events as they happen. If the
@@ -101,7 +113,8 @@ class Followers:
         last = record.kind in ("finished", "failed", "stopped", "suspended", "stepped_down")
         for request, follower in list(self._followers.items()):
             if follower.session is None or record.kind in (STALLED, RECOVERED):
-                self._effects.respond(request, record, last=False)
+                if self._is_for(follower.reader, record):
+                    self._effects.respond(request, record, last=False)
             elif follower.session == record.session:
                 self._catch_up(request, follower, self._sessions.owners[follower.session])
                 if record.kind == "step_done":

@@ -48,6 +48,17 @@ async def session_privacy(owner: Owner) -> Privacy:
     return owner.privacy if owner.active and owner.access.is_known else (await owner.access.refresh()).privacy
 
 
+async def reads_session(reader: Reader | None, owner: Owner) -> bool:
+    """Whether a caller may have what is derived from a session's examples."""
+    return reader is None or may_read(reader, TRUSTED_DATA) or may_read(reader, await session_privacy(owner))
+
+
+async def check_session(reader: Reader | None, owner: Owner) -> None:
+    """Raises :class:`Refused` unless :func:`reads_session`."""
+    if not await reads_session(reader, owner):
+        check_reader(reader, owner.privacy, f"session {owner.id[:12]}")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObjectAccess:
     """Answers :class:`CheckRead` in a community. An object is as private as the most public thing that it is part of."""

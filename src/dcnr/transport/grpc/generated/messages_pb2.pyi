@@ -1414,10 +1414,12 @@ class SessionCreated(_message.Message):
     def __init__(self, session: _Optional[str] = ...) -> None: ...
 
 class SessionQuery(_message.Message):
-    __slots__ = ("session",)
+    __slots__ = ("session", "reader")
     SESSION_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     session: str
-    def __init__(self, session: _Optional[str] = ...) -> None: ...
+    reader: Reader
+    def __init__(self, session: _Optional[str] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class SegmentTime(_message.Message):
     __slots__ = ("segment", "peer", "forward_s", "backward_s", "microbatches")
@@ -1526,22 +1528,26 @@ class Controlled(_message.Message):
     def __init__(self, session: _Optional[str] = ..., state: _Optional[str] = ..., single_copy: bool = ...) -> None: ...
 
 class FollowSession(_message.Message):
-    __slots__ = ("session", "after_step", "evaluations")
+    __slots__ = ("session", "after_step", "evaluations", "reader")
     SESSION_FIELD_NUMBER: _ClassVar[int]
     AFTER_STEP_FIELD_NUMBER: _ClassVar[int]
     EVALUATIONS_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     session: str
     after_step: int
     evaluations: bool
-    def __init__(self, session: _Optional[str] = ..., after_step: _Optional[int] = ..., evaluations: bool = ...) -> None: ...
+    reader: Reader
+    def __init__(self, session: _Optional[str] = ..., after_step: _Optional[int] = ..., evaluations: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class FollowEvents(_message.Message):
-    __slots__ = ("after", "follow")
+    __slots__ = ("after", "follow", "reader")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     after: int
     follow: bool
-    def __init__(self, after: _Optional[int] = ..., follow: bool = ...) -> None: ...
+    reader: Reader
+    def __init__(self, after: _Optional[int] = ..., follow: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class EventRecord(_message.Message):
     __slots__ = ("sequence", "unix_s", "kind", "session", "data")
@@ -1936,10 +1942,14 @@ class Located(_message.Message):
     def __init__(self, peer: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., instance: _Optional[int] = ..., log_index: _Optional[int] = ...) -> None: ...
 
 class ReadSession(_message.Message):
-    __slots__ = ("session",)
+    __slots__ = ("session", "reader", "caller")
     SESSION_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
+    CALLER_FIELD_NUMBER: _ClassVar[int]
     session: str
-    def __init__(self, session: _Optional[str] = ...) -> None: ...
+    reader: Reader
+    caller: str
+    def __init__(self, session: _Optional[str] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ..., caller: _Optional[str] = ...) -> None: ...
 
 class CommitInfo(_message.Message):
     __slots__ = ("step", "manifest")
