@@ -53,6 +53,8 @@ def test_these_requests_are_stamped():
     expected |= {m.ReportAnswer: ["reporter"], m.FollowReplicas: ["reporter", "reader"]}
     expected |= {m.Generate: ["reader"], m.Forward: ["reader"]}
     expected[m.ListPersonalKeys] = ["reader"]
+    expected |= {request: ["reader"] for request in (m.SessionQuery, m.FollowSession, m.FollowEvents)}
+    expected[m.ReadSession] = ["reader", "caller"]
     assert {request: list(identity_fields(request)) for request in REQUESTS if identity_fields(request)} == expected
 
 
