@@ -1,17 +1,16 @@
 """Real servers hand datasets, weights and results only to the machines that may read them, and honest PNodes delete the rest."""
 
 import asyncio
-import json
 import math
 import shutil
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 import pytest
 from typer.testing import CliRunner
 
 import dcnr
 from dcnr.cli.main import app
-from dcnr.errors import Refused, Unreachable
+from dcnr.errors import CorruptObject, Refused, Unreachable
 from dcnr.huggingface import read_pretrained
 from dcnr.membership.invite import Invite
 from dcnr.protocol import messages as m
@@ -48,13 +47,6 @@ class Machine:
 
         return asyncio.run(run())
 
-    def gets(self, work):
-        try:
-            self.call(work)
-        except Refused:
-            return False
-        return True
-
     def search(self):
         return CliRunner().invoke(app, ["documents", "search", "pool"], env={"XDG_STATE_HOME": str(self._folder)})
 
@@ -74,7 +66,7 @@ def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
         base = net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base").release
         for machine in (member, guest):
             net.drain(machine.pnode.peer)
-        options = {"steps": 1, "batch_size": 2, "context": 8, "lora": 2}
+        options = {"steps": 1, "batch_size": 2, "context": 8, "lora": dcnr.LoRA(rank=2)}
         private = net.train("base", str(tmp_path / "private.txt"), **options)
         public = net.train("base", str(tmp_path / "public.txt"), public=True, **options)
         for run in (private, public):
@@ -93,7 +85,11 @@ def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
             return get(shard_key(next(iter(Manifest.from_bytes(manifest).shard_sizes()))))
 
         def rows(record, token):
-            return lambda client: client.columns(record.reference("train", (0,), ("tokens",), token))
+            return lambda client: client.data.columns(record.reference("train", (0,), ("tokens",), token))
+
+        async def piece(client):
+            with suppress(CorruptObject):  # The bytes have arrived, but this method expects their hash in the key.
+                await get(f"releases/pieces/{ours}/0-8")(client)
 
         async def follow(client):
             async with aclosing(client.stream(m.FollowSession(session=private.id))) as events:
@@ -112,7 +108,7 @@ def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
         }
         for_members = {
             "adapter": get(weights_key(ours)),
-            "piece": get(f"releases/pieces/{ours}/0-8"),
+            "piece": piece,
             "adapter by a public session's token": get(object_key(public.id, ours), public_files.token),
             "checkpoint": get(f"sessions/{private.id}/manifests/{files.commits[-1].manifest}.json", files.token),
             "rows by a token": rows(record, files.rows_token),
@@ -140,7 +136,11 @@ def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
         assert [id for id, _ in guest.call(lambda client: client.datasets())] == [public_record.dataset]
         losses = {one.session: one.loss for one in guest.call(lambda client: client.sessions())}
         assert (math.isnan(losses[private.id]), math.isnan(losses[public.id])) == (True, False)
-        assert {event.session for event in guest.call(lambda client: client.events())} == {"", public.id}
+
+        async def sessions_with_events(client):
+            return {event.session async for event in client.events()}
+
+        assert guest.call(sessions_with_events) == {"", public.id}
         assert "opens at 7" in member.search().output
         assert files_with(member.pnode.home, [b"opens at 7"])
 
@@ -154,12 +154,12 @@ def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
         local.start_pnode(2)
 
         async def follow_until_removed(client):
-            async with aclosing(client.calls.stream(m.FollowEvents(follow=True))) as events:
+            async with aclosing(client.stream(m.FollowEvents(follow=True))) as events:
                 await anext(events)
                 await asyncio.to_thread(net.remove_person, "Ana")
-                await asyncio.to_thread(net.promote, "base")
+                await asyncio.to_thread(net.roll_back, "current", force=True)
                 async for event in events:
-                    assert "base" not in json.loads(event.data).values() or event.kind != "release_promoted"
+                    assert event.kind != "release_rolled_back"
 
         with pytest.raises(Unreachable, match="lost rights"):
             member.call(follow_until_removed)
@@ -170,5 +170,5 @@ def test_machines_get_and_keep_only_what_their_owners_may_read(tmp_path):
 
         local.kill(2)
         net.block(guest.pnode.peer)
-        local.start_again(guest.pnode)
+        local.start_again(local.pnodes[2])
         until(lambda: not guest.cached())

@@ -10,7 +10,7 @@ from dcnr.trust.weights import is_public, recorded_privacy
 
 def release(origin, base=None, content="1"):
     own = WeightsObject(sha256=content * 64, size_bytes=1)
-    weights = {"head": own} if base is None else {**base.weights, "head.lora": own}
+    weights = {"head": own} if base is None else {**base.weights, "head_lora": own}
     origin = origin if base is None else origin | {"base_id": base.id}
     return Release(name="r", network="n", network_name="n", weights=weights, origin=origin)
 

@@ -48,6 +48,10 @@ class Homes:
             self._busy.add(peer)
             effects.flows.start(self._answer(peer, node, inventory), lambda _: self._busy.discard(peer))
 
+    def standing_changed(self, peer: PeerId) -> None:
+        """Lifts the rate limit for the inventory that a PNode sends when it hears of its new standing."""
+        self._effects.nodes[peer].inventory_at = self._effects.now
+
     def _forbidden(
         self, node: Node, sessions: Iterable[SessionId], objects: Iterable[Sha256]
     ) -> tuple[list[SessionId], list[Sha256]]:

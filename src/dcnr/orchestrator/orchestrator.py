@@ -240,6 +240,8 @@ class OrchestratorMachine:
         if self._admissions is not None and self._operators is not None:
             self._set_aside = StoredSetAside(self._effects, self._clients, self._admissions, self._operators)
         self._tracker = WeightTracker(self._effects, self._clients.releases)
+        if self._operators is not None:
+            self._operators.on_standing_changed.append(self._tracker.standing_changed)
         self._startup = StartupQueue(self._effects, self._is_starting, self._dispatch)
         self.relays = self._pnodes.relays
         self._started_at: Instant | None = None

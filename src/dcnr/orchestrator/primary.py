@@ -38,6 +38,8 @@ class PrimaryRole:
     def attach(self, parts: Parts) -> None:
         self._parts = parts
         self._homes = Homes(parts.effects, parts.sessions, parts.clients.releases)
+        if parts.operators is not None:
+            parts.operators.on_standing_changed.append(self._homes.standing_changed)
         if parts.operators is not None and (machines := parts.clients.people.machines) is not None:
             parts.operators.on_owners_changed = lambda: parts.effects.flows.start(machines.exclude_removed())
         if (audits := parts.response_audits) is not None and parts.ledger is not None:

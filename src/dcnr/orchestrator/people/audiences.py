@@ -49,6 +49,10 @@ class Audiences:
             privacy = documents_privacy(community.charter) if version.documents else COMMUNITY_DATA
         return Standing(privacy=privacy, withdrawn=has_withdrawn_text(state, dataset, queued))
 
+    def is_withdrawn(self, dataset: str) -> bool:
+        """Whether a dataset holds a text whose withdrawal this orchestrator has read. It needs no store."""
+        return has_withdrawn_text(self._submissions.log.state, dataset)
+
     async def _read_submissions(self) -> Submissions:
         while True:
             with suppress(Unavailable):  # Too many requests wait for the log.

@@ -48,7 +48,7 @@ from dcnr.orchestrator.requests.fit import fit_of_model, fit_of_session
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.full_store import adds_data, store_full
 from dcnr.orchestrator.requests.inference_targets import InferenceTargets
-from dcnr.orchestrator.requests.reading import check_session, reads_session
+from dcnr.orchestrator.requests.reading import ObjectAccess, check_session, reads_session
 from dcnr.orchestrator.requests.releases.cleanup import Cleanup
 from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
@@ -56,8 +56,9 @@ from dcnr.orchestrator.steps.targets import load_targets
 from dcnr.protocol import messages as m
 from dcnr.session.log import Extension, definition_key
 from dcnr.training import dataset
-from dcnr.trust.standing import WITHDRAWN_TEXT
+from dcnr.trust.read_requests import CheckRead
 from dcnr.trust.readers import GUEST, Reader
+from dcnr.trust.standing import WITHDRAWN_TEXT
 
 T = TypeVar("T")
 
@@ -115,6 +116,15 @@ class Clients:
         effects.model_name = self.releases.model_of_session
         self.audiences = Audiences(effects, submissions, self.releases, sessions)
         effects.session_standing = self.audiences.of_session
+        self._access: ObjectAccess | None = None
+        if effects.community is not None:
+            self._access = ObjectAccess(
+                effects=effects,
+                community=effects.community,
+                sessions=sessions,
+                releases=self.releases,
+                audiences=self.audiences,
+            )
         self._creation = Creation(effects, sessions, self.releases)
         self.targets = InferenceTargets(effects, sessions, self.releases)
 
@@ -194,6 +204,8 @@ class Clients:
 
     async def answer(self, request: int, message: Any) -> m.Message | None:
         """Answers a client request; ``None`` = the response is sent separately. Raises :class:`DCNRError` to refuse the request."""
+        if isinstance(message, CheckRead) and self._access is not None:
+            return await self._access.check(message)
         health = self._leases.store_health
         if health.is_full and adds_data(message):
             raise store_full()
@@ -439,6 +451,8 @@ async def _check_dataset(owner: Owner) -> None:
     """Reads who may take part in a session. Raises :class:`Refused` if nobody may get its examples."""
     if (await owner.access.refresh()).withdrawn:
         raise Refused(f"its dataset {WITHDRAWN_TEXT}")
+
+
 def _without_results(info: m.SessionInfo) -> m.SessionInfo:
     return replace(info, loss=math.nan, validation="", reason="" if info.state == Phase.FAILED else info.reason)
 

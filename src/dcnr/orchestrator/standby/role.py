@@ -23,6 +23,7 @@ from dcnr.orchestrator.standby.copy_age import CopyAge
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_to_json
 from dcnr.session.standby import DISTRUSTED, FINDING, PREFIX, MirrorCompleted, StoreSeen, queue_key
+from dcnr.trust.read_requests import CheckRead
 
 _ALWAYS = m.Register | m.GetStatus | m.ListNodes | m.FollowEvents | m.ListCorrections
 """The requests that a standby answers however old its copy is."""
@@ -31,7 +32,7 @@ _FROM_THE_MIRROR = (
     m.GetAudiences,
     *(m.ListPersonalKeys, m.GetProfile, m.GetProvenance, m.GetTally, m.ListPeopleChanges),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ListSubmissions, m.GetOwnData, m.ListOwnMachines),
-    *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, m.ReadEncoderPiece),
+    *(m.ListToCorrect, m.ListDocuments, m.ReadDocuments, CheckRead, m.ReadEncoderPiece),
 )
 """The requests that a standby answers unless its copy is stale."""
 _DECISIONS: dict[str, tuple[type, ...]] = {
