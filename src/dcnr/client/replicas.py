@@ -9,7 +9,6 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from dcnr.client.orchestrators import Reply
 from dcnr.client.ports import DataCalls
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, InvalidNetwork, Unavailable
@@ -39,7 +38,7 @@ class InferenceRequests(Protocol):
 
     def verify_signature(self, key: bytes, signature: bytes, data: bytes) -> bool: ...
 
-    async def expect(self, message: m.Message, kind: type[Reply], prefer: str = "") -> Reply: ...
+    async def expect[Reply: m.Message](self, message: m.Message, kind: type[Reply], prefer: str = "") -> Reply: ...
 
     def stream(
         self, message: m.Message, watched: bool = False, on_begin: Callable[[str], None] | None = None

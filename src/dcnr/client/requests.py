@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import IO, Any, Self
 
 from dcnr.client.inference import Answers, choose_generator, uncached_tokens
-from dcnr.client.orchestrators import OrchestratorPool, Reply
+from dcnr.client.orchestrators import OrchestratorPool
 from dcnr.client.ports import DataCalls, Tokenizer, Toolkit
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, InvalidData, NotFound, ProtocolError, Refused, UnknownName, UsageError
@@ -86,7 +86,7 @@ class Requests:
     async def close(self) -> None:
         await self._orchestrators.close()
 
-    async def expect(self, message: m.Message, kind: type[Reply], prefer: str = "") -> Reply:
+    async def expect[Reply: m.Message](self, message: m.Message, kind: type[Reply], prefer: str = "") -> Reply:
         """Sends a request, and returns its reply of type ``kind``: see :meth:`OrchestratorPool.expect`."""
         return await self._orchestrators.expect(message, kind, prefer)
 
