@@ -8,7 +8,15 @@ from dcnr.protocol import messages as m
 READING = "List", "Get", "Read", "Search", "Plan"
 REMOVING = {m.RevokeJoinLink, m.WithdrawExamples, m.CloseVote, m.CancelTraining, m.CleanUp, m.ErasePerson}
 OF_PRODUCERS = {m.AnnounceGateway, m.ReportTraining, m.ModerateSubmission, m.SetOrganizer}
-BY_CONTENT = {m.ChangePerson, m.ReviewSubmission, m.SetConsent, m.RequestErasure, m.AsOrganizer}
+BY_CONTENT = {
+    m.ChangePerson,
+    m.ReviewSubmission,
+    m.SetConsent,
+    m.OpenQuestions,
+    m.DecideMachine,
+    m.RequestErasure,
+    m.AsOrganizer,
+}
 
 
 def test_every_request_about_people_is_classified():

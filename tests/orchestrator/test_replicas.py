@@ -42,6 +42,8 @@ from dcnr.session.checkpoint import CheckpointManifest, StoredState
 from dcnr.session.log import Author, SessionState
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import FEATURES, Recipe
+from dcnr.trust.readers import PUBLIC_DATA, Privacy
+from dcnr.trust.standing import Standing
 from tests.orchestrator.test_session_log import ME
 from tests.records import RECORD
 from tests.scenarios.stage import Stage
@@ -69,6 +71,7 @@ class Bench:
     error: DCNRError | None = None
     released: bool = False
     community: Community | None = None
+    weights: Privacy = PUBLIC_DATA
 
     def __post_init__(self) -> None:
         self.effects = Effects(
@@ -91,8 +94,9 @@ class Bench:
             auditors=Auditors(self.effects, AuditDraws(self.effects, lambda: False), None),
             superseded=lambda owner: None,
         )
+        self.owner.access.standing = Standing(privacy=self.weights)
 
-    def join(self, name: str, gflops: float = 10.0, operator: str = "", **changed: Any) -> PeerId:
+    def join(self, name: str, gflops: float = 10.0, operator: str = "", person: str = "", **changed: Any) -> PeerId:
         peer = PeerId(name)
         capabilities = m.Capabilities(
             cores=1,
@@ -117,6 +121,7 @@ class Bench:
             pulse=Pulse(heard_at=Instant(0.0)),
             linked=True,
             operator=operator,
+            person=person,
             operator_known=True,
         )
         self.asked[peer] = {}
@@ -177,6 +182,8 @@ class Bench:
                     self.asked[peer].pop(serving, None)
                     node = self.effects.nodes[peer]
                     node.servings = tuple(state for state in node.servings if state.serving != serving)
+                case Respond(message=m.Refusal() as refusal):
+                    self.refused.append(refusal)
                 case Emit():
                     self.events.append(effect)
                 case Respond(id=id, message=m.Replicas() as message):
@@ -323,7 +330,7 @@ def test_in_a_community_strangers_answer_what_certified_pnodes_have_no_time_or_m
     bench = Bench(community=community())
     own = bench.join("own", 1.0, operator="o")
     other = bench.join("other", 9.0)
-    bench.follow()
+    bench.follow(privacies=(PUBLIC_DATA,))
     assert bench.serving() == ["own"]
     bench.report(own)
     bench.wait(LIMITS.rebalance_every_s)
@@ -346,7 +353,7 @@ def test_in_a_community_strangers_answer_what_certified_pnodes_have_no_time_or_m
 def test_a_distrusted_pnode_answers_nothing_and_clients_know_it() -> None:
     bench = Bench(community=community())
     first, _ = bench.join("first", 9.0), bench.join("second", 1.0)
-    bench.follow()
+    bench.follow(privacies=(PUBLIC_DATA,))
     bench.report(first)
     assert (bench.serving(), bench.told[1].distrusted) == (["first"], ())
     bench.effects.nodes.distrust(first, bench.effects.limits.quarantine_first_s)

@@ -14,7 +14,7 @@ from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS
-from dcnr.trust.readers import PUBLIC_DATA
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA
 from dcnr.trust.stages import REFUSED, Pipeline, layout_digest
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.transport.community import community
@@ -167,14 +167,17 @@ def test_the_status_tells_of_a_model_that_has_lost_its_only_replica() -> None:
     assert club.models.replica_warnings() == ()
 
 
-def test_the_status_tells_that_no_replica_may_read_the_documents(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_split_with_guests_gives_way_to_one_that_may_read_the_questions_that_wait() -> None:
     club = Club("abc")
-    charter = replace(club.effects.community.charter, trusted_documents=True)
-    monkeypatch.setattr(type(club.effects.community), "charter", property(lambda _: charter), raising=False)
-    (warning,) = club.models.replica_warnings()
-    assert warning.startswith("Questions about documents fail")
+    club.follow(2, privacies=(TRUSTED_DATA, COMMUNITY_DATA))
+    assert club.hosts() == [["a", "b", "c"]]
+    assert club.models.replica_warnings()[0].startswith("Only untrusted PNodes serve 'words'")
+    club.effects.nodes["a"].person = club.effects.nodes["b"].person = "ana"
+    club.join("d", person="ben", memory_bytes=THIRD << 20)
+    club.wait(LIMITS.stage_silence_s, club.load)
+    assert club.hosts() == [["a", "b", "d"]]
     club.join("server", operator="o", memory_bytes=WHOLE << 20)
-    club.wait(LIMITS.rebalance_every_s, club.load)
+    club.load()
     assert club.models.replica_warnings() == ()
 
 
@@ -200,7 +203,7 @@ def test_a_stage_that_never_finishes_loading_is_replaced() -> None:
 def test_a_first_stage_that_ignores_clients_is_replaced_if_there_is_a_spare(names: str, first: str) -> None:
     club = Club(names)
     club.wait(2.0)
-    club.follow(2, avoid=("a",))
+    club.follow(2, privacies=(PUBLIC_DATA,), avoid=("a",))
     assert club.hosts() == [[first, "b", "c"]]
     assert ["first stage, PNode a" in warning for warning in club.models.replica_warnings()] == [True] * (first == "a")
 

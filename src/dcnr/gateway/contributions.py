@@ -10,6 +10,7 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from dcnr.answers.prompts import allowed_model
 from dcnr.completions.fields import Fields
 from dcnr.documents.grounding.injection_hints import addressing_quotes
 from dcnr.errors import InvalidData, Refused, Unavailable
@@ -82,6 +83,13 @@ async def _consent(request: Request, fields: Fields) -> dict[str, Any]:
     return await people_of(request).calls.document(m.SetConsent(key=key_of(request), named=fields.flag("named")))
 
 
+async def _open_questions(request: Request, fields: Fields) -> dict[str, Any]:
+    people, key = people_of(request), key_of(request)
+    profile = await people.calls.document(m.OpenQuestions(key=key, opened=fields.flag("opened")))
+    await people.keys.reload(key)
+    return profile
+
+
 async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
     """Returns whether a model is ready. Asking makes PNodes load it, so that it is ready when the first message is typed."""
     gateway = gateway_of(request)
@@ -89,7 +97,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
     people = people_of(request)
     if not people.library.count:
         await people.library.refresh()
-    serving = model.serving
+    serving = allowed_model(model.with_privacy(gateway.privacy(fields)), people.library, ()).serving
     return {
         "name": serving.name,
         "ready": serving.replicas > 0,
@@ -213,6 +221,7 @@ async def _provenance(request: Request, fields: Fields) -> dict[str, Any]:
 
 ROUTES = (
     route("me", _me, PEOPLE),
+    route("me/questions", _open_questions, MEMBERS, post=JSON),
     route("me/consent", _consent, MEMBERS, post=JSON),
     route("serving", _serving, MEMBERS),
     route("submissions", _own, PEOPLE),

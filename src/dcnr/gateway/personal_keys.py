@@ -96,7 +96,12 @@ class PersonalKeys:
         # The square root gives a small machine a noticeable advantage, too.
         weight = 1 + (limits.person_weight_most - 1) * math.sqrt(share)
         return Caller(
-            person=info.person, key=key, weight=weight, unconfirmed=info.unconfirmed, organizer=info.organizer
+            person=info.person,
+            key=key,
+            weight=weight,
+            unconfirmed=info.unconfirmed,
+            organizer=info.organizer,
+            audience=info.questions.audience if info.questions else Audience.TRUSTED,
         )
 
     async def revoked(self, caller: Caller) -> None:
@@ -105,6 +110,11 @@ class PersonalKeys:
         while digest in self._people:
             await asyncio.sleep(pause_s / 2)
             await self._fetched(asyncio.get_running_loop().time() - pause_s / 2, pause_s)
+
+    async def reload(self, key: str) -> None:
+        """Fetches the list again after a person has changed a setting. If that fails, her next request waits for it."""
+        await self._fetched(asyncio.get_running_loop().time(), self._limits.people_refresh_s)
+        self._people.pop(key_sha256(key), None)
 
     async def knows_link(self, id: str) -> bool:
         """Whether a join link exists. Any number of wrong ones share one fetch. Raises :class:`Unavailable`."""

@@ -84,7 +84,15 @@ _CALLS: dict[Access, tuple[str, ...]] = {
         *_DOCUMENT_CALLS,
         *("ListPersonalKeys", "GetTally", "GetProvenance", "ReadEncoderPiece", "JoinByLink"),
         # These have the key of the person for whom a gateway or a command acts.
-        *("GetProfile", "SetConsent", "GetOwnData", "RequestErasure", "ListPeopleChanges", "AsOrganizer"),
+        *(
+            "GetProfile",
+            "SetConsent",
+            "OpenQuestions",
+            "GetOwnData",
+            "RequestErasure",
+            "ListPeopleChanges",
+            "AsOrganizer",
+        ),
         *("SubmitExamples", "SubmitQuestion", "UploadDocument", "WithdrawExamples", "ListSubmissions"),
         *("ReviewSubmission", "UndoReview", "ListToCorrect"),
         *("LendMachine", "DecideMachine", "ListOwnMachines"),

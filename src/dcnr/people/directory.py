@@ -48,6 +48,8 @@ class Person:
     added_unix_s: float = 0.0
     named: bool = False
     """Whether the person agrees to be named in the provenance of releases."""
+    opened_questions: bool = False
+    """Whether the person lets the machines of all members read her questions."""
     invites: tuple[str, ...] = ()
     """Ids of the invites whose machines are proposed to the person, who gets their credit."""
     open_lending: str = ""
@@ -251,6 +253,9 @@ class Directory(LogState):
     def consent(self, person: Person, named: bool) -> Entry | None:
         return None if person.named == named else {"do": "consent", "person": person.id, "named": named}
 
+    def open_questions(self, person: Person, opened: bool) -> Entry | None:
+        return None if person.opened_questions == opened else {"do": "questions", "person": person.id, "opened": opened}
+
     def announce(self, url: str, public: bool) -> Entry | None:
         return None if self._urls.get(public) == url else {"do": "gateway", "url": url, "public": public}
 
@@ -294,6 +299,8 @@ class Directory(LogState):
             entries = [] if one is self.owner else [one.to_entry()]
             entries.append({"do": "consent", "named": one.named})
             entries.extend({"do": "tie", "invite": id} for id in one.invites)
+            if one.opened_questions:
+                entries.append({"do": "questions", "opened": True})
             if one.organizer:
                 entries.append({"do": "organizer", "organizer": True})
             if one.barred_vote or one.renewed_by:
@@ -359,6 +366,8 @@ class Directory(LogState):
                 self.machines[machine] = Ownership(person=str(entry["person"]), state=str(entry["state"]))
                 if person and "invite" in entry:
                     self.lendings[entry["invite"]].machine, person.open_lending = machine, ""
+            case "questions" if person:
+                person.opened_questions = bool(entry["opened"])
             case "consent" if person:
                 person.named = bool(entry["named"])
             case "gateway":

@@ -88,7 +88,10 @@ def needs_no_governor(decision: Entry, named: Collection[str]) -> bool:
     if decision["log"] == "excluded":
         return bool(decision["invite"] or not (decision["undo"] or decision["peer"] in named))
     if decision["log"] == "directory":
-        return bool(decision["do"] == "revoke" or (decision["do"], decision.get("state")) == ("machine", DECLINED))
+        closes = decision["do"] == "questions" and not decision.get("opened")
+        return bool(
+            closes or decision["do"] == "revoke" or (decision["do"], decision.get("state")) == ("machine", DECLINED)
+        )
     return bool(decision["log"] == "certificates")
 
 
@@ -147,6 +150,8 @@ def decide_in_directory(directory: Directory, decision: Entry, refused: Collecti
             return directory.tie(person.name, str(decision["invite"]))
         case "machine":
             return machines.redo(directory, person, str(decision["machine"]), str(decision["state"]))
+        case "questions":
+            return directory.open_questions(person, bool(decision["opened"]))
         case "consent":
             return directory.consent(person, bool(decision["named"]))
     return None

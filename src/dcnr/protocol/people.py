@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.protocol.base import CallerKey, CallerReader, Message
+from dcnr.protocol.base import CallerKey, CallerReader, Message, Privacy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,6 +75,8 @@ class PersonInfo(Message):
     unconfirmed: bool = False
     """Whether the person has joined by a link, and reads nothing of the community's yet."""
     organizer: bool = False
+    questions: Privacy | None = None
+    """The privacy of the person's questions; ``None`` = only trusted machines and her own may read them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -169,6 +171,14 @@ class SetConsent(Message):
 
     key: str
     named: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OpenQuestions(Message):
+    """Says whether the machines of all members may read the person's questions. Answered like :class:`GetProfile`."""
+
+    key: str
+    opened: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,6 +16,7 @@ PeopleRequest = (
     | people.AnnounceGateway
     | people.GetProfile
     | people.SetConsent
+    | people.OpenQuestions
     | people.SubmitExamples
     | people.WithdrawExamples
     | people.ListSubmissions

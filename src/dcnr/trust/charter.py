@@ -32,6 +32,7 @@ from dcnr.errors import ProtocolError, Refused, Unavailable
 from dcnr.ids import is_sha256, sha256_of
 from dcnr.json_documents import field_values, parsing
 from dcnr.model.graph import json_bytes
+from dcnr.privacy import Audience
 
 ENVELOPE_BYTES = 64 << 10
 """Size limit of a signed charter: 600 keys and ids fit."""
@@ -107,6 +108,8 @@ class Charter:
     """Number of other people who must approve a submitted example."""
     vote: bool = False
     """Whether a release must win a vote to become the current one."""
+    questions: Audience = Audience.TRUSTED
+    """The machines that may read people's questions while the community is ``open``."""
     trusted_documents: bool = False
     """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
     validate_responses: bool = False
@@ -124,7 +127,7 @@ class Charter:
 
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
-        optional = "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
+        optional = "questions", "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
         rules = "trusted_documents", "validate_responses", "instructions"
         return json_bytes(field_values(self, optional=(*optional, *rules)))
 
@@ -163,6 +166,7 @@ def read_charter(payload: bytes) -> Charter:
             previous=_ids(value, "previous"),
             test=_test(value),
             approvals=_number(value, "approvals", 0) if "approvals" in value else APPROVALS,
+            questions=Audience(value.get("questions", Audience.TRUSTED)),
             vote="vote" in value and _flag(value, "vote"),
             trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
             validate_responses="validate_responses" in value and _flag(value, "validate_responses"),

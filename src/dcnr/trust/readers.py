@@ -28,6 +28,17 @@ def documents_privacy(charter: Charter) -> Privacy:
     return TRUSTED_DATA if charter.trusted_documents else COMMUNITY_DATA
 
 
+def charter_audience(charter: Charter) -> Audience:
+    """Returns the machines that may read everybody's questions. Only the charter of an open community can widen those."""
+    return charter.questions if charter.open else Audience.TRUSTED
+
+
+def questions_privacy(charter: Charter, person: str, opened: bool) -> Privacy:
+    """Returns the privacy of a person's questions. ``opened``: she has opened them to the machines of members."""
+    audience = charter_audience(charter)
+    return Privacy(audience=Audience.MEMBERS if opened and audience is Audience.TRUSTED else audience, person=person)
+
+
 def may_read(reader: Reader, privacy: Privacy) -> bool:
     """Whether a machine may receive some data, or anything that is derived from it."""
     if reader.trusted or privacy.audience is Audience.PUBLIC:

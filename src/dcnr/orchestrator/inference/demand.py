@@ -14,8 +14,6 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LEFT_OUT
 from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read
 
-NO_TRUSTED_PNODE = "no trusted PNode is connected: switch one on, or add one with `dcnr invite --trusted`"
-
 
 def check_asker(reader: Reader | None, source: ModelSource) -> None:
     """Raises :class:`Refused` if a caller may not read a model's weights. Its outputs are derived from them."""

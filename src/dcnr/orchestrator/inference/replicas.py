@@ -17,7 +17,7 @@ from dcnr.machine import Instant
 from dcnr.membership.roster import Node
 from dcnr.orchestrator.community.rules import reads, trusts
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.demand import NO_TRUSTED_PNODE, left_out
+from dcnr.orchestrator.inference.demand import left_out
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica, new_replica
 from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS, answer_speeds, choose_pnode, room_on
@@ -26,6 +26,7 @@ from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, 
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
+from dcnr.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.trust.readers import TRUSTED_DATA, Privacy, strictest
 
 _YIELDED = "training or another model needs the memory"

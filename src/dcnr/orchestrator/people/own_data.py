@@ -14,7 +14,18 @@ from dcnr.people.votes import Votes
 
 _PAGE = 100
 """Submissions and reviews in one page: at most 3.2 MiB. A page ends after a document, which can be as large."""
-_PROFILE = "id", "name", "added_unix_s", "named", "invites", "link", "unconfirmed", "organizer", "erasure"
+_PROFILE = (
+    "id",
+    "name",
+    "added_unix_s",
+    "named",
+    "opened_questions",
+    "invites",
+    "link",
+    "unconfirmed",
+    "organizer",
+    "erasure",
+)
 
 
 async def own_data(

@@ -48,7 +48,7 @@ from dcnr.people.organizers import Actor, check_organizer
 from dcnr.protocol import messages as m
 from dcnr.session.release import Release, training_key
 from dcnr.session.standby import RETRACT, SUBMIT
-from dcnr.trust.readers import TRUSTED, Audience, Privacy, may_read
+from dcnr.trust.readers import TRUSTED, Audience, Privacy, charter_audience, may_read, questions_privacy
 
 
 class People:
@@ -190,6 +190,10 @@ class People:
                 person = await self._confirmed(key)
                 await self.directory.commit(lambda directory: directory.consent(person, named))
                 return self._profile(person)
+            case m.OpenQuestions(key=key, opened=opened):
+                person = await self._person(key)
+                await self.directory.commit(lambda directory: directory.open_questions(person, opened))
+                return self._profile(person)
             case m.SubmitExamples(key=key, examples=examples):
                 return await self.submissions.submit(await self._confirmed(key), examples)
             case m.SubmitQuestion(key=key, question=question):
@@ -321,6 +325,8 @@ class People:
             "person": person.id,
             "name": person.name,
             "named": person.named,
+            "opened_questions": person.opened_questions,
+            "charter_audience": Audience.TRUSTED if community is None else charter_audience(community.charter),
             "community": "" if community is None else community.charter.name,
             "approvals": 0 if community is None else community.charter.approvals,
             "erasure": person.erasure,
@@ -343,6 +349,7 @@ class People:
         work: dict[str, list[int]] = {}
         for peer, person in (await self._owners(credit)).items():
             work.setdefault(person, []).append(credit[PeerId(peer)])
+        community = self._effects.community
         infos = tuple(
             m.PersonInfo(
                 person=one.id,
@@ -355,6 +362,9 @@ class People:
                 link=one.link,
                 unconfirmed=one.unconfirmed,
                 organizer=one.organizer,
+                questions=None
+                if community is None
+                else questions_privacy(community.charter, one.id, one.opened_questions),
             )
             for one in people
         )

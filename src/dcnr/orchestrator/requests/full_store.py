@@ -41,6 +41,8 @@ def adds_data(request: m.Message) -> bool:
             return request.approve
         case m.DecideMachine():
             return request.own
+        case m.OpenQuestions():
+            return request.opened
         case m.SetConsent():
             return request.named
         case m.RequestErasure():

@@ -23,6 +23,7 @@ _SENTENCES = {
     ("directory", "tie"): "the machines of the invite {invite} are proposed to {person}",
     ("directory", "lend"): "notice: {person} got a command to lend a computer. If it is unused, she needs a new one",
     ("directory", "machine"): "the machine {machine:.12} is {state}, for {person}",
+    ("directory", "questions"): "{person} changes which machines may read her questions",
     ("directory", "consent"): "{person} changes the consent to be named",
     ("directory", "organizer"): "{person} {appointment} an organizer",
     ("directory", "erasure"): "{person} {erasure}",

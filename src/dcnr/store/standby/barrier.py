@@ -14,7 +14,7 @@ from dcnr.store.standby.reports import Standbys
 
 _DECISIONS = (
     *(m.PublishCharter, m.PublishVoteCharter, m.PublishAuditCharter, m.Certify, m.BlockPeer),
-    *(m.CreateInvite, m.CreateCopyInvite, m.RevokeInvite, m.Join, m.ChangePerson, m.SetConsent),
+    *(m.CreateInvite, m.CreateCopyInvite, m.RevokeInvite, m.Join, m.ChangePerson, m.SetConsent, m.OpenQuestions),
     *(m.CreateJoinLink, m.RevokeJoinLink, m.JoinByLink, m.SetOrganizer),
     *(m.RequestErasure, m.ErasePerson),
     *(m.SubmitExamples, m.SubmitQuestion, m.WithdrawExamples, m.ReviewSubmission, m.UndoReview, m.ModerateSubmission),

@@ -24,7 +24,7 @@ FORWARDED = (
     *(m.ListNodes, m.ListCredit, m.Certify, m.ListCertificates, m.FollowEvents),
     *(m.ListNetworks, m.GetNetwork, m.ListReleases, m.SessionQuery, m.ReadSession, m.FollowSession, m.Locate),
     *(m.FollowReplicas, m.ReportAnswer, m.CheckFit, m.GetAudiences, m.Generate, m.Forward),
-    *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.JoinByLink, m.GetProvenance),
+    *(m.ListPersonalKeys, m.GetProfile, m.SetConsent, m.OpenQuestions, m.JoinByLink, m.GetProvenance),
     *(m.GetOwnData, m.RequestErasure, m.LendMachine, m.DecideMachine, m.ListOwnMachines),
     *(m.SubmitExamples, m.WithdrawExamples, m.ListSubmissions, m.ReviewSubmission, m.UndoReview, m.ListToCorrect),
     *(m.ListDocuments, m.ReadDocuments, m.UploadDocument, m.ReadEncoderPiece, m.SubmitQuestion, m.ListCorrections),

@@ -3268,7 +3268,7 @@ class AnnounceGateway(_message.Message):
     def __init__(self, url: _Optional[str] = ..., public: bool = ..., server: _Optional[str] = ...) -> None: ...
 
 class PersonInfo(_message.Message):
-    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed", "organizer")
+    __slots__ = ("person", "name", "key_sha256", "added_unix_s", "named", "machines", "flops", "link", "unconfirmed", "organizer", "questions")
     PERSON_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
@@ -3279,6 +3279,7 @@ class PersonInfo(_message.Message):
     LINK_FIELD_NUMBER: _ClassVar[int]
     UNCONFIRMED_FIELD_NUMBER: _ClassVar[int]
     ORGANIZER_FIELD_NUMBER: _ClassVar[int]
+    QUESTIONS_FIELD_NUMBER: _ClassVar[int]
     person: str
     name: str
     key_sha256: str
@@ -3289,7 +3290,8 @@ class PersonInfo(_message.Message):
     link: str
     unconfirmed: bool
     organizer: bool
-    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ..., organizer: bool = ...) -> None: ...
+    questions: Privacy
+    def __init__(self, person: _Optional[str] = ..., name: _Optional[str] = ..., key_sha256: _Optional[str] = ..., added_unix_s: _Optional[float] = ..., named: bool = ..., machines: _Optional[int] = ..., flops: _Optional[float] = ..., link: _Optional[str] = ..., unconfirmed: bool = ..., organizer: bool = ..., questions: _Optional[_Union[Privacy, _Mapping]] = ...) -> None: ...
 
 class PersonList(_message.Message):
     __slots__ = ("people", "url", "voting", "standby_urls", "preempts", "links", "server_urls", "single_copy", "position")
@@ -3382,6 +3384,14 @@ class GetProfile(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     key: str
     def __init__(self, key: _Optional[str] = ...) -> None: ...
+
+class OpenQuestions(_message.Message):
+    __slots__ = ("key", "opened")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    OPENED_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    opened: bool
+    def __init__(self, key: _Optional[str] = ..., opened: bool = ...) -> None: ...
 
 class SetConsent(_message.Message):
     __slots__ = ("key", "named")
