@@ -66,7 +66,7 @@ def prepare(threads: int, *, portable: bool = False, forked: bool = False) -> No
     if torch.get_num_interop_threads() != 1:
         torch.set_num_interop_threads(1)
     # This is what torch.use_deterministic_algorithms does, which also imports the compilers (see optimizers.py).
-    torch.set_deterministic_debug_mode("error")
+    torch._C._set_deterministic_algorithms(True)
     # Deterministic mode would otherwise fill every new tensor, which costs time without a benefit:
     # no kernel here reads uninitialised memory.
     torch.utils.deterministic.fill_uninitialized_memory = False  # type: ignore[attr-defined]
