@@ -461,13 +461,8 @@ class Limits:
     """Most activation bytes in one control frame between two inference pipeline stages: 64 tokens at a hidden size of 4,096."""
     stage_silence_s: float = 10.0
     """Deadline for a step of another inference pipeline stage. Then its PNode counts as lost, and all stages restart elsewhere."""
-    response_audit_share: float = 0.1
-    """Least share of the inference responses of untrusted PNodes that is audited. An audit costs about a prefill, and a response is wrong as a
-    whole or not at all, so a PNode that always lies is found after ten responses on average."""
     max_response_audits: int = 64
-    """Most inference responses of each priority that wait for an audit, each with its text in memory. Further ones are not audited."""
-    audit_yield_s: float = 20.0
-    """Time for which an audit in a whole replica's engine gives way to people's requests. Then it runs beside them."""
+    """Most inference responses that wait for an audit, and most that wait for a second opinion, each with its text in memory."""
     response_finish_s: float = 600.0
     """Time that running requests get to finish when their model is unloaded: 16,000 tokens with GPT-2 on one core."""
     prefill_token_budget: int = 128

@@ -6,7 +6,7 @@ from functools import wraps
 from typing import Any
 
 _PAIRS = """
-adder_group=reducer_fan_in answer_alive_s=response_keepalive_s answer_audit_share=response_audit_share answer_audits=max_response_audits
+adder_group=reducer_fan_in answer_alive_s=response_keepalive_s answer_audits=max_response_audits
 answer_finish_s=response_finish_s answer_logprobs=max_logprobs answer_silence_s=response_silence_s answer_step_s=engine_step_s
 answer_stops=max_stop_tokens answer_thread_parameters=parameters_per_serving_thread answer_tokens=default_max_tokens
 answers_at_once=max_num_seqs answers_open=max_open_requests guard_distrust_s=replica_holder_distrust_s

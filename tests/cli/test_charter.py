@@ -151,14 +151,6 @@ def test_documents_can_be_kept_on_trusted_pnodes_and_freed_again(people: tuple[P
     assert re.search("documents +on any PNode", ann.does("charter", "show", "3.json"))
 
 
-def test_validation_of_responses_is_demanded_and_dropped_again(people: tuple[Person, ...]) -> None:
-    ann = people[0]
-    ann.does("charter", "new", "--name", "example", "--validate-responses")
-    assert re.search("responses +validated before release", ann.does("charter", "show", FILE))
-    ann.does("charter", "propose", FILE, "--no-validate-responses", "--output", "2.json")
-    assert re.search("responses +audited after release", ann.does("charter", "show", "2.json"))
-
-
 def test_instructions_for_the_model_are_set_shown_and_removed(people: tuple[Person, ...]) -> None:
     ann = people[0]
     ann.does("charter", "new", "--name", "example")

@@ -10,7 +10,6 @@ import pytest
 
 from dcnr.cli.conversation import ChatSettings, Conversation
 from dcnr.cli.show.conversing import Terminal
-from dcnr.completions.outputs import Check
 from dcnr.errors import UsageError
 from dcnr.membership.names import Names
 from dcnr.platform.loop_thread import LoopThread
@@ -53,20 +52,15 @@ def test_reasoning_is_neither_printed_nor_remembered_as_the_answer(think, monkey
     assert read(model)[1] == "user: One?\nassistant: Yes\nuser: Two?\n"
 
 
-@pytest.mark.parametrize(
-    ("result", "said"), [("pending", ": unchecked"), ("checked", ": checked by a trusted"), ("wrong", "'One?' wrong")]
-)
-def test_the_terminal_says_whether_an_untrusted_response_was_checked(result, said, monkeypatch, capsys):
+def test_the_terminal_names_the_machine_of_an_untrusted_response(monkeypatch, capsys):
     (node,) = asyncio.run(Crowd(pnodes=1).nodes())
-    model, loop = Model(untrusted_peer=node.descriptor.peer, check=Check(result)), LoopThread()
+    model, loop = Model(untrusted_peer=node.descriptor.peer), LoopThread()
     monkeypatch.setattr("sys.stdin", io.StringIO("One?\n"))
     try:
         Terminal(loop, conversation(model), Names([node])).talk()
     finally:
         loop.stop()
-    shown = capsys.readouterr().err
-    assert said in shown
-    assert "written by machine-0," in shown
+    assert "written by machine-0" in capsys.readouterr().err
 
 
 async def test_a_stopped_answer_is_remembered_as_far_as_it_came():

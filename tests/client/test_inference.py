@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +18,7 @@ from dcnr.client.replicas import analysed, expected_context
 from dcnr.completions.outputs import TokenChunk
 from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
-from dcnr.errors import NoCapacity, ProtocolError, Refused, Unavailable, UnknownName, Unreachable, UsageError
+from dcnr.errors import NoCapacity, Refused, Unavailable, UnknownName, Unreachable, UsageError
 from dcnr.ids import NetworkId, PeerId, SessionId
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.model.analysis import analyse
@@ -28,7 +28,6 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
 from dcnr.roles.text_models import CachedGenerator, TextModel, TextModels
 from dcnr.trust.readers import TRUSTED_DATA
-from dcnr.trust.responses import ResponseReceipt
 from tests import small_qwen3
 from tests.client.fake import FakeNetwork
 
@@ -60,8 +59,6 @@ class Network(FakeNetwork):
         self.questions: list[tuple[str, m.Ask]] = []
         self.breaks: dict[str, list[tuple[int, Exception | None]]] = {}
         self.ended: list[str] = []
-        self.signs: dict[str, Callable[[ResponseReceipt], ResponseReceipt | None]] = {}
-        """What uncertified PNodes sign in place of the truth."""
         self._news = asyncio.Event()
         self.tell(*replicas, reason=reason)
 
@@ -107,22 +104,9 @@ class Network(FakeNetwork):
                 left, given = left - 1, given + 1
                 await asyncio.sleep(0)  # Others get a turn after each token.
                 last = given == question.max_tokens
-                yield m.Answered(
-                    tokens=(text[-1],),
-                    finish="length" if last else "",
-                    receipt=self._receipt(name, question, text) if last else (),
-                )
+                yield m.Answered(tokens=(text[-1],), finish="length" if last else "")
         finally:
             self.ended.append(name)
-
-    def _receipt(self, name: str, question: m.Ask, text: Sequence[int]) -> tuple[m.Signed, ...]:
-        receipt: ResponseReceipt | None = ResponseReceipt(
-            peer=PeerId(name), serving=question.serving, serving_class="c", vocabulary=90, prompt=question.prompt,
-            given=question.given, sampling=question.sampling, tokens=tuple(text[len(question.prompt) :]),
-        )  # fmt: skip
-        assert receipt is not None
-        receipt = self.signs.get(name, lambda receipt: receipt)(receipt)
-        return () if receipt is None else (m.Signed(body=receipt.to_bytes(), key=b"", signature=b""),)
 
     def client(self, limits: Limits = QUICK) -> AsyncClient:
         return AsyncClient(
@@ -385,9 +369,7 @@ async def test_a_gateway_keeps_current_loaded_while_there_are_people_and_it_cann
         promoted, following = False, 0
 
         async def stream(self, message: m.Message) -> AsyncIterator[m.Message]:
-            assert message == m.FollowReplicas(
-                target="current", preemptible=True, validates=True, privacies=(TRUSTED_DATA,)
-            )
+            assert message == m.FollowReplicas(target="current", preemptible=True, privacies=(TRUSTED_DATA,))
             if not self.promoted:
                 self.promoted = True
                 raise UnknownName("no release is promoted")
@@ -576,9 +558,8 @@ async def test_failover_to_a_shorter_context_ends_with_length(lost_after: int, c
 
 
 async def test_a_response_that_fills_one_context_goes_on_where_it_is_longer() -> None:
-    short = replica("short", context=20, audited=True)
+    short = replica("short", context=20)
     network = Network(short, replica("long", context=70, state="loading"))
-    network.answers[m.ReportAnswer] = m.AnswerReported()
     async with network.client() as client, client.answers("it", audience="public") as answers:
         pieces = []
         async for piece in answers.stream(PROMPT, max_tokens=60, seed=3):
@@ -644,90 +625,10 @@ async def test_an_unknown_name_is_told_and_may_exist_later() -> None:
         assert (await answers.model()).context == 40
 
 
-# --- PNodes that no operator certifies ---------------------------------------------------------------------------
-
-
 async def news() -> None:
     """Let what was told arrive."""
     for _ in range(20):
         await asyncio.sleep(0)
-
-
-def reported(network: Network) -> list[ResponseReceipt]:
-    return [
-        ResponseReceipt.from_bytes(one.receipt.body)
-        for one in network.asked
-        if isinstance(one, m.ReportAnswer) and not one.wait
-    ]
-
-
-async def test_strangers_answer_what_others_have_no_time_for_and_their_answers_are_reported() -> None:
-    stranger = replica("stranger", tokens_per_s=99.0, audited=True)
-    network = Network(replica("a"), stranger)
-    network.answers[m.ReportAnswer] = m.AnswerReported()
-    async with network.client() as client, client.answers("it", audience="public") as answers:
-        pieces = await ask(answers)
-        assert {(piece.peer, piece.certified) for piece in pieces} == {("a", True)}
-        network.tell(replica("a", waiting=3), stranger)
-        await news()
-        network.breaks["stranger"] = [(3, Unreachable("the line broke"))]
-        network.breaks["a"] = [(2, Unreachable("the line broke"))]
-        again = await ask(answers)
-        assert tokens(again) == tokens(pieces)
-    assert [name for name, _ in network.questions] == ["a", "stranger", "a", "stranger"]
-    (receipt,) = reported(network)
-    assert (receipt.given, receipt.tokens) == (5, tuple(tokens(pieces)[5:]))
-
-
-@pytest.mark.parametrize(
-    "sign",
-    [lambda receipt: None, lambda receipt: replace(receipt, tokens=(1,)), lambda receipt: replace(receipt, given=1)],
-)
-async def test_who_signs_something_else_than_it_has_answered_is_not_asked_again(sign: Any) -> None:
-    network = Network(replica("stranger", audited=True))
-    network.signs["stranger"] = sign
-    async with network.client() as client, client.answers("it", audience="public") as answers:
-        found = await ask(answers)
-        assert (len(tokens(found)), found[-1].finish) == (8, "length")
-        network.tell(replica("stranger", audited=True), replica("a", waiting=9))
-        assert tokens(await ask(answers)) == tokens(found)
-    assert [name for name, _ in network.questions] == ["stranger", "a"]
-    assert not reported(network)
-
-
-async def test_who_has_signed_with_a_wrong_key_is_not_asked_again() -> None:
-    network = Network(replica("stranger", audited=True))
-    network.answers[m.ReportAnswer] = ProtocolError("it has not signed this")
-    async with network.client() as client, client.answers("it", audience="public") as answers:
-        await ask(answers)
-        await news()
-        with pytest.raises(Unavailable):
-            await ask(answers)
-
-
-async def test_an_answer_that_ends_too_early_goes_on_elsewhere() -> None:
-    class Short(Network):
-        async def answer(self, addresses: Sequence[str], question: m.Ask) -> AsyncIterator[m.Answered]:
-            async for piece in super().answer(addresses, question):
-                yield replace(piece, finish="stop") if addresses == ("stranger",) else piece
-
-    network = Short(replica("a", waiting=1), replica("stranger", audited=True))
-    async with network.client() as client, client.answers("it", audience="public") as answers:
-        assert len(tokens(await ask(answers))) == 8
-    assert [(name, question.given) for name, question in network.questions] == [("stranger", 0), ("a", 1)]
-
-
-async def test_the_answers_of_an_accused_pnode_go_on_elsewhere_at_once() -> None:
-    network = Network(replica("liar", audited=True))
-    async with network.client() as client, client.answers("it", audience="public") as answers:
-        found = []
-        async with aclosing(answers.stream(PROMPT, max_tokens=30, seed=3)) as pieces:
-            async for piece in pieces:
-                found += [(token, piece.peer) for token in piece.tokens]
-                if len(found) == 5:
-                    network.tell(replica("a"), distrusted=("liar",))
-                    await news()
-    assert [peer for _, peer in found] == ["liar"] * 5 + ["a"] * 25
 
 
 async def test_a_constraint_is_only_sent_to_replicas_with_the_same_token_masks() -> None:

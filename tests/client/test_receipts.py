@@ -1,4 +1,4 @@
-"""Signed tokens, the reports of their receipts, and responses that are only released after their audit."""
+"""Signed tokens, and responses that are shown piece by piece, each after its audit."""
 
 import asyncio
 from contextlib import aclosing, asynccontextmanager
@@ -6,30 +6,25 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.client import receipts
+from dcnr.client import replica_streams
 from dcnr.client.connect import AsyncClient
 from dcnr.completions.outputs import DECODING
-from dcnr.completions.ports import Prompt
 from dcnr.completions.request import CompletionParams
-from dcnr.completions.text_stream import complete
-from dcnr.errors import NotOwner, Unavailable, Unreachable, UsageError
-from dcnr.gateway.ballots import answer_pair
+from dcnr.errors import NotOwner, ProtocolError, Unavailable, Unreachable, UsageError
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
-from dcnr.roles.text_models import CachedGenerator
 from dcnr.runtime.keys import PrivateKey
 from dcnr.training.recipe import SIGNED_TOKENS
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA
 from dcnr.trust.responses import ANSWER, ResponseReceipt
 from dcnr.trust.signatures import sign
-from tests.client.test_inference import PROMPT, QUICK, Network, ask, drawn, news, replica, reported, tokens
-from tests.gateway.serving import Model
+from tests.client.test_inference import PROMPT, QUICK, Network, ask, drawn, news, replica, tokens
 
 KEY = PrivateKey(bytes(32))
 LIMITS = replace(QUICK, response_silence_s=60.0, response_keepalive_s=0.001, heartbeat_interval_s=0.0)
 FIRST = replica("a" * 32, audited=True, features=(SIGNED_TOKENS,))
 SECOND = replica("b" * 32, audited=True, features=(SIGNED_TOKENS,))
-OLD = replace(FIRST, features=())
 BUSY = replica("trusted", waiting=9)
 
 
@@ -57,7 +52,7 @@ class Audited(Network):
     def _audit(self, report):
         receipt = ResponseReceipt.from_bytes(report.receipt.body)
         right = list(receipt.tokens) == honest(len(receipt.tokens), receipt.prompt, receipt.sampling.seed)
-        if not report.wait:
+        if not receipt.tokens:
             return m.AnswerReported()
         return self.verdict or m.AnswerReported(result=CHECKED if right else WRONG)
 
@@ -78,8 +73,13 @@ class Audited(Network):
             yield answers
 
     @property
+    def reports(self):
+        return [one for one in self.asked if isinstance(one, m.ReportAnswer)]
+
+    @property
     def signed(self):
-        return [list(receipt.tokens) for receipt in reported(self)]
+        """The tokens of each reported piece."""
+        return [list(ResponseReceipt.from_bytes(one.receipt.body).tokens) for one in self.reports if one.wait]
 
 
 @pytest.mark.parametrize(
@@ -100,25 +100,7 @@ async def test_no_token_is_used_that_is_unsigned_or_after_the_end(cheat, kept):
     async with network.opened() as answers:
         assert tokens(await ask(answers, stop=(99,))) == honest()
         assert answers.replicas.excludes(FIRST)
-    assert network.signed == [honest(kept)]
-
-
-@pytest.mark.parametrize("validate", [False, True])
-@pytest.mark.parametrize("end", ["abort", "close", "cancel"])
-async def test_the_newest_receipt_is_reported_however_a_response_ends(end, validate):
-    network = Audited(FIRST, BUSY)
-    network.breaks[FIRST.peer] = [(3, Unreachable("aborted") if end == "abort" else None)]
-    async with (
-        network.opened() as answers,
-        aclosing(answers.stream(PROMPT, max_tokens=8, seed=3, validate=validate)) as stream,
-    ):
-        chunks = [await anext(stream) for _ in range(3)]
-        if end == "abort":
-            assert tokens(chunks + [chunk async for chunk in stream]) == honest()
-        if end == "cancel":
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(anext(stream), 0.001)
-    assert network.signed == [honest(3)]
+    assert network.signed[-1] == honest(kept)
 
 
 async def test_receipts_go_to_the_orchestrator_that_has_named_the_replicas():
@@ -130,51 +112,12 @@ async def test_receipts_go_to_the_orchestrator_that_has_named_the_replicas():
         await answers.model()
         await client.expect(m.ReadSession(session="s"), m.SessionList)
         assert client.address == "b:1"
-        assert tokens(await ask(answers, validate=True)) == honest()
-        assert (subscribed.signed, owner.signed) == ([honest()], [])
+        assert tokens(await ask(answers)) == honest()
+        assert (subscribed.signed[-1], owner.signed) == (honest(), [])
 
         subscribed.answers[m.ReportAnswer] = Unreachable("it is gone")
-        await ask(answers, validate=True)
-        assert owner.signed == [honest()]
-
-
-async def test_a_long_response_is_reported_while_it_runs(monkeypatch):
-    monkeypatch.setattr(receipts, "_INTERIM_TOKENS", 1)
-    network = Audited(FIRST)
-    async with network.opened() as answers:
         await ask(answers)
-    assert network.signed == [honest(1), honest(4), honest(8)]
-
-
-@pytest.mark.parametrize(("lie", "result"), [({}, PENDING), ({"tokens": (91,)}, WRONG)])
-async def test_the_audit_of_a_beginning_can_only_mark_a_response_as_wrong(lie, result, monkeypatch):
-    monkeypatch.setattr(receipts, "_INTERIM_TOKENS", 4)
-    network = Audited(FIRST, lie=lie)
-    async with network.opened() as answers, aclosing(answers.stream(PROMPT, max_tokens=8, seed=3)) as stream:
-        chunks = [await anext(stream) for _ in range(5)]
-        await news()
-        assert chunks[0].check.result == result
-
-
-async def test_a_response_fails_over_if_a_later_stage_is_distrusted():
-    network = Audited(split := replace(FIRST, later_stages=("middle",)), BUSY)
-    async with network.opened() as answers, aclosing(answers.stream(PROMPT, max_tokens=8)) as stream:
-        await anext(stream)
-        network.tell(split, BUSY, distrusted=("middle",))
-        await news()
-        assert {chunk.peer async for chunk in stream} == {BUSY.peer}
-
-
-@pytest.mark.parametrize(
-    ("lie", "most", "result"), [({}, 1, CHECKED), ({"tokens": (91,)}, 1, WRONG), ({}, 0, UNCHECKED)]
-)
-async def test_without_validation_the_verdict_follows_the_tokens(lie, most, result, monkeypatch):
-    monkeypatch.setattr(receipts, "_FOLLOWED_MOST", most)
-    network = Audited(FIRST, lie=lie)
-    async with network.opened() as answers:
-        assert {(check := chunk.check).result async for chunk in answers.stream(PROMPT, max_tokens=8)} == {PENDING}
-        await news()
-        assert (check.result, len(network.signed)) == (result, 1)
+        assert owner.signed[-1] == honest()
 
 
 async def test_a_response_that_is_held_back_tells_its_place_and_then_that_it_has_left_the_queue():
@@ -185,34 +128,8 @@ async def test_a_response_that_is_held_back_tells_its_place_and_then_that_it_has
                 yield chunk
 
     async with Queued(FIRST).opened() as answers:
-        chunks = await ask(answers, validate=True)
+        chunks = await ask(answers)
     assert [(chunk.queue_place, chunk.tokens) for chunk in chunks[:2]] == [(3, ()), (DECODING, ())]
-
-
-async def test_no_check_stays_pending_after_its_client_is_closed():
-    network = Audited(FIRST)
-    network.verdict = m.AnswerReported(result=PENDING)
-    async with network.opened() as answers:
-        check = (await ask(answers))[0].check
-    assert check.result == UNCHECKED
-
-
-@pytest.mark.parametrize("first", [FIRST, OLD])
-@pytest.mark.parametrize("rule", [False, True])
-async def test_a_wrong_response_is_never_released_and_waits_for_another_replica(rule, first):
-    network = Audited(first, lie={"tokens": (91,)}, validate=rule)
-    async with network.opened() as answers:
-        asking = asyncio.create_task(ask(answers, validate=not rule, prompt_logprobs=True))
-        while not network.questions:
-            await news()
-        network.tell(reason="it is being split anew")
-        await news()
-        await news()
-        network.tell(SECOND)
-        chunks = await asking
-    assert tokens(chunks) == honest()
-    assert sum(len(chunk.prompt_logprobs) for chunk in chunks) == len(PROMPT) - 1
-    assert {(chunk.peer, chunk.check.result) for chunk in chunks if chunk.tokens} == {(SECOND.peer, CHECKED)}
 
 
 @pytest.mark.parametrize("meanwhile", [m.AnswerReported(result=PENDING), Unavailable("it restarts")])
@@ -220,7 +137,7 @@ async def test_only_keepalives_come_until_the_verdict(meanwhile):
     network = Audited(FIRST)
     network.verdict = meanwhile
     async with network.opened() as answers:
-        stream = answers.stream(PROMPT, max_tokens=8, seed=3, validate=True)
+        stream = answers.stream(PROMPT, max_tokens=8, seed=3)
         assert not tokens([await anext(stream) for _ in range(12)])
         network.verdict = None
         assert tokens([chunk async for chunk in stream]) == honest()
@@ -231,7 +148,6 @@ async def test_only_keepalives_come_until_the_verdict(meanwhile):
     [
         ("certify a PNode", None, "certify a PNode"),
         ("", m.AnswerReported(result=UNCHECKED, reason="it is too long"), "it is too long"),
-        ("", m.AnswerReported(), "the orchestrator is too old"),
     ],
 )
 async def test_if_nothing_can_check_a_trusted_replica_answers_or_the_request_fails(unaudited, verdict, why):
@@ -240,10 +156,10 @@ async def test_if_nothing_can_check_a_trusted_replica_answers_or_the_request_fai
     alone.verdict = beside.verdict = verdict
     async with alone.opened() as answers:
         with pytest.raises(Unavailable, match=f"cannot be validated: {why}"):
-            await ask(answers, validate=True)
+            await ask(answers)
     assert len(alone.questions) == (0 if unaudited else 1)
     async with beside.opened() as answers:
-        assert {chunk.peer for chunk in await ask(answers, validate=True) if chunk.tokens} == {BUSY.peer}
+        assert {chunk.peer for chunk in await ask(answers) if chunk.tokens} == {BUSY.peer}
 
 
 @pytest.mark.parametrize("after", [0, 4])
@@ -251,7 +167,7 @@ async def test_a_request_that_an_untrusted_replica_calls_invalid_is_answered_els
     network = Audited(FIRST, BUSY, lie={"tokens": (91,)})
     network.breaks[FIRST.peer] = [(after, UsageError("a pretext"))]
     async with network.opened() as answers:
-        assert tokens(await ask(answers, validate=True)) == honest()
+        assert tokens(await ask(answers)) == honest()
 
 
 @pytest.mark.parametrize("replicas", [(FIRST,), (FIRST, SECOND), (FIRST, BUSY)])
@@ -270,7 +186,9 @@ async def test_a_disproved_rejection_does_not_end_a_request_that_waits_for_a_spa
     network.breaks = {FIRST.peer: [(0, UsageError("a pretext"))], BUSY.peer: [(3, Unreachable("it is lost"))]}
     async with network.opened() as answers:
         stream = answers.stream(PROMPT, max_tokens=8, seed=3)
-        chunks = [await anext(stream) for _ in range(3)]
+        chunks = []
+        while len(tokens(chunks)) < 3:
+            chunks.append(await anext(stream))
         network.tell(FIRST, replica("spare", state="loading"))
         await news()
         wait_for_change = answers.replicas.changed
@@ -318,7 +236,7 @@ async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_
     network = Audited(odd, replace(SECOND, state=state), unaudited=odd.unaudited)
     async with network.opened() as answers:
         await answers.model()
-        asking = asyncio.create_task(ask(answers, validate=True))
+        asking = asyncio.create_task(ask(answers))
         await news()
         network.tell(odd, SECOND)
         assert tokens(await asking) == honest()
@@ -326,39 +244,72 @@ async def test_a_replica_that_nothing_can_audit_does_not_stop_the_validation_of_
 
 
 async def test_wrong_responses_at_once_do_not_make_a_first_stage_count_as_unreachable():
-    network = Audited(FIRST, BUSY, lie={"tokens": (91,)}, validate=True)
+    network = Audited(FIRST, BUSY, lie={"tokens": (91,)})
     async with network.opened() as answers:
         await asyncio.gather(ask(answers), ask(answers))
-    assert len(network.signed) == 2
+    assert sum(91 in piece for piece in network.signed) == 2
     assert not any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas))
 
 
-async def served_model(answers):
-    model = Model(context=40)
-    model.stream = CachedGenerator(answers=answers, model=await answers.model()).stream
-    return model
+async def test_the_auditor_hears_of_the_prompt_first_and_pieces_are_shown_while_the_replica_goes_on(monkeypatch):
+    monkeypatch.setattr(replica_streams, "_PAUSE_MOST_S", 0.0)
+    network = Audited(FIRST)
+    network.breaks[FIRST.peer] = [(5, None)]  # It never finishes.
+    async with network.opened() as answers:
+        shown = []
+        async with aclosing(answers.stream(PROMPT, max_tokens=8, seed=3, cache_salt="ana")) as stream:
+            while len(shown) < 5:
+                shown += (await anext(stream)).tokens
+                assert not shown or len(shown) <= len(network.signed[-1])
+        assert (shown, network.ended) == (honest(5), [FIRST.peer])
+    opening, first, *later = network.reports
+    assert ResponseReceipt.from_bytes(opening.receipt.body) == ResponseReceipt.from_bytes(first.receipt.body).opening
+    assert (first.continues, {one.continues for one in later}) == (False, {True})
+    assert {(one.cache_salt, one.privacy) for one in network.reports} == {("ana", PUBLIC_DATA)}
 
 
-@pytest.mark.parametrize(("first", "generated"), [(FIRST, 5), (OLD, 30)])
-async def test_a_stop_string_ends_a_response_that_is_held_back(first, generated):
-    network, text = Audited(first), bytes(honest()).decode()
+async def test_a_wrong_piece_is_never_shown_and_another_replica_continues_after_the_right_ones():
+    network = Audited(FIRST, BUSY, lie={"tokens": (91,)})
+    async with network.opened() as answers:
+        chunks = [chunk for chunk in await ask(answers) if chunk.tokens]
+    assert (tokens(chunks), chunks[0].peer, chunks[2].peer) == (honest(), FIRST.peer, BUSY.peer)
+
+
+async def test_the_tokens_of_a_lost_replica_are_validated_and_kept():
+    network = Audited(FIRST, BUSY)
+    network.breaks[FIRST.peer] = [(3, Unreachable("it is lost"))]
+    async with network.opened() as answers:
+        assert tokens(await ask(answers)) == honest()
+    assert (network.signed[-1], network.questions[-1][1].given) == (honest(3), 3)
+
+
+@pytest.mark.parametrize(
+    ("owners", "validated"), [(["ana"], False), (["ana", "ana"], False), (["ben"], True), (["ana", "ben"], True)]
+)
+@pytest.mark.parametrize("logprobs", [-1, 0])
+async def test_only_the_askers_own_machines_are_believed_and_compute_logprobs(owners, validated, logprobs):
+    network = Audited(replace(FIRST, readers=tuple(m.Reader(person=owner) for owner in owners)), BUSY)
+    hers = replace(COMMUNITY_DATA, person="ana")
     params = CompletionParams(
-        prompt=PROMPT, max_tokens=30, sampling=m.Sampling(), seed=3, stop=(text[3:5],), validate=True
+        prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3, logprobs=logprobs, privacy=hers
     )
     async with network.opened() as answers:
-        assert "".join([chunk.text async for chunk in complete(await served_model(answers), params)]) == text[:3]
-    assert network.signed == [honest(generated)]
+        (peer,) = {chunk.peer async for chunk in answers.generate(params) if chunk.tokens}
+    elsewhere = validated and logprobs == 0
+    assert (peer, bool(network.reports)) == (BUSY.peer if elsewhere else FIRST.peer, validated and not elsewhere)
 
 
-@pytest.mark.parametrize("lengths", [(4, 9), (9, 4)])
-@pytest.mark.parametrize("lie", [{}, {"tokens": (91,)}])
-async def test_both_answers_of_a_ballot_are_checked_at_the_length_of_the_longer_one(lengths, lie, monkeypatch):
-    monkeypatch.setattr("secrets.randbits", lambda _: 3)
-    networks, text = (Audited(FIRST, BUSY, lie=lie), Audited(SECOND)), bytes(honest(9)).decode()
-    prompts = [Prompt(tokens=PROMPT, stop=(text[length - 1],)) for length in lengths]
-    async with networks[0].opened() as one, networks[1].opened() as other:
-        pair = await answer_pair([await served_model(each) for each in (one, other)], prompts, 30, vote="7")
-    assert [answer.text for answer in pair] == [text[: length - 1] for length in lengths]
-    for network in networks:
-        assert len(network.signed[0]) in (9, 10)  # One side is a token ahead.
-        assert {(one.required, one.ballot) for one in network.asked if isinstance(one, m.ReportAnswer)} == {(True, "7")}
+async def test_a_replica_whose_signature_the_orchestrator_refuses_is_not_asked_again():
+    network = Audited(FIRST, BUSY)
+    network.verdict = ProtocolError("it has another key")
+    async with network.opened() as answers:
+        assert {chunk.peer for chunk in await ask(answers) if chunk.tokens} == {BUSY.peer}
+        assert answers.replicas.excludes(FIRST)
+
+
+async def test_a_response_fails_over_if_a_later_stage_is_distrusted():
+    network = Audited(split := replace(FIRST, later_stages=("middle",)), BUSY)
+    async with network.opened() as answers, aclosing(answers.stream(PROMPT, max_tokens=36)) as stream:
+        await anext(stream)
+        network.tell(split, BUSY, distrusted=("middle",))
+        assert [chunk.peer async for chunk in stream][-1] == BUSY.peer

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from dcnr.answers.ports import ServingState
-from dcnr.completions.outputs import Check
 from tests.dashboard.browser import browser, shows
 from tests.family_templates import QWEN3_5
 from tests.gateway.scripted import Scripted
@@ -158,44 +157,3 @@ async def test_a_page_without_its_gateway_offers_only_links_to_other_web_address
         await page.keyboard.press("Enter")
         # The fixture checks that no other host was asked.
         assert await offered() == [f"https://b.example.org/chat/#key={ANA}"]
-
-
-async def test_an_untrusted_answer_is_unchecked_and_later_checked_or_wrong_with_a_retry():
-    advice = "no trusted PNode has the memory to audit it: certify one with 700 MiB"
-    model = Model(context=4096, untrusted_peer="p", check=Check("pending"), serving=ServingState(unaudited=advice))
-    async with (
-        served(model, KEYED, Watched(), Orchestrator()) as url,
-        browser(viewport={"width": 360, "height": 740}) as page,
-    ):
-        await page.goto(f"{url}/#key={ANA}")
-        await page.get_by_text("Technical details").click()
-        await shows(page, "Answers cannot be checked.", "certify one with 700 MiB")
-        await page.get_by_label("Your message").fill("Hi")
-        await page.keyboard.press("Enter")
-        await shows(page, "Not checked yet.", "Retry")
-        model.check.result, model.serving = "wrong", ServingState()
-        await page.reload()
-        await shows(page, "Wrong.", "Do not rely on it.")
-        model.says, model.check = "Better", Check("pending")
-        await page.get_by_role("button", name="Answer again").click()
-        await shows(page, "Better", "Not checked yet.")
-        model.check.result = "checked"
-        await shows(page, "has got the same result")
-        model.check.result = "pending"  # The browser has stored the verdict.
-        await page.reload()
-        await shows(page, "has got the same result")
-
-        model.says, model.check, model.go_on = "Endless", Check("wrong"), asyncio.Event()
-        await page.get_by_label("Your message").fill("More")
-        await page.keyboard.press("Enter")
-        await page.get_by_role("button", name="Answer again", disabled=False).wait_for()
-        await model.computes(0)
-
-        model.check = Check("pending")
-        await page.get_by_role("button", name="Answer again").click()
-        await shows(page, "Not checked yet.", "Stop")
-        model.check.result = "wrong"  # No further chunk arrives.
-        await page.get_by_role("button", name="Answer again", disabled=False).wait_for()
-        await model.computes(0)
-        actions = page.locator(".message.assistant").last.locator(".actions button")
-        assert await actions.all_inner_texts() == ["Write a better one", "Copy"]

@@ -8,11 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from dcnr.answers.ports import ServingState
-from dcnr.completions.outputs import Check
 from dcnr.errors import Unavailable
 from tests.dashboard.accessibility import violations
-from tests.dashboard.browser import browser, overflowing_fonts, shows
+from tests.dashboard.browser import browser, overflowing_fonts
 from tests.dashboard.catalog import CATALOG, JARGON
 from tests.dashboard.test_failures import TECHNICAL
 from tests.dashboard.test_sources import Club
@@ -132,8 +130,7 @@ async def other_views(tour):
     ],
 )
 async def test_every_view_speaks_the_language_of_the_browser_fits_a_phone_and_is_accessible(preferred, language):
-    model = Model(says=ANSWER, context=4096, piece_tokens=50, serving=ServingState(unaudited=TECHNICAL))
-    model.untrusted_peer, model.check = "stranger", Check(result="unchecked", reason=TECHNICAL)
+    model = Model(says=ANSWER, context=4096, piece_tokens=50)
     async with (
         served(model, KEYED, Totals(), Club()) as url,
         browser(viewport={"width": 390, "height": 844}, timezone_id="UTC") as page,
@@ -147,7 +144,6 @@ async def test_every_view_speaks_the_language_of_the_browser_fits_a_phone_and_is
         await tour.look("sign-in", ".join [role=alert]")
         assert await page.get_attribute("html", "lang") == language
         await page.goto(f"{url}/#key={ANA}")
-        await shows(page, CATALOG["failure.unaudited"][language])
         await chat(tour, model)
         await other_views(tour)
         assert [text for text in FORMATTED[language] if text not in " ".join(tour.seen.split())] == []

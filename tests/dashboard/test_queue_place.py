@@ -62,7 +62,7 @@ async def test_the_place_counts_down_through_the_fair_queue_the_loading_and_the_
         await shows(page, "The model is loading: 40 %")
         assert (replica.patient_requests, replica.arrived.qsize()) == (0, 0)
 
-        replica.serving = ServingState(validates=True)
+        replica.serving = ServingState()
         others[0](Piece(tokens=(65,)))
         await then_shows("number 3 in")
         others[1](DONE)
@@ -73,7 +73,6 @@ async def test_the_place_counts_down_through_the_fair_queue_the_loading_and_the_
         others[2](Piece(queue_place=2))
         await then_shows("You are next.")
         own(Piece(queue_place=DECODING))
-        await then_shows("The answer is checked before it is shown.")
         for send in (own, others[0], others[2]):
             send(DONE)
         await shows(page, "Done.")

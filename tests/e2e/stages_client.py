@@ -46,7 +46,7 @@ def stages():
     """Waits for a ready replica, and returns the names of its PNodes in order."""
 
     async def hosts():
-        async with dcnr.AsyncClient(ADDRESS) as net, net.answers("current") as answers:
+        async with dcnr.AsyncClient(ADDRESS) as net, net.answers("current", audience="public") as answers:
             with answers.replicas.used():
                 while not answers.replicas.ready:
                     await answers.replicas.changed(1)

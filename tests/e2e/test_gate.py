@@ -51,7 +51,7 @@ def test_the_stored_threshold_decides_and_the_answer_reuses_the_gates_prompt(tmp
     monkeypatch.setattr(calibration, "_REPLY_LOGPROB_LEAST", -math.inf)  # The weights are random.
     monkeypatch.setattr("dcnr.answers.library._PATIENCE_S", 60)
     monkeypatch.setattr(small_qwen3, "POSITIONS", 2048)
-    with LocalNetwork(tmp_path / "network", 1, 1, untrusted={0: ""}) as local, dcnr.connect(local.address) as net:
+    with LocalNetwork(tmp_path / "network", 1, 1, community=True) as local, dcnr.connect(local.address) as net:
         net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
         net.promote("base")
         asyncio.run(add_document(local.address))
@@ -59,7 +59,6 @@ def test_the_stored_threshold_decides_and_the_answer_reuses_the_gates_prompt(tmp
             asyncio.run(ask_new_gateway(local.address, tmp_path / home, threshold))
             for home, threshold in (("a", -40), ("b", 40), ("b", -40))
         ]
-        assert all(reply["uncertified"] == [local.pnodes[0].peer] for _, reply in runs)
     outcomes = [(state, reply["answer_type"]) for state, reply in runs]
     assert outcomes == [("calibrating", "documents"), ("calibrating", "declined"), ("on", "declined")]
     usage = runs[0][1]["usage"]

@@ -178,7 +178,7 @@ async def test_a_week_on_vulkan_with_memory_for_one_copy(model, tmp_path, monkey
                 tuned_tokens, fingerprint, _ = await response(candidate)
                 assert "gpu" not in fingerprint
                 assert tuned_tokens != base_tokens
-                assert (await response(current, ballot="1"))[:2] == (base_tokens, exact)
+                assert (await response(current, validate=True))[:2] == (base_tokens, exact)
                 assert not decoder_processes(tmp_path)
 
             # Afterwards the GPU returns, with the adapter.

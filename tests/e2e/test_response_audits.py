@@ -18,23 +18,24 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.connect import AsyncClient
+from dcnr.completions.request import CompletionParams
 from dcnr.data.text import byte_tokenizer
 from dcnr.inference.constraints import constraints_feature
 from dcnr.model.analysis import analyse
 from dcnr.model.positions import with_context
 from dcnr.protocol import messages as m
 from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.responses import ResponseReceipt
 from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
 from tests.e2e.test_releases import Half
 from tests.huggingface.test_adapters import Q, adapter_folder
+from tests.owners import make_members
 from tests.waiting import until
 
 SHORT = with_context(analyse(MODEL), 32).definition
-REPORTS = 100
-"""One of ten is audited."""
 
 
 async def signed(net: AsyncClient, replica: m.Replica, question: m.Ask) -> m.Signed:
@@ -45,16 +46,20 @@ async def signed(net: AsyncClient, replica: m.Replica, question: m.Ask) -> m.Sig
 
 
 async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
-    """Report an answer until it is drawn, and return what an audit has found. An earlier answer may have been drawn more than once."""
+    """Reports a wrong answer, and returns what its audit has found."""
     peer = ResponseReceipt.from_bytes(receipt.body).peer
     newest = max([event.sequence async for event in net.events()], default=0)
-    for _ in range(REPORTS):
-        await net.expect(m.ReportAnswer(receipt=receipt), m.AnswerReported)
+    await net.expect(m.ReportAnswer(receipt=receipt, privacy=PUBLIC_DATA), m.AnswerReported)
     async with aclosing(net.stream(m.FollowEvents(after=newest, follow=True))) as events:
         async for event in events:
             if event.kind == "answer_audited" and (found := json.loads(event.data))["peer"] == peer:
                 return found
     raise AssertionError("the events have ended")
+
+
+def own(address, peers):
+    with dcnr.connect(address) as client:
+        make_members(client, peers)
 
 
 def third_pnode(address, known):
@@ -86,6 +91,7 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
         async with dcnr.AsyncClient(local.address) as net:
             for peer in (trusted, liar):
                 await net.drain(peer)
+            await asyncio.to_thread(own, local.address, [honest, liar])  # The adapter is private.
             await net.add_release(Half(SHORT, b""), name="words")
             tokenizer = byte_tokenizer().to_json()
             await net.add_release(Half(SHORT, tokenizer), name="grammar")
@@ -94,10 +100,10 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
             tensors = {f"{module}.lora_A.weight": a, f"{module}.lora_B.weight": b}
             adapter = adapter_folder(tmp_path, {f"{Q}.lora_A.weight": a, f"{Q}.lora_B.weight": b} | tensors, r=32)
             await net.add_release(dcnr.pretrained(adapter), base="words")
-            async with net.answers(served) as answers:
-                async with aclosing(answers.stream(PROMPT, max_tokens=8, min_tokens=8, stop=range(40))) as pieces:
-                    assert {(piece.peer, piece.certified) async for piece in pieces} == {(honest, False)}
-                (replica,) = answers._replicas.ready
+            async with net.answers(served, audience="public") as answers:
+                await answers.model()
+                await asyncio.to_thread(until, lambda: answers.replicas.ready)
+                (replica,) = answers.replicas.ready
                 question = m.Ask(
                     serving=replica.serving,
                     token=replica.token,
@@ -119,8 +125,20 @@ async def test_strangers_are_audited_and_a_liar_is_convicted(
                 receipt = await signed(net, replica, question)
                 for peer in (trusted, liar):
                     await net.drain(peer, on=False)
-                found = await audited(net, receipt)
-                assert (found["result"], found["auditors"]) == ("passed", [trusted])
+                params = CompletionParams(
+                    prompt=PROMPT,
+                    max_tokens=8,
+                    sampling=question.sampling,
+                    seed=question.sampling.seed,
+                    stop_tokens=question.stop,
+                    min_tokens=question.min_tokens,
+                    constraint=question.constraint,
+                    privacy=PUBLIC_DATA,
+                    follows=honest,
+                )
+                await asyncio.to_thread(until, lambda: not answers.replicas.unaudited)
+                shown = [(token, one.peer) async for one in answers.generate(params) for token in one.tokens]
+                assert shown == [(token, honest) for token in ResponseReceipt.from_bytes(receipt.body).tokens]
 
                 truth = ResponseReceipt.from_bytes(receipt.body)
                 for peer in (trusted, honest):

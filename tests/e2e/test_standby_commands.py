@@ -237,7 +237,7 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
 
     async def audit():
         place = replace(parse_invite(club.invite).place, addresses=(standby.listen,))
-        async with dcnr.AsyncClient(str(place)) as net, net.answers("current") as answers:
+        async with dcnr.AsyncClient(str(place)) as net, net.answers("current", audience="public") as answers:
             await answers.model()
             await asyncio.to_thread(until, lambda: answers.replicas.ready)
             (replica,) = answers.replicas.ready
@@ -263,7 +263,7 @@ def test_a_finding_of_a_standby_ends_in_a_quarantine_when_the_store_is_back(proc
     standby.kill()
     club.start_founder()
     until(lambda: call(club.founder, m.GetStatus()).nodes == 3)
-    unproven = finding | {"receipts": [finding["receipts"][0], *finding["receipts"][1:2] * 2]}
+    unproven = finding | {"receipts": finding["receipts"][:2]}
     call(club.founder, m.DeliverQueue(entries=(json.dumps(unproven).encode(), b"damaged")))
     nodes = call(club.founder, m.ListNodes()).nodes
     assert not any(node.quarantine for node in nodes)

@@ -21,7 +21,7 @@ from tests.fork_server import PLAIN
 from tests.waiting import until
 
 GIVEN = os.environ.get("UNTRUSTED_MODEL")
-PATIENCE_S, PERIOD = 3600 if GIVEN else 300, 20
+PATIENCE_S, PERIOD = 3600 if GIVEN else 300, 5
 
 pytestmark = [pytest.mark.trial, pytest.mark.timeout(PATIENCE_S)]
 
@@ -35,7 +35,7 @@ class Community:
         until(lambda: home.start("dcnr model list").process.wait() == 0)
         self.stage_bytes, self.auditor_bytes = home.call(add_model, GIVEN)
         self.objects = {path.name: path for path in (home.folder / "store" / WEIGHTS).iterdir()}
-        self.person = json.loads(home.run("dcnr people add Ana --json").output)["key"]
+        home.run("dcnr people add Ana")
         self.gateway = Gateway("founder", home, self._machine("phone"))
         self.named, self.pnodes = {}, []
 
@@ -70,19 +70,13 @@ class Community:
         pnode.command.process.kill()
 
     def chat(self, number):
-        """Returns an answer's text, its state on arrival, its verdict, and the seconds between those."""
-        question = [{"role": "user", "content": f"What is {number} plus {number}?"}]
-        body = {"model": "current", "messages": question, "max_tokens": 8, "temperature": 0}
+        """Returns an answer's text, and the seconds that it took."""
+        question, asked_at = [{"role": "user", "content": f"What is {number} plus {number}?"}], time.monotonic()
+        body = {"model": "current", "messages": question, "max_tokens": 8, "temperature": 0, "audience": "public"}
         status, reply = self.gateway.request(self.key, "/v1/chat/completions", PATIENCE_S, **body)
         assert status == 200, reply
-        assert len(reply["uncertified"]) == 3
-        arrived_at = time.monotonic()
-        until(lambda: self._verdict(reply) != "pending")
-        text = reply["choices"][0]["message"]["content"]
-        return text, reply["check"]["result"], self._verdict(reply), time.monotonic() - arrived_at
-
-    def _verdict(self, reply):
-        return self.gateway.request(self.key, f"/v1/checks/{reply['id']}")[1]["result"]
+        assert len(reply["uncertified"]) >= 3
+        return reply["choices"][0]["message"]["content"], time.monotonic() - asked_at
 
     def check(self, evidence):
         """Returns the output of `dcnr trust check`, once the weights are copied to the evidence."""
@@ -113,36 +107,26 @@ def test_a_small_trusted_pnode_excludes_a_lying_stage_at_its_first_lie(community
     community.restart(liar, f"--misbehave stage:{PERIOD}")
     home.call(wait_until_all_serve)
     assert home.call(stages) == [first, liar, last]
-    community.add("fourth", "--misbehave stage:3")
+    community.add("spare")
     report("the stages and the auditor are ready, before any request")
 
-    texts, on_arrival, verdicts, waits_s = zip(*map(community.chat, range(PERIOD)), strict=True)
-    assert set(on_arrival) == {"pending"}
-    assert verdicts == ("checked",) * (PERIOD - 1) + ("wrong",)
+    texts, times_s = zip(*(community.chat(0) for _ in range(PERIOD)), strict=True)
+    assert len(set(texts)) == 1, "the lie was answered again"
     assert community.excluded() == {liar}
     assert home.call(nodes)[first]["checked"] >= PERIOD - 1
-    report(f"{texts[-1]!r} is marked wrong. A verdict takes {median(waits_s):.1f} s")
-    assert home.call(stages) == [first, "fourth", last]
-    text, _, verdict, _ = community.chat(PERIOD - 1)
-    assert (text == texts[-1], verdict) == (False, "checked")
-    report(f"the fourth PNode has the stage, and the retry is {text!r}")
+    assert home.call(stages) == [first, "spare", last]
+    report(f"a validated answer takes {median(times_s):.1f} s")
 
-    community.add("fifth")  # It is the second auditor, and later the spare.
+    community.add("fifth")  # It is the second auditor, unless the trusted PNode has repeated its audit.
     audit = home.call(evidence)
-    assert (audit["peer"], len(audit["auditors"])) == (home.call(nodes)[liar]["peer"], 2)
+    assert audit["peer"] == home.call(nodes)[liar]["peer"]
     assert home.call(nodes)[liar]["quarantine"]
     checked = community.check(audit["evidence"])
     assert "PROVEN WRONG" in checked
     report(checked)
 
-    home.run("dcnr charter propose --validate-responses")
-    until(lambda: community.gateway.request(community.person, "/api/v1/serving")[1]["validates"])
-    assert [community.chat(number)[:2] for number in range(3)] == [(text, "checked") for text in texts[:3]]
-    assert community.excluded() == {liar, "fourth"}
     peak_bytes = community.named["auditor"].peak_bytes
-    report(
-        f"under the charter's rule, the fourth's lie was answered again. The auditor's PNode took {peak_bytes >> 20} MiB"
-    )
+    report(f"the auditor's PNode took {peak_bytes >> 20} MiB")
     assert 0 < peak_bytes < community.auditor_bytes + BESIDE_SERVING
 
 
@@ -158,7 +142,5 @@ def test_a_first_stage_that_aborts_its_wrong_responses_is_excluded(community):
     home.call(wait_until_all_serve)
     assert home.call(stages) == [liar, *honest]
     community.add("spare")
-    home.run("dcnr charter propose --validate-responses")
-    until(lambda: community.gateway.request(community.person, "/api/v1/serving")[1]["validates"])
-    assert community.chat(0)[1] == "checked"
+    community.chat(0)
     assert community.excluded() == {liar}

@@ -1,15 +1,12 @@
-"""No unchecked token gets past the charter's rule or a request's field, with real processes."""
+"""No unchecked token is shown, with real processes."""
 
 import asyncio
-import json
 
 import pytest
-from typer.testing import CliRunner
 
 import dcnr
-from dcnr.cli.main import app
 from dcnr.completions.request import CompletionParams
-from dcnr.errors import NoCapacity, Refused
+from dcnr.errors import NoCapacity, Unavailable
 from dcnr.huggingface import read_pretrained
 from dcnr.protocol import messages as m
 from dcnr.roles.text_models import UncachedGenerator
@@ -18,36 +15,24 @@ from tests import small_qwen3
 from tests.waiting import until
 
 
-async def uncached(address, *, validate):
+async def uncached(address):
     async with dcnr.AsyncClient(address) as net:
         generator = UncachedGenerator(client=net, target="base", fingerprint="")
-        params = CompletionParams(prompt=(1,), max_tokens=2, sampling=m.Sampling(), seed=0, validate=validate)
-        return [chunk async for chunk in generator.stream(params)]
+        params = CompletionParams(prompt=(1,), max_tokens=2, sampling=m.Sampling(), seed=0)
+        return [token async for chunk in generator.stream(params) for token in chunk.tokens]
 
 
 @pytest.mark.trial
-def test_without_a_trusted_pnode_text_is_marked_as_unchecked_or_refused(tmp_path):
+def test_without_a_trusted_pnode_no_text_is_generated(tmp_path):
     with LocalNetwork(tmp_path / "network", 2, 1, untrusted={1: ""}) as local, dcnr.connect(local.address) as net:
-        trusted, untrusted = (child.peer for child in local.pnodes)
-        net.drain(trusted)
+        net.drain(trusted := local.pnodes[0].peer)
         net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
-
-        def run(*words):
-            return CliRunner().invoke(app, [*words, "--network", local.address])
-
-        generate = "generate", "base", "Hello", "--max-tokens", "3", "--json"
-        assert json.loads(run(*generate).stdout)["unchecked"] == [untrusted]
-        expected = asyncio.run(uncached(local.address, validate=False))
-        with pytest.raises(Refused, match="cannot be validated"):
-            asyncio.run(uncached(local.address, validate=True))
-
-        assert run("charter", "propose", "--validate-responses").exit_code == 0
-        refused = run(*generate)
-        assert "cannot be validated" in f"{refused.output} {refused.exception}"
-        with pytest.raises(NoCapacity, match="only trusted PNodes generate"):
-            asyncio.run(uncached(local.address, validate=False))
+        with pytest.raises(Unavailable, match="cannot be validated"):
+            list(net.generate("base", "Hello", 3, audience="public"))
+        with pytest.raises(NoCapacity, match="only trusted PNodes compute"):
+            asyncio.run(uncached(local.address))
         net.drain(trusted, on=False)
-        assert asyncio.run(uncached(local.address, validate=True)) == expected
+        assert len(asyncio.run(uncached(local.address))) == 2
 
 
 async def validated_fingerprint(address, model):

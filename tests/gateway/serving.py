@@ -20,7 +20,6 @@ import uvicorn.server
 
 from dcnr.answers.library import Library
 from dcnr.answers.ports import ServingState
-from dcnr.completions.outputs import Check
 from dcnr.completions.ports import Prompt
 from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
@@ -58,7 +57,6 @@ class Piece(Answered):
     peer: str = ""
     untrusted_peer: str = ""
     later_stages: tuple[str, ...] = ()
-    check: Check | None = None
 
 
 def logprobs_of(token: int, top: int) -> TokenLogprobs:
@@ -96,9 +94,6 @@ class Model:
     serving: ServingState = field(default_factory=ServingState)
     peer: str = ""
     untrusted_peer: str = ""
-    check: Check | None = None
-    validations: list[str] = field(default_factory=list)
-    """The ballot of each request that is to be validated."""
     piece_tokens: int = 1
     """Tokens in one message."""
     fails: Exception | None = None
@@ -142,8 +137,6 @@ class Model:
         )
         if params.cache_salt:
             self.asked[-1]["cache_salt"] = params.cache_salt
-        if params.validate:
-            self.validations.append(params.ballot)
         self.open += 1
         self._news.set()
         try:
@@ -165,7 +158,6 @@ class Model:
                     drafted=2 if last else 0,
                     accepted=1 if last else 0,
                     untrusted_peer=self.untrusted_peer,
-                    check=self.check,
                 )
                 if self.go_on is not None:
                     await self.go_on.wait()

@@ -14,7 +14,6 @@ from dcnr.answers.gate.calibration import Calibrations, Threshold
 from dcnr.answers.gate.question import GateQuestion
 from dcnr.answers.library import Library
 from dcnr.answers.ports import ServingState
-from dcnr.completions.outputs import Check
 from dcnr.documents.grounding.prompt import GATE_QUESTION, SIMPLE_GATE_QUESTION
 from dcnr.errors import NotInThisVersion, Unavailable
 from dcnr.gateway.queue_places import PAGE_HEADER
@@ -53,8 +52,6 @@ class Reader(Model):
     def stream(self, params):
         if params.max_tokens > 1 or self.go_on:
             return super().stream(params)
-        if params.validate:
-            self.validations.append("gate")
         return self._decide(bytes(params.prompt).decode(), params.cache_salt, params.constraint)
 
     async def _decide(self, text, cache_salt, constraint):
@@ -64,7 +61,7 @@ class Reader(Model):
             self.gates.append((text, cache_salt))
             bias = dict(constraint.logit_bias)
             token = YES if self.score + bias[YES] > bias[NO] else NO
-            yield Piece(tokens=(token,), finish=LENGTH, untrusted_peer="p", check=self.check)
+            yield Piece(tokens=(token,), finish=LENGTH, untrusted_peer="p")
         else:
             self.cases += 1
             yes = self.no_logprob + THRESHOLD + (1 if "answerable" in text else -1)
@@ -156,13 +153,6 @@ async def test_the_gate_shares_the_persons_prefix_cache_also_during_a_vote():
     text, salt = model.gates[0]
     assert read(model)[0].startswith(text.partition(GATE_QUESTION)[0])
     assert salt == model.asked[0]["cache_salt"]
-
-
-async def test_the_no_of_an_untrusted_pnode_is_validated_on_request_and_its_audit_is_reported():
-    async with gated(model := Reader(check=Check("checked"))) as client:
-        replies = [await ask(client, user(QUESTION), validate=validate) for validate in (False, True)]
-    assert [(reply["answer_type"], reply["check"]["result"]) for reply in replies] == [("declined", "checked")] * 2
-    assert model.validations == ["gate"]
 
 
 async def test_the_gate_is_as_private_as_the_answer():

@@ -300,15 +300,12 @@ class Endless(Model):
         self.asked.append({"drafts": params.drafts})
         if self.after:
             await self.after.ended.wait()
-        ends, max_tokens = params.end_detector(), params.max_tokens
+        max_tokens = params.max_tokens
         for token in [*self.says.encode(), self.end, *b"x" * max_tokens][:max_tokens]:
             for _ in range(self.pause):
                 await asyncio.sleep(0)
             self.decoded += 1
-            enough = ends(token)
             yield Piece(tokens=(token,))
-            if enough:
-                break
         self.ended.set()
 
 

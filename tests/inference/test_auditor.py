@@ -285,10 +285,10 @@ def test_rows_are_merged_with_the_bits_of_the_whole_layer(model):
 
 
 class Inbox:
-    """Frames that arrive at once, and ``later`` ones that arrive during the first batch. It records pauses instead of waiting."""
+    """Frames that arrive at once, and ``later`` ones that arrive during the first batch."""
 
     def __init__(self, first, later=()):
-        self.frames, self.later, self.pauses = list(first), list(later), []
+        self.frames, self.later = list(first), list(later)
 
     def empty(self):
         return not self.frames
@@ -299,7 +299,6 @@ class Inbox:
         if timeout is None:
             raise EOFError
         self.frames, self.later = self.later, []
-        self.pauses.append(timeout)
         raise Empty
 
 
@@ -325,25 +324,3 @@ def test_waiting_audits_are_batched_within_the_memory(model, whole):
     refusal, *rest = transcript(model, Inbox(waiting), tokens=128)
     assert "too little memory" in refusal
     assert rest == ["batch of 1", 2, "batch of 1", 3]
-
-
-def test_an_urgent_audit_goes_first_unless_it_runs_already(model, whole):
-    for urgent, expected in ((whole[2], ["batch of 1", 2, "batch of 1", 1]), (whole[0], [1, 2])):
-        inbox = Inbox([(frames.AGAIN, 1, whole[0].to_bytes())], [(frames.URGENT, 2, urgent.to_bytes())])
-        assert transcript(model, inbox) == ["batch of 1", *expected]
-
-
-def test_an_overdue_audit_gives_way_to_nothing(model, whole, monkeypatch):
-    monkeypatch.setattr("dcnr.workers.serving.audit_loop._OVERDUE_S", 0.0)
-    later = [(frames.BUSY, 0, b""), (frames.URGENT, 2, whole[2].to_bytes())]
-    for count, expected in ((1, []), (2, ["batch of 1", 2])):
-        inbox = Inbox([(frames.AGAIN, 1, whole[0].to_bytes())], later[:count])
-        assert transcript(model, inbox) == ["batch of 1", 1, *expected]
-        assert not any(inbox.pauses)
-
-
-def test_only_audits_that_are_not_urgent_pause_for_requests(model, whole):
-    busy = [(frames.BUSY, 0, b"")]
-    for kind, later, pauses in ((frames.AGAIN, busy, True), (frames.URGENT, busy, False), (frames.AGAIN, [], False)):
-        transcript(model, inbox := Inbox([(kind, 1, whole[0].to_bytes())], later))
-        assert any(inbox.pauses) == pauses

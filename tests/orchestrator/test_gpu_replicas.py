@@ -12,7 +12,7 @@ from dcnr.orchestrator.inference.replica_placement import _gpu_speedup
 from dcnr.protocol import messages as m
 from tests.client.test_inference import PROMPT, QUICK, Network, replica
 from tests.orchestrator.test_replicas import LIMITS, Bench
-from tests.transport.community import CHARTER, community
+from tests.transport.community import community
 
 CARD = m.ServingGpu(name="RTX 3070", memory_bytes=6 << 30, gflops=20000.0)
 SERVING = m.GpuState(serving_class="gpu123", tokens_per_s=70.0, prefill_per_s=2400.0, speedup=9.0)
@@ -71,13 +71,6 @@ def test_an_untrusted_pnode_gets_no_permission_and_its_claims_reach_no_client():
     assert [told.gpu for told in bench.told[1].replicas] == [None]
 
 
-def test_a_charter_that_validates_responses_forbids_the_gpu():
-    bench = Bench(community=community(replace(CHARTER, validate_responses=True)))
-    gamer = bench.join("gamer", operator="o", serving_gpu=CARD)
-    bench.follow()
-    assert [message.gpu for message in bench.asked[gamer].values()] == [False]
-
-
 async def asked(network, batch_job=0, **changes):
     """Returns the PNode that gets a request, and whether that allows a GPU."""
     params = CompletionParams(**{"prompt": PROMPT, "max_tokens": 4, "sampling": m.Sampling(), "seed": None} | changes)
@@ -90,7 +83,7 @@ async def asked(network, batch_job=0, **changes):
 
 @pytest.mark.parametrize(
     "exact",
-    [{"seed": 0}, {"validate": True}, {"ballot": "1"}, {"exact": True}, {"prompt_logprobs": True}, {"batch_job": 1}],
+    [{"seed": 0}, {"exact": True}, {"prompt_logprobs": True}, {"batch_job": 1}],
     ids=str,
 )
 async def test_only_requests_that_need_not_be_exact_go_by_the_gpus_speed(exact):

@@ -6,8 +6,11 @@ import json
 import pytest
 
 import dcnr
+from dcnr.completions.request import CompletionParams
 from dcnr.config import LIMITS, OLDEST_VERSION, VERSION
+from dcnr.inference_types import Sampling
 from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.trust.readers import PUBLIC_DATA
 from tests import reciting_model
 from tests.e2e.processes import wait_for_nodes
 from tests.e2e.test_inference import MODEL, PROMPT
@@ -55,20 +58,22 @@ def test_an_old_client_trains_on_an_old_pnode_which_answers_it_and_members(proce
 
 
 @pytest.mark.trial
-async def test_the_response_of_an_old_untrusted_pnode_is_checked(tmp_path):
-    with LocalNetwork(tmp_path, 1, 1, untrusted={1: ""}) as local:
+async def test_an_old_pnode_validates_the_response_of_an_old_untrusted_one(tmp_path):
+    with LocalNetwork(tmp_path, 0, 1, untrusted={1: ""}) as local:
         with old_version():
-            trusted, old = local.pnodes[0].peer, local.start_pnode().peer
-        async with dcnr.AsyncClient(local.address) as net, net.answers("words") as answers:
+            trusted, untrusted = local.start_pnode().peer, local.start_pnode().peer
+        async with dcnr.AsyncClient(local.address) as net, net.answers("words", audience="public") as answers:
             await net.drain(trusted)
             await net.add_release(Half(MODEL, b""), name="words")
-            stream = answers.stream(PROMPT, max_tokens=8)
-            first = await anext(stream)
-            assert first.peer == old
+            await answers.model()
+            await asyncio.to_thread(until, lambda: answers.replicas.ready)
             await net.drain(trusted, on=False)
-            (check,) = {chunk.check for chunk in [first] + [chunk async for chunk in stream] if chunk.tokens}
-            await asyncio.to_thread(until, lambda: check.result != "pending")
-            assert (check.result, check.reason) == ("checked", "")
+            await asyncio.to_thread(until, lambda: not answers.replicas.unaudited)
+            params = CompletionParams(
+                prompt=PROMPT, max_tokens=8, sampling=Sampling(), seed=1, privacy=PUBLIC_DATA, follows=untrusted
+            )
+            assert [chunk.peer async for chunk in answers.generate(params) for _ in chunk.tokens] == [untrusted] * 8
+            assert sum(node.responses_checked for node in await net.nodes()) == 1
 
 
 @pytest.mark.trial

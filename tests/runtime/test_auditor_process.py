@@ -30,29 +30,27 @@ ASK = m.Ask(
 
 @pytest.mark.trial
 async def test_a_replica_and_a_streaming_auditor_audit_beside_requests(home, start):  # noqa: F811
-    pnode, limits = PNode(home, start), replace(LIMITS, audit_yield_s=3600.0)
-    servings = pnode.servings = ServingProcesses(home, limits, start, sign=partial(sign, home.key))
+    pnode = PNode(home, start)
+    servings = pnode.servings = ServingProcesses(home, LIMITS, start, sign=partial(sign, home.key))
     await pnode.serve("base", vocabulary=256).until("ready")
     honest = ResponseReceipt.from_bytes(servings.receipt(ASK, await answer(servings, ASK)).body)
     lie = replace(honest, tokens=(10**6, *honest.tokens[1:]))
 
-    async def audit(response, urgent=False):
+    async def audit(response, salt=""):
         events = []
-        await servings.draw_again(DrawAgain(peer="o", receipt=response.to_bytes(), urgent=urgent), events.append)
+        await servings.draw_again(DrawAgain(peer="o", receipt=response.to_bytes(), cache_salt=salt), events.append)
         if events[0].message.reason:
             return events[0].message.reason
         receipt = ResponseReceipt.from_bytes(events[0].message.receipt[0].body)
         assert receipt.is_audit_of(response)
         return receipt.tokens
 
-    yielding = asyncio.create_task(audit(honest))
-    await asyncio.sleep(0)  # The audit has begun when the request arrives.
     async with pnode.stream("base") as chunks:
         await anext(chunks)
-        assert (await audit(lie, urgent=True))[0] == honest.tokens[0]
-        assert await audit(honest, urgent=True) == honest.tokens
-        assert not yielding.done()
-    assert await yielding == honest.tokens
+        assert (await audit(lie))[0] == honest.tokens[0]
+        await servings.draw_again(DrawAgain(peer="o", receipt=honest.opening.to_bytes()), lambda _: None)
+        for count in (1, 2, len(honest.tokens)):
+            assert await audit(replace(honest, tokens=honest.tokens[:count])) == honest.tokens[:count]
     async with pnode.stream("base", signed=True) as chunks:
         await anext(chunks)
         await pnode.answer("base")  # Meanwhile, further chunks are queued.
@@ -74,7 +72,7 @@ async def test_a_replica_and_a_streaming_auditor_audit_beside_requests(home, sta
     pnode.resize(lease, 1)
     assert (await pnode.resized.get()).size_bytes == 1
     assert len(await accepted) == 1
-    assert "too little memory" in await audit(honest)
+    assert "too little memory" in await audit(honest, "not remembered")
     pnode.resize(lease, 64 << 20)
     assert await audit(honest) == honest.tokens
     await pnode.stop(lease)

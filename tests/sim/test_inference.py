@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from itertools import count
 from typing import Any
 
 import pytest
@@ -24,6 +25,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import Recipe
 from dcnr.trust.evidence import description_key, exhibit_key, open_sealed
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.responses import ResponseReceipt, WrongResponse
 from tests.scenarios.stage import Stage
 
@@ -37,10 +39,10 @@ DISTRUST_S = 100.0
 
 
 class Town(Stage):
-    """The first PNodes are certified, and every answer is audited. A client follows a release."""
+    """The first PNodes are certified. A client follows a release."""
 
     def __init__(self, pnodes: int, certified: int, orchestrators: int = 1) -> None:
-        limits = Limits(response_audit_share=1.0, auditor_patience_s=60.0, quarantine_first_s=DISTRUST_S)
+        limits = Limits(auditor_patience_s=60.0, quarantine_first_s=DISTRUST_S)
         super().__init__(
             pnodes=pnodes,
             certified=certified,
@@ -76,7 +78,7 @@ class Town(Stage):
     def audited(self, answer: ResponseReceipt) -> dict[str, Any]:
         """What the orchestrator says at the end of its audit."""
         before = len(self.events())
-        assert self.ask(m.ReportAnswer(receipt=replicas.signed(answer))) == [m.AnswerReported()]
+        assert self.ask(m.ReportAnswer(receipt=replicas.signed(answer), privacy=PUBLIC_DATA)) == [m.AnswerReported()]
         self.run_till(lambda: "orchestrator tells: answer_audited" in self.lines)
         self.lines.clear()
         return self.events()[before]
@@ -90,7 +92,9 @@ class Town(Stage):
         return next(info for info in listed.nodes if info.descriptor.peer == pnode.peer)
 
     def contradict(self, pnode: Process) -> None:
-        """Reports a wrong answer, and runs until the first auditor has contradicted it."""
+        """Reports a wrong answer, and runs until the first auditor has contradicted it. Its second opinion never comes."""
+        draw_again, audits = self.world.servings.draw_again, count()
+        self.world.servings.draw_again = lambda *audit: next(audits) or draw_again(*audit)
         self.ask(m.ReportAnswer(receipt=replicas.signed(self.answer(pnode, wrong=0))), for_s=0.0)
         self.run_till(lambda: pnode.peer in self.told[-1].distrusted)
         self.run_for(0.1)
@@ -99,11 +103,23 @@ class Town(Stage):
         return [key for key in self.world.store.objects if "distrusted/" in key]
 
 
+def fail_one_audit(monkeypatch: pytest.MonkeyPatch) -> None:
+    sign, faults = replicas.signed, [1]
+
+    def with_one_fault(receipt: ResponseReceipt) -> m.Signed:
+        if receipt.audit and faults:
+            receipt = replace(receipt, tokens=(receipt.tokens[0] + faults.pop(), *receipt.tokens[1:]))
+        return sign(receipt)
+
+    monkeypatch.setattr(replicas, "signed", with_one_fault)
+
+
 def test_a_liar_is_found_and_anybody_can_check_it() -> None:
     town = Town(pnodes=4, certified=2)
-    honest, liar = town.pnodes[2:]
+    liar = town.pnodes[3]
     liar.misbehave = "answers"  # So the checkers expect that it is found.
-    assert town.audited(town.answer(honest))["result"] == "passed"
+    (reply,) = town.ask(m.ReportAnswer(receipt=replicas.signed(town.answer(town.pnodes[2])), wait=True))
+    assert (reply.result, town.events()) == ("checked", [])
     assert town.told[-1].distrusted == ()
     found = town.audited(town.answer(liar, wrong=2))
     assert (found["result"], found["peer"], len(found["auditors"])) == ("failed", liar.peer, 2)
@@ -118,13 +134,19 @@ def test_a_liar_is_found_and_anybody_can_check_it() -> None:
     assert {objects[exhibit_key(id, sha256)] for sha256 in opened.evidence.objects} == set(STATES.values())
 
 
-def test_a_single_trusted_pnode_accuses_nobody_but_the_stranger_answers_nothing_for_a_while() -> None:
+@pytest.mark.parametrize("passing_fault", [False, True])
+def test_a_single_trusted_pnode_convicts_only_by_contradicting_twice(
+    passing_fault: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     town = Town(pnodes=2, certified=1)
-    liar = town.pnodes[1]
-    found = town.audited(town.answer(liar, wrong=0))
-    assert (found["result"], found["auditors"]) == ("unaudited", [town.pnodes[0].peer])
-    assert "nobody was accused" in found["reason"]
-    assert town.told[-1].distrusted == (liar.peer,)
+    trusted, other = town.pnodes
+    if passing_fault:
+        fail_one_audit(monkeypatch)
+    else:
+        other.misbehave = "answers"
+    found = town.audited(town.answer(other, wrong=-1 if passing_fault else 0))
+    assert (found["result"], found["auditors"]) == ("passed" if passing_fault else "failed", [trusted.peer])
+    assert bool(town.info(other).quarantine) != passing_fault
 
 
 @pytest.mark.trial
@@ -161,14 +183,8 @@ def test_a_contradicted_pnode_serves_nothing_after_a_restart_of_the_orchestrator
 
 def test_a_pnode_that_other_auditors_confirm_is_not_distrusted_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     town = Town(pnodes=4, certified=3)
-    honest, sign, faults = town.pnodes[3], replicas.signed, [1]
-
-    def with_one_fault(receipt: ResponseReceipt) -> m.Signed:
-        if receipt.audit and faults:
-            receipt = replace(receipt, tokens=(receipt.tokens[0] + faults.pop(), *receipt.tokens[1:]))
-        return sign(receipt)
-
-    monkeypatch.setattr(replicas, "signed", with_one_fault)
+    honest = town.pnodes[3]
+    fail_one_audit(monkeypatch)
     found = town.audited(town.answer(honest))
     assert (found["result"], len(found["auditors"]), len(town.stored_distrust())) == ("passed", 3, 2)
     assert (town.info(honest).distrust, honest.machine.activity().distrust) == ("", None)

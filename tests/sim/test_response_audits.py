@@ -21,19 +21,19 @@ from dcnr.model.graph import canonical_json, json_bytes
 from dcnr.model.inference_memory import memory
 from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
-from dcnr.orchestrator.inference import audit_queue, class_mismatches, models
+from dcnr.orchestrator.inference import audit_queue, class_mismatches
 from dcnr.orchestrator.inference.auditor_set import AuditorSet
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
-from dcnr.people.votes import Votes
+from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import VERDICT_POLL_S
 from dcnr.session.log import signed_to_json
 from dcnr.session.release import weights_key
+from dcnr.store.mirror import layout
 from dcnr.training.dataset import TokenizerRef
 from dcnr.training.recipe import FEATURES, SIGNED_TOKENS, STREAMED_AUDITS, Recipe
 from dcnr.trust import stages
-from dcnr.trust.evidence import open_sealed
-from dcnr.trust.readers import PUBLIC_DATA
+from dcnr.trust.evidence import open_sealed, privacy_of
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA
 from dcnr.trust.responses import ResponseReceipt
 from dcnr.trust.signatures import sign
 from tests.scenarios.stage import Stage
@@ -42,7 +42,6 @@ NETWORK = analyse(gpt(layers=3, dim=1024, heads=2, vocab=90, context=40).definit
 STATES = {vnode: vnode.encode() for vnode, info in rewritten(NETWORK, TRAINING).vnodes.items() if info.parameters}
 RELEASE = releases.a_release("words", NETWORK, STATES)
 LIMITS = Limits(
-    response_audit_share=0.0,
     auditor_patience_s=12.0,
     quarantine_first_s=30.0,
     serving_retry_s=10.0,
@@ -60,7 +59,8 @@ PROMPT = (4, 5, 6)
 class Village(Stage):
     """Trusted and untrusted PNodes with these memories, and a client that follows a release."""
 
-    def __init__(self, trusted: list[int], untrusted: list[int], **limits: Any) -> None:
+    def __init__(self, trusted: list[int], untrusted: list[int], owner: str = "", **limits: Any) -> None:
+        """``owner``: the person who owns the last PNode."""
         sizes = [*trusted, *untrusted]
         super().__init__(
             pnodes=len(sizes),
@@ -71,6 +71,8 @@ class Village(Stage):
         )
         for pnode, size in zip(self.pnodes, sizes, strict=True):
             pnode.capabilities = replace(pnode.capabilities, memory_bytes=size)
+        if owner:
+            self.world.store.objects |= community.owners({self.pnodes[-1].peer: owner})
         self.by_id, self._seeds = {pnode.peer: pnode for pnode in self.pnodes}, count()
         self.run_for(1.0)
         self.ask(m.CreateNetwork(definition=canonical_json(NETWORK.definition)), for_s=0.1)
@@ -121,7 +123,9 @@ class Village(Stage):
         return replicas.receipt(self.hosts[0], ask, b"".join(output[1])).with_stages(model.pipeline, proof)
 
     def report(self, response: ResponseReceipt, **fields: Any) -> list[Any]:
-        return self.ask(m.ReportAnswer(receipt=replicas.signed(response), **fields), for_s=0.05)
+        return self.ask(
+            m.ReportAnswer(receipt=replicas.signed(response), **{"privacy": PUBLIC_DATA} | fields), for_s=0.05
+        )
 
     def verdict(self, response: ResponseReceipt, **fields: Any) -> m.AnswerReported:
         replies = self.report(response, wait=True, **fields)
@@ -163,25 +167,6 @@ class Village(Stage):
         objects = self.world.store.objects
         keys = (key for key in objects if key.startswith("community/evidence/") and key.endswith(".json"))
         return [open_sealed(objects[key], community.verify).evidence for key in keys]
-
-
-def test_a_small_trusted_pnode_loads_early_and_its_verdicts_outlive_the_replica_and_the_subscription() -> None:
-    village = Village([SMALL], [WHOLE])
-    trusted, liar = village.pnodes
-    assert (village.auditors(), {news.unaudited for news in village.told}) == ([trusted], {""})
-    assert village.verdict(village.response(liar)).result == "wrong"
-    assert (village.told[-1].distrusted, village.told[-1].replicas) == ((liar.peer,), ())
-    village.kill(liar)
-    served = village.orchestrator.machine._models
-    served.gone(*served._subscriptions["words", ""].followers)
-    right = village.response()
-    assert [village.verdict(each).result for each in (right, right, village.response(liar))] == [
-        "checked",
-        "checked",
-        "wrong",
-    ]
-    info = village.nodes()[liar.peer]
-    assert (info.responses_reported, info.responses_checked, info.quarantine) == (3, 3, "")
 
 
 @pytest.mark.parametrize("stage", [pytest.param(0, marks=pytest.mark.trial), 1])
@@ -272,10 +257,8 @@ def test_a_pnode_of_another_serving_class_is_shown_as_unaudited_until_another_ca
     assert "has the serving class simulated, not own" in verdict.reason
     assert village.told[-1].replicas[0].unaudited == verdict.reason
     village.restart(village.pnodes[2], memory_bytes=WHOLE)
-    assert ([one.peer for one in village.told[-1].replicas], village.told[-1].unaudited) == (
-        [village.pnodes[2].peer],
-        "",
-    )
+    village.run_till(lambda: [one.peer for one in village.told[-1].replicas] == [village.pnodes[2].peer])
+    assert not village.told[-1].unaudited
 
 
 @pytest.mark.trial
@@ -313,15 +296,6 @@ def test_a_stage_of_another_class_serves_until_a_spare_can_sign_in_its_place() -
     village.run_for(5.0)
     (replica,) = village.told[-1].replicas
     assert ({replica.peer, *replica.later_stages}, replica.unaudited) == ({first.peer, spare.peer}, "")
-
-
-def test_a_response_stays_pending_until_a_late_auditor_finds_it_wrong() -> None:
-    village = Village([MIB], [WHOLE], auditor_patience_s=60.0)
-    replies = village.report(lie := village.response(village.hosts[0]), wait=True)
-    village.run_till(lambda: bool(replies))
-    assert replies[0].result == "pending"
-    village.restart(village.pnodes[0], memory_bytes=SMALL)
-    assert village.verdict(lie).result == "wrong"
 
 
 def test_a_restarted_orchestrator_lets_a_report_be_repeated_until_it_knows_the_model() -> None:
@@ -371,23 +345,12 @@ def test_an_auditor_finishes_its_audits_before_it_makes_room() -> None:
     village.run_till(lambda: [one.audited for one in village.told[-1].replicas] == [False])
 
 
-def test_an_interim_report_excludes_a_liar_but_counts_as_no_response() -> None:
-    village = Village([SMALL], [WHOLE])
-    village.report(village.response(village.hosts[0]), interim=True)
-    village.run_for(10.0)
-    assert village.excluded() == {village.replica.peer: "distrusted"}
-    nodes = village.ask(m.ListNodes())[0].nodes
-    assert {(node.responses_reported, node.responses_checked) for node in nodes} == {(0, 0)}
-
-
 def test_the_advice_for_an_unaudited_model_helps() -> None:
     village = Village([MIB], [WHOLE])
     trusted, advice = village.pnodes[0], village.told[0].unaudited
     assert village.orchestrator.machine._pnodes.idle(trusted.peer).startswith("needed to audit 'words'")
     assert village.ask(m.GetStatus())[0].unaudited == (m.UnauditedModel(name="words", reason=advice),)
-    assert village.verdict(response := village.response(), required=True) == m.AnswerReported(
-        result="unchecked", reason=advice
-    )
+    assert village.verdict(response := village.response()) == m.AnswerReported(result="unchecked", reason=advice)
     village.restart(trusted, features=tuple(name for name in FEATURES if name != STREAMED_AUDITS))
     assert "upgrade it" in village.told[-1].unaudited
     village.restart(
@@ -396,94 +359,23 @@ def test_the_advice_for_an_unaudited_model_helps() -> None:
     assert (village.told[-1].unaudited, village.verdict(response).result) == ("", "checked")
 
 
-@pytest.mark.trial
-@pytest.mark.parametrize("untrusted", [[WHOLE], [STAGE, STAGE]])
-def test_older_clients_get_a_reason_instead_of_unchecked_answers(
-    untrusted: list[int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    village = Village([SMALL], untrusted)
+def test_older_clients_get_a_reason_instead_of_unvalidated_answers() -> None:
+    village = Village([SMALL], [WHOLE])
     told = village.ask(m.FollowReplicas(target="words"))
-    assert bool(told[-1].replicas) == (untrusted == [WHOLE])
-    monkeypatch.setattr(models, "validates_responses", lambda effects: True)
-    village.run_for(1.0)
     assert (told[-1].replicas, len(village.told[-1].replicas)) == ((), 1)
     assert "upgrade it" in told[-1].reason
 
 
-@pytest.mark.parametrize(("share", "while_busy"), [(0.0, 10), pytest.param(1.0, 13, marks=pytest.mark.trial)])
-def test_a_busy_auditor_checks_newcomers_and_the_share_and_an_idle_one_everything(
-    share: float, while_busy: int
-) -> None:
-    village = Village([SMALL], [WHOLE], response_audit_share=share)
-    chat = [m.ServingState(serving="another model", state="ready", open=1)]
-    village.change_heartbeats(village.pnodes[0], lambda states: (*states, *chat))
-    assert {village.verdict(village.response()).result for _ in range(10)} == {"checked"}
-    for _ in range(3):
-        village.report(village.response())
-    village.run_for(1.0)
-    assert village.nodes()[village.replica.peer].responses_checked == while_busy
-    chat.clear()
-    village.run_for(2.0)
-    assert village.nodes()[village.replica.peer].responses_checked == 13
-
-
-def test_required_audits_come_first_but_no_member_starves_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_queue, "BATCH_AUDITS", 2)
-    monkeypatch.setattr(audit_queue, "OVERDUE_S", VERDICT_POLL_S)
-    village = Village([SMALL], [WHOLE])
-    village.verdict(village.response())
-    held = village.hold_audits()
-
-    def audited_next(count: int) -> list[bytes]:
-        for _ in range(count):
-            village.compute(*held.pop(0))
-        village.run_for(0.2)
-        return [effect.receipt for _, effect in held]
-
-    flood = [village.report(village.response(), required=True, wait=True, reporter="greedy") for _ in range(15)]
-    village.report(drawn := village.response(), reporter="modest")
-    village.report(awaited := village.response(), required=True, reporter="patient")
-    assert village.nodes()[village.replica.peer].responses_reported == 1 + 17 - 2, "two find the queue full"
-    assert awaited.to_bytes() in audited_next(2)
-    assert drawn.to_bytes() not in audited_next(2)
-    village.run_for(VERDICT_POLL_S)
-    assert flood[10] == flood[-1] == [m.AnswerReported(result="pending")]
-    assert drawn.to_bytes() in audited_next(2)
-    assert sum(not one.urgent for _, _, one in village.sent if isinstance(one, m.AuditAnswer)) == 2
-
-
-def test_a_required_audit_waits_for_room_in_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_audit_waits_for_room_in_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
     village = Village([SMALL], [WHOLE], max_response_audits=1)
     with monkeypatch.context() as busy:
         busy.setattr(audit_queue, "BATCH_AUDITS", 0)
-        village.report(village.response(), required=True)
-        replies = village.report(second := village.response(), required=True, wait=True)
+        village.report(village.response())
+        replies = village.report(second := village.response(), wait=True)
         village.run_till(lambda: bool(replies))
     assert replies[0].result == "pending"
-    assert village.verdict(second, required=True).result == "checked"
+    assert village.verdict(second).result == "checked"
     assert village.nodes()[village.replica.peer].responses_reported == 2
-
-
-def test_a_liars_own_reports_neither_end_its_probation_nor_cancel_an_audit() -> None:
-    village = Village([SMALL], [WHOLE], max_response_audits=1)
-    trusted, liar = village.pnodes
-    chat = m.ServingState(serving="another model", state="ready", open=1)
-    village.change_heartbeats(trusted, lambda states: (*states, chat))
-    assert {village.verdict(village.response(), reporter="friend").result for _ in range(10)} == {"checked"}
-    village.report(village.response(), reporter="friend")
-    lie = village.response(liar)
-    assert village.verdict(lie, reporter="friend").reason == audit_queue.FULL
-    assert village.verdict(lie, reporter="gateway").result == "wrong"
-
-
-@pytest.mark.trial
-def test_a_full_queue_keeps_the_first_responses_of_a_newcomer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit_queue, "BATCH_AUDITS", 0)
-    village = Village([SMALL], [WHOLE, MIB])
-    responses = [village.response() for _ in range(LIMITS.max_response_audits)]
-    responses.append(replace(village.response(), peer=village.pnodes[2].peer))
-    *_, dropped, kept = [village.report(response, wait=True) for response in responses]
-    assert ([reply.reason for reply in dropped], kept) == ([audit_queue.FULL], [])
 
 
 @pytest.mark.trial
@@ -507,7 +399,7 @@ def test_the_status_tells_of_an_auditor_that_fails_until_it_recovers(
         broken.setattr(replicas, "auditor_id", lambda _: "none")
         for _ in range(3):
             assert not village.ask(m.GetStatus())[0].unaudited
-            assert village.verdict(village.response(), required=True).result == "unchecked"
+            assert village.verdict(village.response()).result == "unchecked"
     (model,) = village.ask(m.GetStatus())[0].unaudited
     assert re.match(r"the last 3 audits have failed .* does not have the model", model.reason)
     if restarts:
@@ -522,8 +414,14 @@ def test_the_work_for_a_report_grows_neither_with_the_pnodes_nor_with_the_disput
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     village = Village([SMALL], [WHOLE, MIB])
+    village.verdict(village.response())
+    held = village.hold_audits()
     for _ in range(10):
-        village.verdict(village.response(village.hosts[0]))
+        village.report(village.response(village.hosts[0]))
+    monkeypatch.setattr(audit_queue, "BATCH_AUDITS", 0)  # The second opinions wait.
+    for audit in held:
+        village.compute(*audit)
+    village.run_for(1.0)
     machine, examined = village.orchestrator.machine, count()
     small = machine._effects.nodes[village.pnodes[2].peer]
     machine._effects.nodes.update(dict.fromkeys(map(str, range(1000)), small))
@@ -555,42 +453,63 @@ def test_two_models_take_turns_on_an_auditor_with_memory_for_one() -> None:
     first, village.replica = village.response(), village.follow("other")[-1].replicas[0]
     responses = village.response(name="other"), first
     for response in responses:
-        village.report(response, required=True)
+        village.report(response)
     assert [village.verdict(response).result for response in responses] == ["checked"] * 2
 
 
-@pytest.mark.trial
-def test_the_evidence_of_a_ballot_waits_for_the_end_of_its_vote_across_a_restart() -> None:
-    village = Village([SMALL, SMALL], [WHOLE])
-    (liar,) = village.hosts
-    candidate = releases.a_release("next", NETWORK, dict.fromkeys(STATES, b"next"))
-    village.world.store.objects[Votes().key(1)] = json_bytes(
-        Votes().open(candidate, RELEASE, list("abcdefgh"), 20, 0.0)
-    )
-    assert village.report(village.response(), ballot="../1")[0].kind == "UsageError"
-    assert village.verdict(village.response(liar), required=True, ballot="1").result == "wrong"
-    village.run_for(LIMITS.quarantine_first_s + 5)
-    village.kill(village.orchestrator)
-    village.run_for(LIMITS.quarantine_first_s)
-    village.start(village.orchestrator)
-    village.run_for(10.0)
-    assert (village.excluded(), village.evidence()) == ({liar.peer: "distrusted"}, [])
-    assert not {"orchestrator tells: answer_audited", "orchestrator tells: distrust_ended"} & set(village.lines)
-    assert json.loads(village.ask(m.CloseVote())[0].json)
-    village.run_till(lambda: not any("withheld/" in key for key in village.world.store.objects))
-    assert (village.excluded(), [each.accused for each in village.evidence()]) == (
-        {liar.peer: "quarantined"},
-        [liar.peer],
-    )
+def test_a_small_trusted_pnode_loads_early_and_its_verdicts_outlive_the_replica_and_the_subscription() -> None:
+    village = Village([SMALL], [WHOLE])
+    trusted, liar = village.pnodes
+    assert (village.auditors(), {news.unaudited for news in village.told}) == ([trusted], {""})
+    assert village.verdict(village.response(liar)).result == "wrong"
+    assert (village.told[-1].distrusted, village.told[-1].replicas) == ((liar.peer,), ())
+    village.kill(liar)
+    served = village.orchestrator.machine._models
+    served.gone(*served._subscriptions["words", ""].followers)
+    assert village.verdict(village.response()).result == "checked"
+    assert village.verdict(village.response(liar), continues=True).result == "wrong"
+    info = village.nodes()[liar.peer]
+    assert (info.responses_reported, info.responses_checked, info.responses_wrong) == (2, 2, 2)
 
 
-@pytest.mark.trial
-def test_an_older_trusted_pnode_audits_one_response_at_a_time_on_a_whole_replica() -> None:
-    village = Village([MIB], [WHOLE])
-    older = tuple(name for name in FEATURES if name != STREAMED_AUDITS)
-    village.restart(village.pnodes[0], memory_bytes=WHOLE, features=older)
-    assert (village.verdict(village.response()).result, village.auditors()) == ("checked", [])
-    held = village.hold_audits()
-    for _ in range(2):
-        village.report(village.response())
-    assert len(held) == 1
+def test_the_auditor_that_has_prefilled_a_prompt_gets_its_pieces_and_no_member_starves_the_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(audit_queue, "BATCH_AUDITS", 1)
+    village = Village([SMALL], [WHOLE])
+    village.verdict(village.response())
+    held, response = village.hold_audits(), village.response()
+    village.ask(
+        m.ReportAnswer(receipt=m.Signed(body=response.opening.to_bytes(), key=b"", signature=b""), cache_salt="s")
+    )
+    assert [(effect.receipt, effect.cache_salt) for _, effect in held] == [(response.opening.to_bytes(), "s")]
+    for _ in range(5):
+        village.report(village.response(), reporter="greedy")
+    village.report(response, reporter="modest")
+    for number in range(2):
+        village.compute(*held[number])
+        village.run_for(0.2)
+    assert held[2][1].receipt == response.to_bytes()
+
+
+@pytest.mark.parametrize("opened", [False, True])
+def test_only_readers_give_a_second_opinion_and_the_evidence_is_erased_with_the_asker(opened: bool) -> None:
+    village = Village([SMALL], [WHOLE, SMALL, SMALL], owner="ben")
+    trusted, liar, _guest, bens = village.pnodes
+    village.ask(m.ChangePerson(action="add", name="Ana", key_sha256=key_sha256("ana")))
+    (ana,) = {one["person"] for one in json.loads(village.ask(m.ListErasable())[0].json)["people"]} - {"ben"}
+    privacy = replace(COMMUNITY_DATA if opened else TRUSTED_DATA, person=ana)
+    assert village.verdict(village.response(liar), privacy=privacy, cache_salt="s").result == "wrong"
+    village.run_till(lambda: bool(village.evidence()))
+    (evidence,) = village.evidence()
+    assert [one.peer for one in evidence.others] == [trusted.peer, (bens if opened else trusted).peer]
+    first, second = (one.cache_salt for _, _, one in village.sent if isinstance(one, m.AuditAnswer))
+    assert (first, second != first, village.excluded()) == ("s", True, {liar.peer: "quarantined"})
+    objects = village.world.store.objects
+    (key,) = (key for key in objects if key.startswith("community/evidence/") and key.endswith(".json"))
+    assert privacy_of(objects[key]) == privacy
+
+    for person in ("ben", ana):
+        assert village.evidence()
+        village.ask(m.ErasePerson(person=person), for_s=5.0)
+    assert (village.evidence(), key in layout.withdrawn_texts(objects)) == ([], True)

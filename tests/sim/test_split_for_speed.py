@@ -31,7 +31,7 @@ from dcnr.training.recipe import Recipe
 from tests.scenarios.stage import ORCHESTRATOR, Stage
 
 NETWORK = analyse(gpt(layers=2, dim=8, heads=2, vocab=50, context=900).definition())
-LIMITS = Limits(rebalance_every_s=2.0, split_after_s=8.0, serving_retry_s=10.0, response_audit_share=1.0)
+LIMITS = Limits(rebalance_every_s=2.0, split_after_s=8.0, serving_retry_s=10.0)
 PROMPT = (4, 5, 6) * 100
 
 
@@ -183,8 +183,7 @@ def test_only_trusted_pnodes_get_stages_and_the_spare_audits_the_others() -> Non
         serving=club.told[0].replicas[0].serving, token="", prompt=PROMPT, max_tokens=1, sampling=m.Sampling(seed=7)
     )
     receipt = replicas.receipt(club.pnodes[2], ask, [replicas.next_token("words", PROMPT, 7)])
-    club.ask(m.ReportAnswer(receipt=replicas.signed(receipt)))
-    assert [audit["result"] for audit in club.events("answer_audited")] == ["passed"]
+    assert club.ask(m.ReportAnswer(receipt=replicas.signed(receipt), wait=True))[0].result == "checked"
     assert club.is_split()
 
 

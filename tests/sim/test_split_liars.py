@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from dcnr.client.completion import Completion
 from dcnr.devtools.sim.violation import Violation
 from dcnr.trust import chains, stages
 from tests.sim.split_liars.liars import KINDS
@@ -24,6 +25,7 @@ PLANTED: dict[str, tuple[str, str, list[Edit]]] = {
     "blames the first host": ("stage", "Honest", [(WRONG_HOST, "return host", "return self.pipeline.hosts[0]")]),
     "blames the last host": ("stage", "Honest", [(WRONG_HOST, "return host", "return self.pipeline.hosts[-1]")]),
     "blames nobody": ("stage", "Validated", [(WRONG_HOST, "return host", "continue")]),
+    "shows tokens at once": ("stage", "Validated", [(Completion.needs_validation, "not reads(", "False and reads(")]),
     "no check of the sender's signature": (
         "forging",
         "Honest",
@@ -78,7 +80,7 @@ def test_a_few_seeds_accuse_only_liars() -> None:
     ids=str,
 )
 def test_no_misbehavior_gets_an_honest_pnode_accused(seeds: range) -> None:
-    assert run(seeds).keys() >= {"quarantined", "wrong tokens: wrong", *(f"lies: {kind}" for kind in KINDS)}
+    assert run(seeds).keys() >= {"quarantined", *(f"lies: {kind}" for kind in KINDS)}
 
 
 @pytest.mark.parametrize("bug", PLANTED)

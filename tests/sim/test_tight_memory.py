@@ -43,8 +43,6 @@ PLANTED: dict[str, tuple[int, str, Edit]] = {
     ),
 }
 """For each bug, a seed that finds it, the invariant that breaks, and its edit of a function's source."""
-UNCHECKED_AT_A_MOVE = 81
-"""A seed that shows a known limit: a response is open while its model moves to trusted PNodes, and takes the memory of its auditor."""
 
 
 def run(seeds: Iterable[int]) -> Counter[str]:
@@ -67,14 +65,8 @@ def run(seeds: Iterable[int]) -> Counter[str]:
     ids=str,
 )
 def test_all_work_finishes_in_turns(seeds: Iterable[int]) -> None:
-    counts = run(seed for seed in seeds if seed != UNCHECKED_AT_A_MOVE)
+    counts = run(seeds)
     assert counts.keys() >= {"turn_over", "model_yielded", "ballots", "audits", "requests to a split"}
-
-
-@pytest.mark.trial(long=True)
-@pytest.mark.xfail(strict=True, raises=Violation, reason="an auditor does not evict a replica of its own model")
-def test_a_response_is_checked_although_its_model_moves_to_trusted_pnodes() -> None:
-    run([UNCHECKED_AT_A_MOVE])
 
 
 @pytest.mark.parametrize("bug", PLANTED)

@@ -92,6 +92,9 @@ def test_every_message_class_is_known() -> None:
 RETIRED = {
     "Adopted": {"positions", "snapshots", "losses", "summaries", "step_close", "step_close_scale"},
     "Tickets": {"retry"},
+    "ReportAnswer": {"required", "ballot", "interim"},
+    "FollowReplicas": {"validates"},
+    "Replicas": {"validate"},
 }
 """Fields that nobody sends or reads any more: their numbers stay taken."""
 

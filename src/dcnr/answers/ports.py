@@ -31,8 +31,6 @@ class ServingState:
     """Whether a replica is computing a request of this process."""
     unaudited: str = ""
     """Why nothing can audit the untrusted replicas, and what would help; '' = something can, or there are none."""
-    validates: bool = False
-    """Whether there is an untrusted replica whose responses the charter holds back until their audit."""
 
 
 class TextModel(LanguageModel, Protocol):

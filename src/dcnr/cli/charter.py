@@ -65,10 +65,6 @@ VoteOption = Annotated[
     bool | None,
     typer.Option("--vote/--no-vote", help="Whether a release must win a vote to become the current one. At first: no."),
 ]
-ValidateOption = Annotated[
-    bool | None,
-    typer.Option(help="Whether untrusted PNodes' responses are only released after an audit. At first: no."),
-]
 
 
 # --- commands ------------------------------------------------------------------------------------------------
@@ -77,7 +73,7 @@ ValidateOption = Annotated[
 @app.command("new")
 @headings(
     {
-        "Community": "name open expires test approvals vote validate_responses",
+        "Community": "name open expires test approvals vote",
         "Roles": "governor threshold orchestrator producer operator",
         "What may run": "only_model only_dataset limit",
     }
@@ -118,7 +114,6 @@ def new(
     ] = False,
     approvals: ApprovalsOption = None,
     vote: VoteOption = None,
-    validate_responses: ValidateOption = None,
     output: OutputOption = None,
 ) -> None:
     """Write and sign the first charter of a new community. Options for keys and ids can be repeated.
@@ -145,7 +140,6 @@ def new(
         test=test,
         approvals=APPROVALS if approvals is None else approvals,
         vote=bool(vote),
-        validate_responses=bool(validate_responses),
     )
     draft = signed_draft(founding_charter(wanted, signer.key.hex(), threshold), (), signer)
     path = write_new(output or Path("charter.json"), draft)
@@ -160,7 +154,7 @@ def new(
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
         "add_operator remove_operator add_standby remove_standby standby_hours",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
-        "Community": "name open closed expires end_test approvals vote validate_responses trusted_documents instructions",
+        "Community": "name open closed expires end_test approvals vote trusted_documents instructions",
     }
 )
 def propose(
@@ -218,7 +212,6 @@ def propose(
     ] = False,
     approvals: ApprovalsOption = None,
     vote: VoteOption = None,
-    validate_responses: ValidateOption = None,
     trusted_documents: Annotated[
         bool | None, typer.Option(help="Whether passages of documents are only sent to trusted PNodes. At first: no.")
     ] = None,
@@ -258,7 +251,6 @@ def propose(
         "test": False if end_test else None,
         "approvals": approvals,
         "vote": vote,
-        "validate_responses": validate_responses,
         "trusted_documents": trusted_documents,
         "instructions": instructions and "\n".join(instructions.strip().splitlines()),
         "standby_hours": standby_hours,

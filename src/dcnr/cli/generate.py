@@ -63,13 +63,10 @@ def generate(
     with open_client(network) as net:
         info = net.trained(with_hub(net, target, yes))
         id, source, description = _weights_source(info)
-        unchecked: set[str] = set()
-        pieces = net.generate(id, prompt, max_tokens, temperature, top_p, seed, unchecked.add, audience=audience)
+        pieces = net.generate(id, prompt, max_tokens, temperature, top_p, seed, audience=audience)
         if json:
             text = "".join(pieces)
-            print_json(
-                {**source, "prompt": prompt, "text": text} | ({"unchecked": sorted(unchecked)} if unchecked else {})
-            )
+            print_json({**source, "prompt": prompt, "text": text})
             return
         warn(description)
         # Print the prompt with the first piece, so that a refused prompt is not printed.
@@ -77,8 +74,6 @@ def generate(
         for piece in pieces:
             say_generated(piece)
         say_generated("\n")
-        if unchecked:
-            warn("an untrusted PNode has written this text, and it is unchecked")
 
 
 def _weights_source(info: SessionInfo | ReleaseInfo) -> tuple[str, dict[str, Any], str]:

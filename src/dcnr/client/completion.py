@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from dcnr.client.rejections import Rejection
+from dcnr.client.replicas import reads
 from dcnr.completions.outputs import TokenChunk
 from dcnr.completions.request import CompletionParams
 from dcnr.errors import DCNRError
@@ -15,7 +15,7 @@ from dcnr.inference.validation import only_scores
 from dcnr.inference_types import LENGTH, STOP
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
-from dcnr.training.recipe import LONG_CONTEXT, SIGNED_TOKENS
+from dcnr.training.recipe import LONG_CONTEXT
 
 KEEPALIVE = TokenChunk(fingerprint="")
 
@@ -84,16 +84,14 @@ class Completion:
             serving=replica.serving,
             token=replica.token,
             peer=replica.peer,
-            signed=replica.audited and SIGNED_TOKENS in replica.features,
+            signed=replica.audited,
             gpu=self._may_use_gpu,
             prompt_logprobs=self.request.prompt_logprobs and self.scored < len(self.request.prompt) - 1,
         )
 
-    def end_detector(self) -> Callable[[int], bool]:
-        """Creates the function that tells from each token whether the caller needs no more. Only held tokens need one."""
-        if self.params.validate and self.params.end_detector:
-            return self.params.end_detector()
-        return lambda _: False
+    def needs_validation(self, replica: m.Replica) -> bool:
+        """Whether a replica has an untrusted PNode that is not the asker's own."""
+        return not reads(replica, self.params.believed)
 
     def ended(self) -> str:
         """The finish reason that follows from the tokens so far; '' = the completion is unfinished."""

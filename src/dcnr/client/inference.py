@@ -16,7 +16,7 @@ from dcnr.client.failover_queue import FailoverQueue
 from dcnr.client.replica_choice import ReplicaChooser
 from dcnr.client.replica_streams import ReplicaStreams
 from dcnr.client.replicas import InferenceRequests, Model, ReplicaTracker
-from dcnr.completions.outputs import EndDetector, TokenChunk
+from dcnr.completions.outputs import TokenChunk
 from dcnr.completions.request import CompletionParams
 from dcnr.errors import NotInThisVersion, Refused
 from dcnr.privacy import Audience, audience_named
@@ -73,7 +73,6 @@ class Answers:
         await self.close()
 
     async def close(self) -> None:
-        await self._streams.close()
         await self._replicas.close()
 
     async def model(self) -> Model:
@@ -102,8 +101,8 @@ class Answers:
 
     @property
     def idle(self) -> bool:
-        """Whether this client can be dropped: it has no subscription, no report under way, and no rejected replica to remember."""
-        return not (self._replicas.in_use or self._streams.reporting or self._replicas.has_rejected)
+        """Whether this client can be dropped: it has no subscription and no rejected replica to remember."""
+        return not (self._replicas.in_use or self._replicas.has_rejected)
 
     async def fits(self, tokens: int) -> bool:
         """Whether KV-cached replicas can generate a sequence of this many tokens: see :func:`choose_generator`."""
@@ -124,12 +123,10 @@ class Answers:
         constraint: m.Constraint | None = None,
         drafts: bool = True,
         validate: bool = False,
-        ballot: str = "",
-        end_detector: EndDetector | None = None,
         patient: bool = False,
     ) -> AsyncGenerator[TokenChunk]:
         """Streams a completion of up to ``max_tokens`` tokens, as :meth:`generate` does. The arguments are the fields of
-        :class:`~dcnr.completions.request.CompletionParams`, and ``stop`` is its ``stop_tokens``."""
+        :class:`~dcnr.completions.request.CompletionParams`, but ``stop`` is its ``stop_tokens``, and ``validate`` its ``exact``."""
         await self.model()  # The orchestrator tells whose machine this is.
         params = CompletionParams(
             prompt=tuple(prompt),
@@ -144,9 +141,7 @@ class Answers:
             constraint=constraint,
             drafts=drafts,
             privacy=self._replicas.privacy,
-            validate=validate,
-            ballot=ballot,
-            end_detector=end_detector,
+            exact=validate,
             patient=patient,
         )
         async with aclosing(self.generate(params)) as chunks:
@@ -154,8 +149,8 @@ class Answers:
                 yield chunk
 
     async def generate(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
-        """Streams a completion's tokens, at most until the context is full. Closing the generator aborts the request. The charter can
-        demand ``validate`` for all requests.
+        """Streams a completion's tokens, at most until the context is full. Closing the generator aborts the request. The tokens of
+        untrusted PNodes come in pieces, each after its audit, unless those PNodes are the asker's own.
 
         Raises :class:`UsageError` for an invalid request, :class:`NoCapacity` if too many others wait, and :class:`Unavailable` if no
         replica responds for ``client_patience_s``, or nothing can validate its tokens.
@@ -165,7 +160,7 @@ class Answers:
             params = replace(
                 params,
                 constraint=params.constraint and replace(params.constraint, tokenizer=model.tokenizer),
-                validate=params.max_tokens > 0 and (params.validate or self._replicas.validate),
+                privacy=params.believed if params.has_logprobs else params.privacy,  # No audit covers logprobs.
                 exact=params.exact or self._is_batch_job,
             )
             completion = Completion(params=params, request=params.to_ask(model.context), tokenizer=model.tokenizer)

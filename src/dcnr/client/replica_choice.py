@@ -9,12 +9,13 @@ from dataclasses import dataclass
 from dcnr.client.completion import Completion
 from dcnr.client.replicas import ReplicaTracker
 from dcnr.client.routing import Router, identity
+from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Unavailable, Unreachable
 from dcnr.ids import PeerId
 from dcnr.inference.validation import too_long
 from dcnr.inference_types import CONSTRAINTS
-from dcnr.privacy import Audience, Privacy
+from dcnr.privacy import Audience
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LEFT_OUT
 from dcnr.training.recipe import MIN_TOKENS
@@ -88,7 +89,7 @@ class ReplicaChooser:
         if LEFT_OUT in why or (replicas.ready and not replicas.readable(privacy)):
             return Unavailable(
                 f"no machine that may read this request serves {self._target!r}: {why or 'none has loaded it'}. "
-                f"{_helpful_machines(privacy)} would help",
+                f"{_helpful_machines(completion.params)} would help",
                 reason_code="no_trusted_machine",
             )
         why = why or str(completion.lost or "the PNodes do not finish loading the model")
@@ -183,8 +184,11 @@ class ReplicaChooser:
         return 0.0 if failure is None else min(failure.until, failure.at + self._limits.response_silence_s)
 
 
-def _helpful_machines(privacy: Privacy) -> str:
+def _helpful_machines(params: CompletionParams) -> str:
     """Names the machines that may read a request."""
+    privacy = params.privacy
+    if params.has_logprobs:
+        return "No audit covers logprobs, so only a trusted PNode"
     if privacy.audience is not Audience.TRUSTED:
         return "A trusted PNode, or a member's machine,"
     return (
@@ -194,10 +198,10 @@ def _helpful_machines(privacy: Privacy) -> str:
 
 def _obstacle(replica: m.Replica, completion: Completion) -> str:
     """Why a request must not go to a replica because that is untrusted, or ''."""
-    if not replica.audited:
+    if not completion.needs_validation(replica):
         return ""
     why = completion.unchecked.get(identity(replica), replica.unaudited)
-    return f"their response cannot be validated: {why}" if completion.params.validate and why else ""
+    return f"their response cannot be validated: {why}" if why else ""
 
 
 def _with_feature(replicas: Sequence[m.Replica], feature: str, setting: str) -> list[m.Replica]:

@@ -1,26 +1,31 @@
-"""Streams a completion from one replica. It verifies an untrusted one's signatures, and holds its tokens back for validation."""
+"""Streams a completion from one replica. It verifies an untrusted one's signatures, and holds its tokens back until they are validated."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
+from typing import Any
 
 from dcnr.client.completion import KEEPALIVE, Completion
-from dcnr.client.receipts import ReceiptReports, ReplicaResponse
+from dcnr.client.receipts import ReplicaResponse, Validator
 from dcnr.client.rejections import Pretexts, Rejection
 from dcnr.client.replica_choice import ReplicaChooser
 from dcnr.client.replicas import InferenceRequests, ReplicaTracker
 from dcnr.client.routing import identity
 from dcnr.completions.outputs import DECODING, TokenChunk
-from dcnr.errors import DCNRError, InvalidData, ProtocolError, Refused, Unavailable, Unreachable
-from dcnr.inference_types import LENGTH, STOP
+from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, Unreachable
+from dcnr.inference_types import LENGTH
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CHECKED, WRONG
+from dcnr.protocol.inference import CHECKED, UNCHECKED, WRONG
 
 logger = logging.getLogger(__name__)
+
+_PAUSE_FACTOR, _PAUSE_MOST_S = 2.0, 2.0
+"""Pause before the next piece, as a multiple of the time that the last verdict took, and its bound. An audit of a few tokens costs little
+more than one decode step, so without a pause the auditor would be as busy as the replica. The last piece never waits."""
 
 
 class ReplicaStreams:
@@ -29,15 +34,7 @@ class ReplicaStreams:
     def __init__(self, client: InferenceRequests, replicas: ReplicaTracker, chooser: ReplicaChooser) -> None:
         self._client, self._replicas, self._chooser = client, replicas, chooser
         self._pretexts = Pretexts(client.limits)
-        self._reports = ReceiptReports(client, replicas)
-
-    @property
-    def reporting(self) -> bool:
-        """Whether the report of a response is still under way."""
-        return self._reports.pending
-
-    async def close(self) -> None:
-        await self._reports.close()
+        self._validator = Validator(client, replicas)
 
     async def stream(self, completion: Completion) -> AsyncGenerator[TokenChunk]:
         """Streams the completion from the best replica, until it is finished, or that replica fails or has no room for more."""
@@ -46,54 +43,79 @@ class ReplicaStreams:
             completion.finish = LENGTH
             yield replace(completion.origin, finish=LENGTH)
             return
-        response = ReplicaResponse(replica, completion.ask(replica), asyncio.get_running_loop().time())
-        holds, held = completion.params.validate and replica.audited, list[TokenChunk]()
-        before, awaited = (completion.scored, completion.attempts), False
-        try:
+        response = ReplicaResponse(
+            replica, completion.ask(replica), completion.params.privacy, asyncio.get_running_loop().time()
+        )
+        read = self._validated if completion.needs_validation(replica) else self._receive
+        async with aclosing(read(response, completion)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
+    async def _validated(self, response: ReplicaResponse, completion: Completion) -> AsyncGenerator[TokenChunk]:
+        """Yields a replica's chunks in pieces, each after its audit, and keepalives meanwhile. The replica goes on decoding."""
+        loop, attempts = asyncio.get_running_loop(), completion.attempts
+        arrived, held, due_at = asyncio.Queue[TokenChunk | None](), list[TokenChunk](), 0.0
+
+        async def receive() -> None:
             async with aclosing(self._receive(response, completion)) as chunks:
                 async for chunk in chunks:
-                    if not holds:
-                        yield chunk
-                        continue
-                    if chunk.tokens or chunk.prompt_logprobs or chunk.finish:
-                        held.append(chunk)
-                    yield replace(KEEPALIVE, queue_place=DECODING if held else chunk.queue_place)
-            awaited = holds
-        finally:
-            verdict = self._reports.report(response, required=awaited, ballot=completion.params.ballot)
-        if not held:
-            return
-        while verdict and not (await asyncio.wait({verdict}, timeout=self._client.limits.response_keepalive_s))[0]:
-            yield KEEPALIVE
-        completion.heard_at = asyncio.get_running_loop().time()
-        if response.check.result == CHECKED:
-            for chunk in held:
-                yield chunk
-        else:
-            completion.scored, completion.attempts = before
-            await self._discard(response, completion)
+                    arrived.put_nowait(replace(chunk, logprobs=(), prompt_logprobs=()))  # No audit covers those.
 
-    async def _discard(self, response: ReplicaResponse, completion: Completion) -> None:
-        """Takes back the held tokens of a response that has not passed its audit, so that they are generated again."""
-        replica, check = response.replica, response.check
-        del completion.given[response.request.given :]
+        tasks: list[asyncio.Task[Any]] = [asyncio.create_task(self._validator.prefill(response))]
+        tasks.append(receiving := asyncio.create_task(receive()))
+        receiving.add_done_callback(lambda _: arrived.put_nowait(None))
+        try:
+            while True:
+                chunk = await arrived.get()
+                if chunk and (chunk.tokens or chunk.finish):
+                    held.append(chunk)
+                if not arrived.empty():  # The newest receipt is for all tokens that have arrived.
+                    continue
+                if chunk and not chunk.finish and (not held or loop.time() < due_at):
+                    yield replace(KEEPALIVE, queue_place=DECODING if response.tokens else chunk.queue_place)
+                    continue
+                if response.receipt and (count := len(response.tokens)) > response.validated:
+                    asked_at = loop.time()
+                    tasks.append(verdict := asyncio.create_task(self._validator.verdict(response, response.receipt)))
+                    while not verdict.done():
+                        yield replace(KEEPALIVE, queue_place=DECODING)
+                        await asyncio.wait({verdict}, timeout=self._client.limits.response_keepalive_s)
+                    completion.heard_at = now = loop.time()
+                    if (reply := tasks.pop().result()).result != CHECKED:
+                        break
+                    due_at = now + min(_PAUSE_FACTOR * (now - asked_at), _PAUSE_MOST_S)
+                    response.validated, attempts = count, 0
+                while held:
+                    yield held.pop(0)
+                if chunk is None:
+                    await receiving
+                    return
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        completion.attempts = attempts
+        await self._discard(response, completion, reply)
+
+    async def _discard(self, response: ReplicaResponse, completion: Completion, verdict: m.AnswerReported) -> None:
+        """Takes back the tokens that have not passed their audit, so that they are generated again."""
+        del completion.given[response.request.given + response.validated :]
         completion.finish = ""
         error = Unavailable(
-            f"the response of an untrusted replica was {check.result}: {check.reason}", reason_code="failed_check"
+            f"the response of an untrusted replica was {verdict.result}: {verdict.reason}", reason_code="failed_check"
         )
-        self._chooser.record_failure(replica, completion, error, response.asked_at)
-        if check.result == WRONG:
+        self._chooser.record_failure(response.replica, completion, error, response.asked_at)
+        if verdict.result == WRONG:
             completion.rejection = None
-        elif response.receipt:
-            completion.unchecked[identity(replica)] = check.reason or check.result
+        else:
+            completion.unchecked[identity(response.replica)] = verdict.reason or UNCHECKED
             # The audit may have been dropped because the replica is being replaced.
             await self._replicas.changed(self._client.limits.heartbeat_interval_s)
 
     async def _receive(self, response: ReplicaResponse, completion: Completion) -> AsyncGenerator[TokenChunk]:
         """Adds the chunks of one replica to the completion, and yields them. Records the replica's failure."""
         replica, request, loop = response.replica, response.request, asyncio.get_running_loop()
-        ends = completion.end_detector()
-        asked_at, enough = response.asked_at, _reaches_end(ends, completion.given)
+        asked_at = response.asked_at
         routed = self._chooser.router.send(replica, request, asked_at)
         try:
             async with aclosing(self._verified_chunks(response)) as chunks:
@@ -104,17 +126,12 @@ class ReplicaStreams:
                     completion.heard_at = loop.time()
                     routed.received(chunk.tokens, completion.heard_at)
                     new = completion.append(chunk)
-                    enough = enough or _reaches_end(ends, chunk.tokens)
                     fills_replica = len(completion.given) == request.max_tokens < completion.request.max_tokens
                     if chunk.finish == LENGTH and fills_replica:
                         completion.finish = ""  # This replica's context is full, and another one may have a longer one.
-                    if enough and (response.receipt or not replica.audited):  # Older PNodes only sign at the end.
-                        completion.finish = STOP
-                    check = response.check if replica.audited and chunk.tokens else None
-                    yield replace(new, finish=completion.finish, check=check)
-                    if chunk.finish or completion.finish:
+                    yield replace(new, finish=completion.finish)
+                    if chunk.finish:
                         return
-                    self._reports.report_interim(response, completion.params.ballot)
         except (TimeoutError, Unreachable) as error:
             # The error names the volunteer's addresses, which members must not read.
             logger.info("PNode %s cannot be reached: %s", replica.peer[:12], str(error) or "it is silent")
@@ -159,10 +176,3 @@ class ReplicaStreams:
                         yield replace(chunk, finish="")
                     raise
                 yield chunk
-
-
-def _reaches_end(ends: Callable[[int], bool], tokens: Sequence[int]) -> bool:
-    try:
-        return any(map(ends, tokens))
-    except InvalidData:  # The tokenizer lacks one of them, so the response will not pass its audit.
-        return True

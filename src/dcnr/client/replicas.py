@@ -131,8 +131,6 @@ class ReplicaTracker:
         """Ids of the PNodes and pipelines that have not signed a response correctly, with the loop time until which they are excluded."""
         self.unaudited = ""
         """Why nothing can audit the untrusted replicas, and what would help; '' = something can, or there are none."""
-        self.validate = False
-        """Whether the charter demands that untrusted tokens are only released after their audit."""
         self.reason = ""
         """The orchestrator's reason why no replica of the model is ready or loading; '' = one is."""
         self.unserved = ""
@@ -158,7 +156,7 @@ class ReplicaTracker:
         """The progress at which each PNode has failed to load the model, since a replica was ready. To get that far again is none."""
         self._client = client
         self._request = m.FollowReplicas(
-            target=target, precision=precision, replicas=replicas, preemptible=preemptible, validates=True, load=load
+            target=target, precision=precision, replicas=replicas, preemptible=preemptible, load=load
         )
         self._avoided: dict[PeerId, _Report] = {}
         """The PNodes that a new subscription reports as not responding, each with the loop time until which it does."""
@@ -369,7 +367,7 @@ class ReplicaTracker:
                 network = analysed(self._model.definition)
                 context = max_context(network) if isinstance(network, Network) else update.context
             self._model = replace(self._model, context=context)
-        self.reason, self.unaudited, self.validate = update.reason, update.unaudited, update.validate
+        self.reason, self.unaudited = update.reason, update.unaudited
         if self.queued and not update.queued:  # The wait for a turn does not count towards a request's timeout.
             self.moved_at = self.updated_at
         self.queued, self.too_large = update.queued, update.too_large

@@ -29,7 +29,6 @@ from dcnr.model.positions import declared_length
 from dcnr.privacy import Audience
 from dcnr.protocol import messages as m
 from dcnr.protocol.base import Signed
-from dcnr.protocol.inference import CHECKED
 from dcnr.session.record import Record, ambiguous
 from dcnr.session.release import FORMAT, Release, ReleaseInfo, release_in, weights_key
 from dcnr.training.dataset import tokenizer_key
@@ -348,7 +347,6 @@ class Requests:
         temperature: float = 0.8,
         top_p: float = 1.0,
         seed: int = 0,
-        on_unchecked: Callable[[str], None] | None = None,
         audience: str = Audience.TRUSTED,
     ) -> AsyncIterator[str]:
         """Streams the completion of ``prompt``, without the prompt, from a session's newest checkpoint or from a release.
@@ -357,12 +355,9 @@ class Requests:
         when the context is full; but a session that began without a release goes on with a sliding window.
         ``target``: a session, a model (then its newest session with a checkpoint) or a release, by id, prefix or name. ``audience``: as in
         :meth:`answers`.
-        ``on_unchecked`` is called with an untrusted PNode's id for each of its chunks that is used without an audit.
         """
         info = await self.trained(target)
-        async for piece in self.generate_from(
-            info, prompt, max_tokens, temperature, top_p, seed, on_unchecked, audience
-        ):
+        async for piece in self.generate_from(info, prompt, max_tokens, temperature, top_p, seed, audience):
             yield piece
 
     async def generate_from(
@@ -373,7 +368,6 @@ class Requests:
         temperature: float,
         top_p: float,
         seed: int,
-        on_unchecked: Callable[[str], None] | None = None,
         audience: str = Audience.TRUSTED,
     ) -> AsyncIterator[str]:
         """Streams a completion as :meth:`generate` does, from a session or release that was looked up already."""
@@ -397,7 +391,7 @@ class Requests:
         ends = end_tokens(generation, tokenizer.added, tokenizer.separator, template)
         text = Detokenizer(tokenizer, ends, begins=begins_text(tokenizer, tokens))
         async with aclosing(
-            self._tokens(request, own_sampling(generation), ends, info, release, on_unchecked, audience)
+            self._tokens(request, own_sampling(generation), ends, info, release, audience)
         ) as generated:
             async for token in generated:
                 if token in ends:
@@ -414,7 +408,6 @@ class Requests:
         ends: Sequence[int],
         info: m.SessionInfo | ReleaseInfo,
         release: Release | None,
-        on_unchecked: Callable[[str], None] | None,
         audience: str,
     ) -> AsyncGenerator[int]:
         """Streams token ids from the generator that :func:`choose_generator` picks. The uncached one ignores the sampling ``defaults``."""
@@ -433,8 +426,6 @@ class Requests:
                 )
                 async with aclosing(pieces):
                     async for piece in pieces:
-                        if on_unchecked and piece.check and piece.check.result != CHECKED:
-                            on_unchecked(piece.peer)
                         for token in piece.tokens:
                             yield token
                 return

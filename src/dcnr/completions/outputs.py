@@ -2,25 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from dcnr.ids import PeerId
 from dcnr.inference_types import Answered
 
-EndDetector = Callable[[], Callable[[int], bool]]
-"""Creates a function that gets each token of a completion from the first one on, and returns whether no more are needed."""
 DECODING = -1
 """The ``queue_place`` of a request that has left the queue, in the keepalives that stand for tokens which are held back."""
-
-
-@dataclass(slots=True, eq=False)
-class Check:
-    """The state of the audit of an untrusted replica's tokens. The client updates it when the verdict arrives."""
-
-    result: str
-    """``pending``, and then ``checked``, ``wrong`` or ``unchecked``."""
-    reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,8 +21,6 @@ class TokenChunk(Answered):
     """The PNode that generated this chunk; '' = several together."""
     certified: bool = True
     """Whether all PNodes that computed this chunk are trusted, that is, certified by an operator."""
-    check: Check | None = field(default=None, compare=False)
-    """The audit of this chunk's tokens; ``None`` = it has no tokens of an untrusted PNode."""
     later_stages: tuple[PeerId, ...] = ()
     """The PNodes after ``peer``, if the model is split."""
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 from dataclasses import dataclass, field, replace
 
-from dcnr.completions.outputs import EndDetector
 from dcnr.inference.chat.output import OutputFormat
 from dcnr.inference.validation import fitting_tokens, only_scores
 from dcnr.inference_types import CONSTRAINTS, Ask, Constraint, Sampling
@@ -53,16 +52,10 @@ class CompletionParams:
     """Decides which machines of a community get the request: as a replica, as one of its stages, after a failover, or as an auditor."""
     patient: bool = False
     """Whether the request waits for a loading replica even if that takes longer than ``client_patience_s`` to show progress."""
-    validate: bool = False
-    """Whether an untrusted replica's tokens are held back until they have passed an audit. Wrong ones are generated again."""
-    end_detector: EndDetector | None = None
-    """Ends a completion whose tokens are held back, because its caller then cannot stop in time."""
     exact: bool = False
     """Whether no GPU may compute the completion, even if nothing else in :attr:`is_exact` says so."""
     follows: str = ""
     """The PNode that has computed an earlier step of the same request. It gets this one too, if it can."""
-    ballot: str = ""
-    """The vote until whose end evidence about this completion stays unpublished."""
 
     @property
     def is_empty(self) -> bool:
@@ -72,7 +65,16 @@ class CompletionParams:
     @property
     def is_exact(self) -> bool:
         """Whether the tokens must be those that every CPU computes, so that somebody can reproduce or compare them."""
-        return self.exact or self.seed is not None or self.validate or bool(self.ballot) or self.prompt_logprobs
+        return self.exact or self.seed is not None or self.prompt_logprobs
+
+    @property
+    def has_logprobs(self) -> bool:
+        return self.logprobs >= 0 or self.prompt_logprobs
+
+    @property
+    def believed(self) -> Privacy:
+        """The privacy whose readers are the machines that are believed without an audit: trusted ones, and the asker's own."""
+        return replace(self.privacy, audience=Audience.TRUSTED)
 
     def draw_seed(self) -> int:
         """Returns the request's seed, or a new random one if it has none."""

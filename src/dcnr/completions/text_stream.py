@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 
-from dcnr.completions.outputs import Check
 from dcnr.completions.ports import LanguageModel, Tokenizer
 from dcnr.completions.request import CompletionParams
 from dcnr.inference.chat.output import OutputParser, Parsed, ToolCall
@@ -51,8 +50,6 @@ class TextChunk:
     """The PNode that has generated the newest tokens."""
     untrusted: frozenset[str] = frozenset()
     """The untrusted PNodes that generated the chunk."""
-    checks: frozenset[Check] = frozenset()
-    """The audits of the tokens of untrusted PNodes."""
     queue_place: int = 0
 
     @property
@@ -81,7 +78,6 @@ class TextChunk:
             fingerprint=other.fingerprint or self.fingerprint,
             peer=other.peer or self.peer,
             untrusted=self.untrusted | other.untrusted,
-            checks=self.checks | other.checks,
         )
 
 
@@ -123,10 +119,6 @@ class _CompletionText:
         self._tokens_left -= 1
         return self._parse(self.detokenizer.push(token), last=False)
 
-    def stops_at(self, token: int) -> bool:
-        self.push(token)
-        return self.stopped
-
     def finish(self) -> Parsed:
         """Ends the completion, and returns what was held back, with the tool calls."""
         return Parsed() if self._content_stopped else self._parse(self.detokenizer.finish(), last=True)
@@ -152,11 +144,7 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
         return
     stop_tokens = tuple(dict.fromkeys((*(() if params.ignore_eos else model.ends), *params.stop_tokens)))
     text = _CompletionText(model.tokenizer, stop_tokens, params)
-
-    def end_detector() -> Callable[[int], bool]:
-        return _CompletionText(model.tokenizer, stop_tokens, params).stops_at
-
-    chunks = model.stream(replace(params, stop_tokens=stop_tokens, end_detector=end_detector))
+    chunks = model.stream(replace(params, stop_tokens=stop_tokens))
     held: list[ScoredToken] = []  # Logprobs are sent with the text of their tokens.
     has_increments = False  # An older PNode only reports the totals of its drafts, in the last chunk.
     async with aclosing(chunks):
@@ -192,7 +180,6 @@ async def complete(model: LanguageModel, params: CompletionParams) -> AsyncGener
                 fingerprint=chunk.fingerprint,
                 peer=chunk.peer,
                 untrusted=frozenset((chunk.untrusted_peer, *chunk.later_stages) if chunk.untrusted_peer else ()),
-                checks=frozenset([chunk.check] if chunk.check else ()),
                 queue_place=chunk.queue_place,
             )
             if text.stopped:

@@ -15,7 +15,6 @@ from dcnr.errors import DCNRError
 from dcnr.gateway import (
     ballots,
     chat_completions,
-    checks,
     completions,
     contributions,
     dashboard,
@@ -68,7 +67,6 @@ def application(
         *responses_api.ROUTES,
         *completions.ROUTES,
         *tokenization.ROUTES,
-        *checks.ROUTES,
     ]
     if people is not None:
         routes += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]

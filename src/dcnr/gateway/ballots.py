@@ -5,7 +5,7 @@ settings, no shared prefix cache and no speculative decoding, and both decode un
 before either is shown. Reasoning is never shown: it is no part of an answer, and its presence or style would tell which model is which. So would the gate,
 whose threshold belongs to a model; and a correction would replace both answers. Ballots use neither.
 
-The tokens of untrusted PNodes are validated, including those after the end of the shorter answer.
+Only trusted PNodes get a ballot.
 """
 
 from __future__ import annotations
@@ -88,24 +88,10 @@ class _AnswerText:
         return self._parser.push(self._text.finish(), last=True).content
 
 
-async def _decode(
-    model: TextModel, prompt: Prompt, shared: CompletionParams, most: int, unchecked: list[_AnswerText], side: int
-) -> AsyncGenerator[TextChunk]:
-    """Yields an answer token by token. After its end, the model goes on decoding up to ``shared.max_tokens``, and chunks have no text.
-    ``unchecked``: both sides' answers before their validation, which begins when both have reached the longer one's length."""
-
-    def end_detector() -> Callable[[int], bool]:
-        unchecked[side] = _AnswerText(model, prompt, most)
-
-        def ends(token: int) -> bool:
-            unchecked[side].push(token)
-            # If the side that is ahead stopped after its own, longer answer, the other would speed up on a shared machine.
-            return min(text.decoded for text in unchecked) >= max(text.length for text in unchecked)
-
-        return ends
-
+async def _decode(model: TextModel, prompt: Prompt, shared: CompletionParams, most: int) -> AsyncGenerator[TextChunk]:
+    """Yields an answer token by token. After its end, the model goes on decoding up to ``shared.max_tokens``, and chunks have no text."""
     seed, salt = secrets.randbits(63), secrets.token_hex(16)
-    chunks = model.stream(replace(shared, prompt=prompt.tokens, seed=seed, cache_salt=salt, end_detector=end_detector))
+    chunks = model.stream(replace(shared, prompt=prompt.tokens, seed=seed, cache_salt=salt))
     text = _AnswerText(model, prompt, most)
     async with aclosing(chunks):
         async for chunk in chunks:
@@ -123,7 +109,6 @@ async def answer_pair(
     most: int,
     reasoning_most: int = 0,
     waiter: Waiter | None = None,
-    vote: str = "",
 ) -> list[TextChunk]:
     """Generates one answer of each model, of up to ``most`` tokens. Models that reason get ``reasoning_most`` more. The time that it takes
     depends on the longer completion, but not on whose that is. ``waiter`` gets the queue place of the answer that is further back.
@@ -133,7 +118,7 @@ async def answer_pair(
     total = most + (reasoning_most if any(reasoning_after(*pair) for pair in pairs) else 0)
     max_tokens = min(fitting_tokens(prompt.tokens, total, model.context, "question") for model, prompt in pairs)
     answers, decoded = [TextChunk()] * len(pairs), [0] * len(pairs)
-    unchecked, sides = [_AnswerText(*pair, most) for pair in pairs], [Waiter() for _ in pairs]
+    sides = [Waiter() for _ in pairs]
     shared = CompletionParams(
         prompt=(),
         max_tokens=max_tokens,
@@ -141,10 +126,8 @@ async def answer_pair(
         seed=None,
         drafts=False,
         patient=waiter is not None and waiter.is_patient,
-        validate=True,
-        ballot=vote,
     )
-    streams = [_decode(*pair, shared, most, unchecked, side) for side, pair in enumerate(pairs)]
+    streams = [_decode(*pair, shared, most) for pair in pairs]
     async with aclosing(interleave(streams, None)) as chunks:
         async for number, chunk in chunks:
             if waiter:
@@ -258,7 +241,7 @@ def routes() -> list[Route]:
             today = current_date()
             findings = await library.find(messages, today)
             found, quotes, quotations = findings.sources, findings.asks_for_list, []
-        limits, waiter, vote = gateway.limits, gateway.waiter, str(prepared.vote)
+        limits, waiter = gateway.limits, gateway.waiter
         models = [allowed_model(model, library, found) if found else model for model in models]
         # People judge the models as the chat page asks them, and as their corrections were trained.
         conversations = []
@@ -272,12 +255,12 @@ def routes() -> list[Route]:
         if loading and not any(model.serving.queued for model in loading):
             with gateway.places.leaving(waiter):
                 gateway.places.enter(waiter, loading[0].serving.name)
-                await answer_pair(models, prompts, 1, waiter=waiter, vote=vote)
+                await answer_pair(models, prompts, 1, waiter=waiter)
         with gateway.places.leaving(waiter):
             gateway.places.enter(waiter, models[1].serving.name)
             async with drawing[caller.person], people_of(request).slot(caller, waiter, models[1], len(models)):
                 answers = await answer_pair(
-                    models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter, vote
+                    models, prompts, limits.ballot_tokens, limits.ballot_reasoning_tokens, waiter
                 )
         receipt, side, own = secrets.token_hex(16), secrets.choice(SIDES), pairs.setdefault(caller.person, {})
         own[receipt] = m.CastBallot(

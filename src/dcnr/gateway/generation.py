@@ -12,7 +12,6 @@ from dcnr.answers.outcome import Outcome
 from dcnr.answers.ports import TextModel
 from dcnr.answers.search.index import numbered
 from dcnr.completions.fields import Fields
-from dcnr.completions.outputs import Check
 from dcnr.completions.request import CompletionParams
 from dcnr.completions.sandboxes.grammars import GrammarSandbox
 from dcnr.completions.structured import Structure
@@ -57,8 +56,6 @@ class Gateway:
     """The person whose key the request has; ``None`` = it has none, or a key of the gateway."""
     open_request: OpenRequest | None = None
     """The admission of the caller's request."""
-    checks: dict[tuple[str, str], frozenset[Check]] = field(default_factory=dict)
-    """The audits of the newest responses of untrusted PNodes, by person and response id."""
     places: QueuePlaces = field(default_factory=QueuePlaces)
     waiter: Waiter = field(default_factory=Waiter)
     """The request in ``places``."""
@@ -160,7 +157,7 @@ def read_generation(
     return GenerationRequest(
         model=model,
         prompts=prompts,
-        completions=[replace(params, validate=fields.flag("validate")) for params in completions],
+        completions=[replace(params, exact=fields.flag("validate")) for params in completions],
         tools=structure.tools,
         has_stop=bool(fields.get("stop") or fields.get("stop_token_ids")),
     )

@@ -29,7 +29,7 @@ class PendingAnswer:
         self.generation: GenerationRequest
         """The parsed request: for the prepared prompt, and after :meth:`run_plan` for the outcome."""
         self.gate_origins = TextChunk()
-        """The weights, PNodes and audits behind the gate's tokens. The tokens themselves do not count in the response's usage."""
+        """The weights and PNodes behind the gate's tokens. The tokens themselves do not count in the response's usage."""
 
     async def run_plan(self) -> AsyncGenerator[TextChunk]:
         """Decides the outcome, and yields keepalives while the gate waits. Closing the generator cancels the decision."""
@@ -56,7 +56,7 @@ class PendingAnswer:
     async def ask_gate(self, model: TextModel, params: CompletionParams) -> int | None:
         gateway, answer, token = self._gateway, self.generation.completions[0], None
         # The answer continues from the gate's prefix, so both run on one replica and device.
-        params = replace(params, validate=answer.validate, exact=answer.is_exact, follows=self.gate_origins.peer)
+        params = replace(params, exact=answer.is_exact, follows=self.gate_origins.peer)
         stream = gateway.complete(model, params)
         with suppress(NotInThisVersion):  # Only replicas without constraints are left.
             async with aclosing(interleave([stream], gateway.limits.http_silence_s)) as chunks:

@@ -19,7 +19,6 @@ from dcnr.completions.text_stream import TextChunk
 from dcnr.documents.grounding.citations import Citer
 from dcnr.errors import DCNRError
 from dcnr.gateway.annotations import open_webui_event
-from dcnr.gateway.checks import check_entry, remember_checks
 from dcnr.gateway.errors import described
 from dcnr.gateway.generation import Gateway, GenerationRequest
 
@@ -54,10 +53,7 @@ class ResponseWriter(ABC):
         """The last events of a stream."""
 
     def count(self, chunk: TextChunk) -> None:
-        """Adds a chunk to the total, and lets the asker look up its audits."""
         self.total = self.total.counted(chunk)
-        if chunk.checks:
-            remember_checks(self.gateway, self.id, self.total.checks)
 
     def citations(self, number: int) -> dict[str, Any]:
         """The members with the citations and the quotation of a finished completion, if the request searches."""
@@ -75,8 +71,7 @@ class ResponseWriter(ABC):
     def origin(self) -> dict[str, Any]:
         """The members of a response that say which weights and untrusted PNodes have generated it."""
         untrusted = {"uncertified": sorted(self.total.untrusted)} if self.total.untrusted else {}
-        check = {"check": check_entry(self.id, self.total.checks)} if self.total.checks else {}
-        return {"system_fingerprint": self.total.fingerprint or None, **untrusted, **check}
+        return {"system_fingerprint": self.total.fingerprint or None, **untrusted}
 
     @property
     def usage(self) -> dict[str, Any]:

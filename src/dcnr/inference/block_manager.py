@@ -246,17 +246,16 @@ class BlockManager:
 
     @staticmethod
     def _matched(slot: Slot, seq: Sequence) -> int:
-        """Length of the sequence's prefix whose keys and values the slot has. The prompt's last token is always computed."""
-        if seq.logits_from is not None:
-            return 0
-        return _common_prefix(slot, seq, min(slot.num_computed_tokens, seq.num_needed_tokens - 1))
+        """Length of the sequence's prefix whose keys and values the slot has. Tokens whose logits are needed are always computed."""
+        first_logits = seq.num_needed_tokens if seq.logits_from is None else min(seq.logits_from, seq.num_needed_tokens)
+        return _common_prefix(slot, seq, min(slot.num_computed_tokens, first_logits - 1))
 
     def plan_snapshots(self, output: SchedulerOutput, slot: Slot, seq: Sequence, end: int) -> int:
         """Takes a snapshot if one is due before a prefill chunk. Returns the chunk's ``end``, or an earlier one at which the next is due.
 
         They are due before the generation prompt, a short message before that, and where the prompt branches off from a known one.
         """
-        if not self._stateful or seq.logits_from is not None:
+        if not self._stateful or (seq.logits_from is not None and seq.logits_from < seq.prompt_len):
             return end
         start, last = slot.num_computed_tokens, seq.prompt_len - _GENERATION_PROMPT_TOKENS
         known: list[Slot | Snapshot] = [*self._slots.values(), *self.snapshots.slots]

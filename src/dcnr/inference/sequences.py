@@ -16,7 +16,7 @@ class Sequence:
     max_len: int
     stop_token_ids: frozenset[int]
     logits_from: int | None
-    """First position of the prompt whose token needs logits too (prompt logprobs, audits). Such a sequence uses no cached prefix."""
+    """First position of the prompt whose token needs logits too (prompt logprobs, audits). A cached prefix must end before it."""
     cache_salt: str = ""
     """The sequence only uses cached prefixes of sequences with the same salt, and has one share of the batch with them."""
     replica: int = 0

@@ -103,7 +103,7 @@ class DrawAgain(Effect):
     """The orchestrator that requested the audit."""
     receipt: bytes
     """Signed receipt of the audited completion, as in the ``AuditAnswer`` message."""
-    urgent: bool = False
+    cache_salt: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -155,8 +155,6 @@ class Roster(dict[PeerId, Node]):
         """The PNodes that have computed in completed steps of each session, for the provenance of its releases."""
         self.responses_reported, self.responses_checked = Counter[PeerId](), Counter[PeerId]()
         self.responses_wrong = Counter[PeerId]()
-        self.responses_passed: dict[PeerId, Counter[str]] = {}
-        """Number of each PNode's responses that have passed an audit since its last wrong one, by the member who has reported them."""
         self.parted: dict[frozenset[PeerId], Instant] = {}
         """Pairs of PNodes of which one is wrong, but an audit could not say which, with the time until which placement keeps them apart."""
         self.cut_off: dict[frozenset[PeerId], Instant] = {}
@@ -222,7 +220,7 @@ class Roster(dict[PeerId, Node]):
 
     def forget(self, peer: PeerId) -> None:
         """Drop a PNode that has long been gone. It stays in :attr:`computed_for`."""
-        responses = self.responses_reported, self.responses_checked, self.responses_wrong, self.responses_passed
+        responses = self.responses_reported, self.responses_checked, self.responses_wrong
         for by_peer in (self, self.computed, *responses, self._lost_at, self._doubted):
             by_peer.pop(peer, None)
 

@@ -63,7 +63,6 @@ from dcnr.orchestrator.effects import Effects, WallClock
 from dcnr.orchestrator.inference.audits import ResponseAudits
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.orchestrator.inference.serving import Serving
-from dcnr.orchestrator.inference.withheld import renew_distrust
 from dcnr.orchestrator.overview import Overview, overview
 from dcnr.orchestrator.ownership.leases import Leases
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -158,7 +157,7 @@ class OrchestratorMachine:
             self._effects, lambda peer, begins: self._pnodes.distrust_changed(peer, begins), self._role.distrust_prefix
         )
         if self._ledger is not None:
-            self._ledger.on_read = lambda keys: renew_distrust(self._effects, self._distrust, keys)
+            self._ledger.on_read = self._distrust.ledger_read
             self._distrust.on_expired = lambda peer: self._pnodes.contradiction_expired(peer)
         self._models = ServedModels(
             self._effects, None if self._ledger is None else self._distrust, lambda: self._sessions.ongoing()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
+from dcnr.errors import StoreUnavailable, Unavailable
 from dcnr.ids import PeerId, SessionId, Sha256, is_temporary
 from dcnr.machine import Event
 from dcnr.membership.community import Community
@@ -17,7 +19,9 @@ from dcnr.orchestrator.inference.withheld import WithheldFindings
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.orchestrator.people.trainings import Trainings
 from dcnr.orchestrator.role import DefaultAnswer, Parts
+from dcnr.people.log import EVIDENCE
 from dcnr.protocol import messages as m
+from dcnr.trust.responses import WrongResponse
 
 
 class PrimaryRole:
@@ -43,9 +47,20 @@ class PrimaryRole:
         if parts.operators is not None and (machines := parts.clients.people.machines) is not None:
             parts.operators.on_owners_changed = lambda: parts.effects.flows.start(machines.exclude_removed())
         if (audits := parts.response_audits) is not None and parts.ledger is not None:
-            votes = parts.clients.people.voting.votes
-            audits.withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, votes.fresh, audits.publish)
-            parts.ledger.on_read = audits.withheld.ledger_read
+            withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, audits.publish)
+            parts.ledger.on_read, audits.evidence_stored = withheld.ledger_read, self._evidence_stored
+
+    def _evidence_stored(self, id: Sha256, evidence: WrongResponse) -> None:
+        """Deletes evidence whose person was erased while it was audited, queued at a standby, or copied."""
+        submissions = self._parts.clients.people.submissions
+
+        async def delete_if_erased(person: str) -> None:
+            with suppress(Unavailable, StoreUnavailable):
+                if person in (await submissions.fresh()).erased:
+                    await submissions.delete_texts([EVIDENCE + id])
+
+        if evidence.person:
+            self._parts.effects.flows.start(delete_if_erased(evidence.person))
 
     def begin(self) -> None:
         parts = self._parts
@@ -84,4 +99,4 @@ class PrimaryRole:
     async def response_contradicted(self, finding: Finding) -> Sha256:
         """Quarantines the PNode if the audit has proven it wrong."""
         assert self._parts.response_audits is not None
-        return await self._parts.response_audits.accuse(finding)
+        return self._parts.response_audits.accuse(finding)

@@ -24,6 +24,9 @@ LABELS = f"{PREFIX}labels/"
 """Key prefix of the objects of :mod:`~.labels`. They are deleted like texts, but never for lack of a log entry."""
 LABEL = "label-"
 """Prefix of the id of a label."""
+EVIDENCE = "evidence-"
+"""Prefix under which the id of evidence is that of a text. Its description has a question, and is erased like one."""
+EVIDENCE_FOLDER = "community/evidence/"
 TOMBSTONES = f"{PREFIX}withdrawn/"
 TOMBSTONE = b"{}"
 SNAPSHOTS = "snapshots/"
@@ -37,6 +40,8 @@ Entry = dict[str, Any]
 
 
 def text_key(submission: str, *, unconfirmed: bool = False) -> str:
+    if (id := submission.removeprefix(EVIDENCE)) != submission:
+        return f"{EVIDENCE_FOLDER}{id}/{id}.json"
     if submission.startswith(LABEL):
         return f"{LABELS}{submission}.json"
     if unconfirmed:
@@ -66,6 +71,8 @@ def text_keys(submission: str) -> tuple[str, str]:
 def submission_of(key: str) -> str:
     """Returns the id of the submission whose text has this store key."""
     name = key.rpartition("/")[2].removesuffix(".json")
+    if key.startswith(EVIDENCE_FOLDER):
+        return EVIDENCE + name
     return DOCUMENT + name if key.startswith(DOCUMENTS) else name
 
 

@@ -616,8 +616,8 @@ class PNodeMachine:
                 self._servings.serve(self._now, peer, message, self._handover.away)
             case m.EndServing(serving=serving):
                 self._servings.end(peer, serving)
-            case m.AuditAnswer(receipt=receipt, urgent=urgent):
-                self._out.append(DrawAgain(peer=peer, receipt=receipt, urgent=urgent))
+            case m.AuditAnswer(receipt=receipt, cache_salt=cache_salt):
+                self._out.append(DrawAgain(peer=peer, receipt=receipt, cache_salt=cache_salt))
             case m.Drain(on=on):
                 self._handover.drain(on)
             case m.MoveRefused(session=session):

@@ -35,7 +35,7 @@ CHECKED = "checked"
 WRONG = "wrong"
 """Verdict on a response that a trusted auditor has contradicted. The PNode at fault is already distrusted."""
 UNCHECKED = "unchecked"
-"""Verdict on a response whose audit was not possible, or was optional and has been dropped."""
+"""Verdict on a response whose audit was not possible."""
 PENDING = "pending"
 """Reply to a long poll that has ended before the verdict. The client sends the same :class:`ReportAnswer` again."""
 VERDICT_POLL_S = 5.0
@@ -49,19 +49,19 @@ def auditor_id(model: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportAnswer(Message):
-    """Forwards an untrusted PNode's receipt for a completion to an orchestrator, for audits. Answered by :class:`AnswerReported`."""
+    """Forwards an untrusted PNode's receipt for a completion so far to an orchestrator, for an audit. Answered by :class:`AnswerReported`."""
 
     receipt: Signed
+    """Without tokens it needs no signature, and only has an auditor prefill the prompt."""
     wait: bool = False
     """Whether this is an idempotent long poll for the verdict, of up to :data:`VERDICT_POLL_S`."""
-    required: bool = False
-    """Whether the completion is always audited, and before others, because a person waits for that."""
-    ballot: str = ""
-    """Number of the vote whose ballot has this completion. Its evidence stays unpublished until that vote has ended."""
     reporter: ForwardedPeer = ""
     """The member that reports. Each member's reports are audited separately."""
-    interim: bool = False
-    """Whether the completion is still running, and will be reported again. This report does not count as a response."""
+    cache_salt: str = ""
+    privacy: Privacy | None = None
+    """The privacy of the request, and so of its second auditors and its evidence; ``None`` = only trusted PNodes may read it."""
+    continues: bool = False
+    """Whether an earlier piece of the completion was reported, so that this one does not count as a response."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +69,7 @@ class AnswerReported(Message):
     """Acknowledges :class:`ReportAnswer`."""
 
     result: str = ""
-    """The verdict, such as :data:`CHECKED`, or :data:`PENDING`; '' = the report did not wait for it, or the orchestrator is an older one."""
+    """The verdict, such as :data:`CHECKED`, or :data:`PENDING`; '' = the report did not wait for it."""
     reason: str = ""
     """Why the completion is wrong or unchecked."""
 
@@ -79,9 +79,11 @@ class AuditAnswer(Message):
     """Asks an auditor which token it would have sampled at each position of a completion, given the tokens before it."""
 
     receipt: bytes
-    """Body of the audited PNode's receipt."""
+    """Body of the audited PNode's receipt. Without tokens, it only has the auditor prefill the prompt, which one of 0.6.0 refuses."""
     urgent: bool = False
-    """Whether a person waits for this audit, which then does not yield to other work."""
+    """Whether a PNode of 0.6.0 computes the audit at once, beside other requests. Later ones always do."""
+    cache_salt: str = ""
+    """The :attr:`Ask.cache_salt` under which the auditor caches the text, for the next piece and the next turn."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +91,7 @@ class AnswerAudited(Message):
     answer: Sha256
     """Hash of the receipt in :class:`AuditAnswer`."""
     receipt: tuple[Signed, ...] = ()
-    """The auditor's receipt for the same request, with its own tokens; empty if ``reason`` is set."""
+    """The auditor's receipt for the same request, with its own tokens; empty if ``reason`` is set, and after a mere prefill."""
     reason: str = ""
 
 
@@ -109,8 +111,6 @@ class FollowReplicas(Message):
     preemptible: bool = False
     """Whether the subscriber only keeps the model loaded. Without other subscribers, replicas then yield their memory to training and to
     other models. Older orchestrators ignore it: see :attr:`~dcnr.protocol.people.PersonList.preempts`."""
-    validates: bool = False
-    """Whether the client asks for signed tokens, and obeys :attr:`Replicas.validate`. Others get no replicas that need either."""
     unreachable: tuple[PeerId, ...] = ()
     """Those of ``avoid`` to which the connection has failed, or that were silent."""
     reporter: ForwardedPeer = ""
@@ -197,8 +197,6 @@ class Replicas(Message):
     """PNodes whose results were recently wrong. Clients cancel their requests there and fail over."""
     unaudited: str = ""
     """Why nothing can audit the model's untrusted replicas, and what would help; '' = they are audited, or there are none."""
-    validate: bool = False
-    """Whether the charter demands that a completion of an untrusted replica is released only after its audit."""
     queued: bool = False
     """Whether the model waits for its turn on PNodes whose memory other work has. Requests wait with it."""
     too_large: bool = False

@@ -24,7 +24,6 @@ from dcnr.errors import (
     InvalidData,
     NotInThisVersion,
     ProtocolError,
-    Refused,
     Unavailable,
     UnknownName,
     Unreachable,
@@ -41,7 +40,6 @@ from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS
 from dcnr.session.record import Record
 from dcnr.session.release import CURRENT, ReleaseInfo
-from dcnr.system.charter_files import read_draft
 from dcnr.training.dataset import tokenizer_key
 from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy
 
@@ -81,21 +79,10 @@ class UncachedGenerator:
     """Id of the release or session with whose weights text is generated."""
     fingerprint: str
 
-    async def _check_trusted(self) -> None:
-        """Raises :class:`Refused` if the orchestrator may use untrusted PNodes, because no audit covers generation without a KV cache."""
-        untrusted = any(node.untrusted for node in await self.client.nodes())
-        if untrusted and not read_draft(await self.client.charters()).newest.charter.validate_responses:
-            raise Refused(
-                "a model without a KV cache cannot be validated. `dcnr charter propose --validate-responses` keeps it on trusted PNodes"
-            )
-
     async def stream(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
-        if params.validate:
-            await self._check_trusted()
         sampling = params.sampling
         plain = m.Sampling(temperature=sampling.temperature, top_p=sampling.top_p)
-        scores = params.logprobs >= 0 or params.prompt_logprobs
-        if sampling != plain or scores or params.min_tokens or params.constraint:
+        if sampling != plain or params.has_logprobs or params.min_tokens or params.constraint:
             raise NotInThisVersion(
                 "this model is generated without a KV cache, so it only has the settings temperature, top_p and seed, and no logprobs, "
                 "min_tokens, logit_bias or structured output"
@@ -145,7 +132,6 @@ class TextModel(ChatModel):
             constraints=any(CONSTRAINTS in replica.features for replica in known),
             busy=self.generator.answers.busy,
             unaudited=replicas.unaudited,
-            validates=replicas.validate and any(replica.audited for replica in known),
         )
 
     @property

@@ -30,18 +30,14 @@ serving process that replicas share, each has a number for its own settings and 
 PART = 3
 """Frame to or from another pipeline stage of a split model; its number is that of the stage."""
 AGAIN = 4
-"""Frame with JSON for an audit: the receipt of a response whose tokens are to be sampled again, and parts of these tokens. For a split
-model, the digests of its cuts follow them."""
+"""Frame with JSON for an audit: the receipt of a response whose tokens are to be sampled again, for a whole replica with its cache
+salt; and parts of these tokens. For a split model, the digests of its cuts follow them."""
 ALIVE = 5
 """Keepalive frame. A serving process echoes it between two steps. A data-parallel worker sends it while it waits for a group machine."""
 TOKENIZER = 6
 """Frame with the ``tokenizer.json`` of a served model, which a serving process gets before its first request with a grammar."""
 COMPILED = 7
 """Frame with which a serving process tells its own main loop that the grammar of a request is compiled, or a replica's adapter is read."""
-URGENT = 8
-"""Frame like :data:`AGAIN` to a streaming auditor, for an audit for which a person waits."""
-BUSY = 9
-"""Frame that tells a streaming auditor that its PNode works on a person's request."""
 GPU = 10
 """Frame in either direction about a serving process's GPU: see :mod:`dcnr.workers.serving.gpu_link`."""
 RESIZE = 11

@@ -50,7 +50,7 @@ INSTRUCTIONS_CHARACTERS = 1000
 """Longest instructions for the model: about 250 tokens of every prompt."""
 NUMBER_MOST = 2**53
 """Largest number in a charter, so that JSON parsers that use doubles read it exactly."""
-RETIRED_RULES = ("audited_training",)
+RETIRED_RULES = ("audited_training", "validate_responses")
 """Fields of signed charters for rules that now hold in every community. They are ignored, and the next version drops them."""
 APPROVALS = 1
 """Default number of approvals that a submitted example needs."""
@@ -112,8 +112,6 @@ class Charter:
     """The machines that may read people's questions while the community is ``open``."""
     trusted_documents: bool = False
     """Whether requests with passages of documents stay on trusted PNodes, and only producers, governors and standbys download documents."""
-    validate_responses: bool = False
-    """Whether the responses of untrusted PNodes are only released after their audit."""
     instructions: str = ""
     """Instructions for the model, which gateways put into its system message."""
     gateway_keys: bool = False
@@ -128,7 +126,7 @@ class Charter:
     def to_bytes(self) -> bytes:
         """Returns the canonical bytes that governors sign."""
         optional = "questions", "test", "approvals", "vote", "gateway_keys", "standbys", "standby_hours", "takeover"
-        rules = "trusted_documents", "validate_responses", "instructions"
+        rules = "trusted_documents", "instructions"
         return json_bytes(field_values(self, optional=(*optional, *rules)))
 
 
@@ -169,7 +167,6 @@ def read_charter(payload: bytes) -> Charter:
             questions=Audience(value.get("questions", Audience.TRUSTED)),
             vote="vote" in value and _flag(value, "vote"),
             trusted_documents="trusted_documents" in value and _flag(value, "trusted_documents"),
-            validate_responses="validate_responses" in value and _flag(value, "validate_responses"),
             instructions=_instructions(value),
             gateway_keys="gateway_keys" in value and _flag(value, "gateway_keys"),
             standbys=_ids(value, "standbys") if "standbys" in value else (),

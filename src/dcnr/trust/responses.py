@@ -160,6 +160,16 @@ class ResponseReceipt:
         return sha256_of(self.to_bytes())
 
     @property
+    def opening(self) -> ResponseReceipt:
+        """The part that all receipts of one response share, and that its client knows before the first token."""
+        return replace(self, vocabulary=0, tokens=(), stages=None)
+
+    def after(self, count: int) -> ResponseReceipt:
+        """The same response with its first ``count`` tokens as given ones, so that an auditor only resamples the others."""
+        prompt = *self.prompt, *self.tokens[:count]
+        return replace(self, prompt=prompt, given=self.given + count, tokens=self.tokens[count:])
+
+    @property
     def model(self) -> str:
         """The :func:`served_id` of the response's model. A split replica's receipt without ``stages`` has no such id, and proves nothing."""
         return self.stages.pipeline.model if self.stages else self.serving
@@ -248,7 +258,8 @@ def _constraint(value: Any) -> Constraint:
     )
 
 
-def _privacy(value: Any) -> Privacy:
+def privacy_from_json(value: Any) -> Privacy:
+    """Parses the fields of a stored privacy. Raises ``ValueError``, ``TypeError`` or ``KeyError``."""
     return Privacy(audience=Audience(value["audience"]), person=str(value["person"]))
 
 
@@ -291,6 +302,8 @@ class WrongResponse:
     """Session or release from which the weights come, as passed to :func:`served_id`."""
     privacy: Privacy | None = None
     """The privacy of the request and the weights together; ``None`` = a version before 0.7.0 has stored the evidence."""
+    person: str = ""
+    """Id of the person who has asked, with whom the evidence is erased; '' = there is none, or ``privacy`` is ``None``."""
 
     def to_bytes(self) -> bytes:
         return json_bytes(
@@ -304,7 +317,7 @@ class WrongResponse:
                 "objects": list(self.objects),
             }
             | ({"source": self.source} if self.source else {})
-            | ({"privacy": field_values(self.privacy)} if self.privacy else {})
+            | ({"privacy": field_values(self.privacy), "person": self.person} if self.privacy else {})
         )
 
     @staticmethod
@@ -320,7 +333,8 @@ class WrongResponse:
                 states={VNodeId(str(v)): Sha256(str(sha256)) for v, sha256 in value["states"].items()},
                 objects=tuple(Sha256(str(sha256)) for sha256 in value["objects"]),
                 source=str(value.get("source", "")),
-                privacy=_privacy(value["privacy"]) if "privacy" in value else None,
+                privacy=privacy_from_json(value["privacy"]) if "privacy" in value else None,
+                person=str(value.get("person", "")),
             )
 
     @cached_property

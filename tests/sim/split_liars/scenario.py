@@ -3,8 +3,7 @@
 Its invariants:
 
 - *Honest*: no honest PNode is distrusted or quarantined, and no two honest neighbors contradict each other.
-- *Validated*: no wrong token reaches a client that validates, or is marked as checked.
-- *Caught*: without faults, a wrong token is marked as wrong, and gets a liar excluded.
+- *Validated*: no token is shown before a trusted auditor has sampled it.
 - *Serves*: after the faults, the client gets several right responses in a row.
 """
 
@@ -27,7 +26,7 @@ from dcnr.devtools.sim.inference_clients import _Connection
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.process import Process, StartArguments
 from dcnr.devtools.sim.releases import a_release
-from dcnr.devtools.sim.stages import VOCABULARY, SigningStage, next_token
+from dcnr.devtools.sim.stages import VOCABULARY, SigningStage
 from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import DCNRError
 from dcnr.ids import PeerId
@@ -38,7 +37,6 @@ from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CHECKED, PENDING, WRONG
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import Recipe
 from dcnr.trust.responses import ResponseReceipt
@@ -54,7 +52,6 @@ STAGE_MIB = {2: 1750, 3: 1250}
 """The memory of each untrusted PNode with which the model gets this many stages."""
 AUDITOR_MIB = 1200
 LIMITS = Limits(
-    response_audit_share=1.0,
     heartbeat_interval_s=1.5,
     yellow_after_s=3.5,
     gossip_interval_s=60.0,
@@ -85,10 +82,10 @@ class Run(Stage):
             liar = self.pnodes[trusted + (0 if first else draw.randrange(stages + len(self._kinds)))]
             liar.misbehave, self._kinds[liar.peer] = "stage", own
         self._stateful = "state" in self._kinds.values() or draw.random() < 0.5
-        self._period, self._validates = draw.choice([1, 1, 3]), draw.random() < 0.5
+        self._period = draw.choice([1, 1, 3])
         self._prefix = [draw.randrange(VOCABULARY) for _ in range(6)]
         self._hosts: dict[str, list[PeerId]] = {}
-        self._excluded: set[PeerId] = set()
+        self._trusted = {pnode.peer for pnode in self.pnodes[:trusted]}
         self._done = False
         self.counts = Counter[str]()
         self.world.servings.new_stage = self._new_stage
@@ -171,39 +168,34 @@ class Run(Stage):
 
         draw = self._draw
         toolkit: Any = SimpleNamespace(open_calls=connect, open_data=connect, community="", verify=community.verify)
-        async with Requests(ORCHESTRATOR, toolkit, LIMITS) as client, client.answers("words") as answers:
+        async with (
+            Requests(ORCHESTRATOR, toolkit, LIMITS) as client,
+            client.answers("words", audience="public") as answers,
+        ):
             faults = map(self._fault, draw.sample(self.world.processes, draw.randint(0, 3)))
             await asyncio.gather(*faults, *(self._request(answers, draw.uniform(0, FAULTS_S)) for _ in range(4)))
             right = 0
             while right < RIGHT_IN_A_ROW:
-                right = right + 1 if await self._request(answers, 0.1 if right else 2.0, calm=True) else 0
+                right = right + 1 if await self._request(answers, 0.1 if right else 2.0) else 0
         self._done = True
 
-    async def _request(self, answers: Any, after_s: float, *, calm: bool = False) -> bool:
-        """Returns whether a response was complete, and has passed its audits."""
+    async def _request(self, answers: Any, after_s: float) -> bool:
+        """Returns whether a response was complete."""
         await self._virtual_delay(after_s)
-        draw, parts, complete = self._draw, [], True
+        draw = self._draw
         text, seed = [*self._prefix[: draw.randint(0, 6)], draw.randrange(VOCABULARY)], draw.getrandbits(8)
-        stream = answers.stream(tuple(text), max_tokens=draw.randint(1, 5), seed=seed, validate=self._validates)
         try:
-            async with aclosing(stream) as chunks:
+            async with aclosing(answers.stream(tuple(text), max_tokens=draw.randint(1, 5), seed=seed)) as chunks:
                 async for chunk in chunks:
                     for token in chunk.tokens:
-                        parts.append((chunk.check, token == next_token("words", text, seed)))
                         text.append(token)
+                        self.world.servings.check_shown(chunk, seed, text, self._trusted)
         except DCNRError as error:
             self._note(f"a request fails: {error}")
-            complete = False
-        self.counts["responses" if complete else "failed requests"] += 1
-        while any(check and check.result == PENDING for check, _ in parts):
-            await self._virtual_delay(0.2)
-        for check in (check for check, right in parts if not right):
-            if self._validates or check is None or check.result == CHECKED:
-                raise Violation("Validated", f"a wrong token was accepted with {check}")
-            if (calm or check.result == WRONG) and not (check.result == WRONG and self._excluded):
-                raise Violation("Caught", f"nobody is excluded after a wrong token with {check}")
-            self.counts[f"wrong tokens: {check.result}"] += 1
-        return complete and all(check is None or check.result == CHECKED for check, _ in parts)
+            self.counts["failed requests"] += 1
+            return False
+        self.counts["responses"] += 1
+        return True
 
     def _effect(self, process: Process, effect: Effect) -> None:
         if not isinstance(effect, Emit):
@@ -213,7 +205,6 @@ class Run(Stage):
         if kind in ("distrusted", "quarantined") and process is self.orchestrator:
             if data["peer"] not in self._kinds:
                 raise Violation("Honest", f"{self._name(data['peer'])} is {kind}")
-            self._excluded.add(data["peer"])
             self.counts[kind] += 1
         elif kind == "serving_failed" and data["reason"].startswith((REFUSED, UNUSABLE)):
             hosts = self._hosts[data["serving"]]

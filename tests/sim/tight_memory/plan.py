@@ -32,7 +32,6 @@ LIMITS = Limits(
     round_trip_interval_s=120.0,
     task_age_floor_s=300.0,
     turn_most_s=40.0,
-    response_audit_share=1.0,
 )
 CONTEXT = 16
 SMALL, BASE, LARGE = (

@@ -2,8 +2,9 @@
 
 Its invariants, beside those of every simulated world:
 
-- *Finishes*: every request, ballot, audit and session finishes, although a member goes on asking.
-- *Answers*: unless a fault was recent, no request fails, and every untrusted response is checked.
+- *Finishes*: every request, ballot and session finishes, although a member goes on asking.
+- *Answers*: unless a fault was recent, no request fails.
+- *Validated*: no token of an untrusted PNode is shown before a trusted auditor has sampled it.
 - *KeepsSteps*: without faults, no steps are undone because their audit has found no memory.
 - *WithinLimit*: no PNode reserves more than its memory.
 - *NoNeedlessTurn*: where everything fits together, no work yields and no evaluation is skipped.
@@ -35,8 +36,8 @@ from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import DCNRError
 from dcnr.machine import Effect, Emit, Send
 from dcnr.orchestrator.inference.replicas import _YIELDED
+from dcnr.privacy import Audience
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CHECKED, PENDING
 from tests.sim.tight_memory.plan import LIMITS, Plan, draw_plan
 from tests.sim.tight_memory.world import ORCHESTRATOR, TightWorld
 
@@ -64,7 +65,6 @@ class Run:
         """The work that has begun and not finished."""
         self._calm_at, self._progress_at = -math.inf, 0.0
         self._budgets: dict[str, tuple[m.MemoryGrant, ...]] = {}
-        self._verdicts: list[asyncio.Task[None]] = []
         self._done = False
 
     def run(self) -> Counter[str]:
@@ -110,11 +110,13 @@ class Run:
         await self._virtual_delay(LIMITS.red_after_s)
         async with (
             Requests(ORCHESTRATOR, toolkit, LIMITS) as client,
-            client.answers("current") as current,
-            client.answers("candidate") as candidate,
-            client.answers("large") as large,
+            client.answers("current", audience="public") as current,
+            client.answers("candidate", audience="public") as candidate,
+            client.answers("large", audience="public") as large,
         ):
-            with ReplicaTracker(client, "current", "", plan.replicas, preemptible=not plan.replicas).used():
+            with ReplicaTracker(
+                client, "current", "", plan.replicas, preemptible=not plan.replicas, audience=Audience.PUBLIC
+            ).used():
                 work = asyncio.gather(
                     self._tracked("votes", self._vote(client, current, candidate)),
                     self._ask_large(large),
@@ -128,9 +130,6 @@ class Run:
                     await asyncio.wait([work], timeout=plan.pause_s)
                 await work
                 await self._tracked("questions", self._ask(current))
-                # A violation ends the timeline before it could wake a task that awaits the failed one.
-                while not all(verdict.done() for verdict in self._verdicts):
-                    await self._virtual_delay(LIMITS.serving_poll_s)
         self._done = True
 
     async def _train(self, trainer: TrainingClient) -> None:
@@ -147,7 +146,7 @@ class Run:
     async def _vote(self, client: Requests, current: Answers, candidate: Answers) -> None:
         for _ in range(self.plan.ballots):
             await self._virtual_delay(self._draw.uniform(0, STARTS_S))
-            sides = (self._ask(model, validate=True) for model in (current, candidate))
+            sides = (self._ask(model, ballot=True) for model in (current, candidate))
             await self._tracked("ballots", asyncio.gather(*sides))
             self._progress_at = self._now
         while self.plan.promotes and not self.counts["answers of the promoted model"]:
@@ -165,42 +164,33 @@ class Run:
             await self._tracked("requests to a split", self._ask(large))
             self._progress_at = self._now
 
-    async def _ask(self, answers: Answers, *, validate: bool = False) -> str:
+    async def _ask(self, answers: Answers, *, ballot: bool = False) -> str:
         """Repeats a request until it is answered, and returns the name of the release that has finished it."""
         while True:
             asked_at = self._now
             try:
-                return await self._request(answers, validate=validate)
+                return await self._request(answers, ballot=ballot)
             except DCNRError as error:
                 self._excuse(asked_at, f"a request fails: {error}")
                 await self._virtual_delay(LIMITS.serving_poll_s)
 
-    async def _request(self, answers: Answers, *, validate: bool) -> str:
-        draw, asked_at, release, check = self._draw, self._now, "", None
-        prompt_tokens = 1 if validate else self.plan.question_tokens
+    async def _request(self, answers: Answers, *, ballot: bool) -> str:
+        draw, asked_at, release = self._draw, self._now, ""
+        trusted = {pnode.peer for pnode in self.world.pnodes[: self.plan.trusted]}
+        prompt_tokens = 1 if ballot else self.plan.question_tokens
         text, seed = [draw.randrange(VOCABULARY)] * prompt_tokens, draw.getrandbits(8)
-        stream = answers.stream(tuple(text), max_tokens=draw.randint(2, 12), seed=seed, validate=validate)
+        stream = answers.stream(tuple(text), max_tokens=draw.randint(2, 12), seed=seed)
         async with aclosing(stream) as chunks:
             async for chunk in chunks:
                 for token in chunk.tokens:
-                    release, check = self.world.servings.names[chunk.fingerprint.partition("-")[0]], chunk.check
+                    release = self.world.servings.names[chunk.fingerprint.partition("-")[0]]
+                    self.counts["audits"] += not chunk.certified
                     if token != next_token(release, text, seed):
                         raise Violation("Answers", f"a token of {release} is wrong")
                     text.append(token)
+                    self.world.servings.check_shown(chunk, seed, text, trusted)
         self._note(f"{release} has answered after {self._now - asked_at:.0f} s")
-        if check is not None:
-            self._verdicts.append(asyncio.create_task(self._await_verdict(check, asked_at)))
         return release
-
-    async def _await_verdict(self, check: Any, asked_at: float) -> None:
-        self._open["audits"] += 1
-        while check.result == PENDING:
-            await self._virtual_delay(LIMITS.serving_poll_s)
-        self._open["audits"] -= 1
-        if check.result == CHECKED:
-            self.counts["audits"] += 1
-        else:
-            self._excuse(asked_at, f"a response is {check.result}: {check.reason}")
 
     # --- faults and invariants ------------------------------------------------------------------------------
 

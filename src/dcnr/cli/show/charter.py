@@ -20,7 +20,7 @@ WIDTH = 15
 
 
 def charter_values(charter: Charter) -> dict[str, Any]:
-    optional = "approvals", "vote", "trusted_documents", "validate_responses", "instructions"
+    optional = "approvals", "vote", "trusted_documents", "instructions"
     return {**{name: getattr(charter, name) for name in optional}, **json.loads(charter.to_bytes())}
 
 
@@ -60,7 +60,6 @@ def _settings(charter: Charter) -> dict[str, str]:
         "approvals": f"{charter.approvals} for each submitted example",
         "promotion": "after winning a vote" if charter.vote else "without a vote",
         "documents": "only on trusted PNodes" if charter.trusted_documents else "on any PNode",
-        "responses": "validated before release" if charter.validate_responses else "audited after release",
         "instructions": repr(charter.instructions) if charter.instructions else "none",
         "standby limit": f"{charter.standby_hours} h after its last complete copy",
         "expires": "never" if expires is None else f"{expires:%Y-%m-%d}",

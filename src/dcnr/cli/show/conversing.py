@@ -10,14 +10,12 @@ from rich.console import Console
 
 from dcnr.cli.conversation import Conversation
 from dcnr.cli.show.output import warn
-from dcnr.completions.outputs import Check
 from dcnr.completions.text_stream import TextChunk
 from dcnr.errors import DCNRError
 from dcnr.inference_types import LENGTH
 from dcnr.membership.names import Names
 from dcnr.platform.loop_thread import LoopThread
 from dcnr.platform.terminal import strip_controls
-from dcnr.protocol.inference import CHECKED, PENDING, WRONG
 
 STOPPED = "stopped"
 """Finish reason of a response that the user has interrupted, in addition to those of :mod:`dcnr.protocol.inference`."""
@@ -30,8 +28,6 @@ class Terminal:
         self._loop = loop
         self._conversation, self._names = conversation, names
         self._interactive = sys.stdin.isatty()
-        self._pending: dict[Check, str] = {}
-        """The audits whose verdicts were not seen yet, each with the user's message."""
         with suppress(ImportError):  # With it, arrow keys change the line and bring former ones back.
             import readline  # noqa: F401
 
@@ -41,7 +37,6 @@ class Terminal:
         while True:
             try:
                 question = self._read()
-                self._warn_of_wrong()
                 if question is None:
                     return
                 if question.strip():
@@ -55,12 +50,6 @@ class Terminal:
                     return
                 interrupted = True
                 warn("\n(Ctrl-C again ends, as Ctrl-D does)")
-
-    def _warn_of_wrong(self) -> None:
-        for check in [one for one in self._pending if one.result != PENDING]:
-            question = self._pending.pop(check)
-            if check.result == WRONG:
-                warn(f"an audit has found the response to {question!r} wrong: ask again")
 
     def _read(self) -> str | None:
         """Reads the user's next message; ``None`` at the end of the input."""
@@ -97,7 +86,6 @@ class Terminal:
             sys.stdout.write("\n")
             sys.stdout.flush()
         _remark(shown.summary(self._names))
-        self._pending |= dict.fromkeys(shown.checks, question)
         if self._conversation.forgotten > forgotten:
             _remark("the first messages are forgotten: the model cannot read more at once")
         return shown.finish == STOPPED
@@ -115,7 +103,6 @@ class _StreamedResponse:
         self._tokens = self._first_tokens = 0
         self._first_s = self._last_s = 0.0
         self._untrusted: frozenset[str] = frozenset()
-        self.checks: frozenset[Check] = frozenset()
 
     def add(self, part: TextChunk) -> None:
         if part.tokens:
@@ -125,7 +112,6 @@ class _StreamedResponse:
             self._tokens += part.tokens
         self.finish = part.finish
         self._untrusted |= part.untrusted
-        self.checks |= part.checks
         self._reasoning_tokens += part.reasoning_tokens
         if part.reasoning:
             _remark(strip_controls(part.reasoning), end="")
@@ -155,13 +141,11 @@ class _StreamedResponse:
         text = f"{self._tokens} token{'s' if self._tokens != 1 else ''}"
         if self._reasoning_tokens:
             text += f" ({self._reasoning_tokens} of reasoning)"
-        checked = {check.result for check in self.checks} == {CHECKED}
-        if self._last_s > self._first_s and not checked:  # Validated tokens arrive all at once.
+        if self._last_s > self._first_s:
             text += f", {(self._tokens - self._first_tokens) / (self._last_s - self._first_s):.1f} tokens/s"
         text += {STOPPED: ", stopped", LENGTH: ", truncated at the token limit"}.get(self.finish, "")
         writers = strip_controls(" and ".join(names.of(peer[:12]) for peer in sorted(self._untrusted)))
-        state = "checked by a trusted PNode" if checked else "unchecked"
-        return text + (f", written by {writers}, which no operator certifies: {state}" if writers else "")
+        return text + (f", written by {writers}" if writers else "")
 
 
 def _busy() -> AbstractContextManager[object]:

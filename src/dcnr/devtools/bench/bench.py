@@ -96,7 +96,7 @@ def bench(
             metavar="PART",
             help="For serve: only one part: network, quality, adapters, cores, arm, llama-server, sampling, gpu-question, agreement, "
             "gpt2, or smollm2- with 135m, 360m or 1.7b; or some of prefill, drafts, "
-            "overhead, stages, turns, up and signing. For finetune --lora: some of equal, "
+            "overhead, stages, turns, up, signing and validation. For finetune --lora: some of equal, "
             "unequal, checkpointing, float32 and quality, separated by commas. For serve --gguf: some of llama.cpp, int8, adapter, memory, "
             "quality, audit, drafts, overhead and answer. For documents: evidence, answers or gate; "
             "with XQuAD search, meaning, answers, scale, vectors or encoding. For scale: some of laptops, community and gpt, with --links home. "

@@ -1,4 +1,7 @@
-"""Runs the cases of ``dcnr bench serve`` that time whole responses of real PNodes, with SmolLM2-1.7B-Instruct or a GGUF file."""
+"""Runs the cases of ``dcnr bench serve`` that time whole responses of real PNodes, with SmolLM2-1.7B-Instruct or a GGUF file.
+
+The case ``validation`` alone uses a smaller model, whose short steps make the round trips of its audits count most.
+"""
 
 from __future__ import annotations
 
@@ -13,18 +16,21 @@ from dcnr.devtools.bench.serve_models import model_folder, open_gguf
 from dcnr.devtools.bench.serve_pools import Pools
 from dcnr.devtools.bench.serve_prefill import prefill, turns, up
 from dcnr.devtools.bench.serve_signing import signing
+from dcnr.devtools.bench.serve_validation import MODEL as VALIDATED_MODEL
+from dcnr.devtools.bench.serve_validation import validation
 from dcnr.errors import ComputeError, DCNRError
 from dcnr.huggingface import read_pretrained
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
-CASES: Final = {case.__name__: case for case in (prefill, drafts, overhead, stages, turns, up, signing)}
+CASES: Final = {case.__name__: case for case in (prefill, drafts, overhead, stages, turns, up, signing, validation)}
 GGUF_CASES: Final = {case.__name__: case for case in (drafts, overhead, answer)}
 
 
 def measure(
     names: Sequence[str], rounds: int, gguf: Path | None = None, baseline: Path | None = None
 ) -> Iterator[Figure]:
-    model = open_gguf(gguf).pretrained if gguf else read_pretrained(model_folder(MODEL))
+    name = VALIDATED_MODEL if list(names) == [validation.__name__] else MODEL
+    model = open_gguf(gguf).pretrained if gguf else read_pretrained(model_folder(name))
     with Testbed() as bed:
         yield from run(Pools(folder=bed.folder, model=model, gguf=gguf, baseline=baseline), names, rounds)
 

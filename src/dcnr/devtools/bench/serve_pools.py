@@ -33,6 +33,7 @@ from dcnr.inference_types import Sampling
 from dcnr.roles.client import connect_async
 from dcnr.roles.text_models import TextModel, TextModels
 from dcnr.runtime.switch import Switch
+from dcnr.trust.readers import TRUSTED_DATA, Privacy
 
 PROMPTS: Final = tomllib.loads(files(__package__).joinpath("serve_prompts.toml").read_text("utf-8"))
 _SETTING: Final = Setting("Riverside Rowing Club", "2025-05-12")
@@ -76,7 +77,7 @@ class Pools:
                 arguments += "--http-proxy", f"http://bench@{switch.address}"
             local, _ = stack.enter_context(reopened(home, count, memory_bytes=memory_bytes, pnode_arguments=arguments))
             if pinned:
-                _pin(local.pids, threads)
+                pin(local.pids, threads)
             net = await stack.enter_async_context(connect_async(local.address))
             if replicas > 1:
                 job = await stack.enter_async_context(Answers(net, NAME, replicas=replicas))
@@ -92,7 +93,7 @@ class Pools:
             yield models
 
 
-def _pin(pids: Sequence[int], threads: int) -> None:
+def pin(pids: Sequence[int], threads: int) -> None:
     """Pins each PNode to its own cores, as far as there are enough. Its serving processes inherit them."""
     if sys.platform == "linux":
         cores = sorted(os.sched_getaffinity(0))
@@ -136,6 +137,8 @@ async def respond(
     stop_tokens: Sequence[int] = (),
     cache_salt: str = "",
     drafts: bool = True,
+    privacy: Privacy = TRUSTED_DATA,
+    follows: str = "",
 ) -> TimedResponse:
     """Requests a greedy completion."""
     response, begun = TimedResponse(), time.perf_counter()
@@ -148,6 +151,8 @@ async def respond(
         stop_tokens=tuple(stop_tokens),
         cache_salt=cache_salt,
         drafts=drafts,
+        privacy=privacy,
+        follows=follows,
     )
     async with aclosing(model.stream(params)) as chunks:
         async for chunk in chunks:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence, Set
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
 from dcnr import machine as e
+from dcnr.completions.outputs import TokenChunk
 from dcnr.devtools.sim.community import signer_of, verify
 from dcnr.devtools.sim.network import Network
 from dcnr.devtools.sim.process import Process, ServingProcess
@@ -17,7 +18,9 @@ from dcnr.devtools.sim.stages import SERVING_CLASS, Output, SigningStage, audite
 from dcnr.devtools.sim.stages import VOCABULARY as VOCABULARY
 from dcnr.devtools.sim.stages import next_token as next_token
 from dcnr.devtools.sim.timeline import Timeline
+from dcnr.devtools.sim.violation import Violation
 from dcnr.errors import ProtocolError, Refused, Unavailable, Unreachable
+from dcnr.ids import PeerId
 from dcnr.inference_types import LENGTH
 from dcnr.membership.identity import sign
 from dcnr.protocol import messages as m
@@ -48,6 +51,8 @@ class ServingProcesses:
         self._world, self._network = world, network
         self.names: dict[str, str] = {}
         """Names of the served models, by the id prefix in their responses' fingerprints, so that clients can compute the expected tokens."""
+        self._auditors: dict[tuple[int, tuple[int, ...]], set[PeerId]] = {}
+        """By a seed and the text up to a token, the auditors that have sampled it."""
         self.new_stage: Callable[..., SigningStage] = SigningStage
 
     # --- effects -------------------------------------------------------------------------------------------
@@ -134,15 +139,27 @@ class ServingProcesses:
         answer = ResponseReceipt.from_bytes(effect.receipt)
         message = m.AnswerAudited(answer=answer.id, reason="this PNode does not have the model")
         able = [auditor_id(answer.model)] if answer.stages else [auditor_id(answer.model), answer.model]
-        if replica := next((each for each in map(process.servings.get, able) if each and each.ready), None):
+        replica = next((each for each in map(process.servings.get, able) if each and each.ready), None)
+        if replica and answer.tokens:
             text, seed = (*answer.prompt, *answer.tokens), answer.sampling.seed
             tokens = tuple(
                 next_token(replica.model.name, text[:place], seed) for place in range(len(answer.prompt), len(text))
             )
+            for place, token in enumerate(tokens, len(answer.prompt)):
+                self._auditors.setdefault((seed, (*text[:place], token)), set()).add(process.peer)
             own = answer.audited(process.peer, SERVING_CLASS, answer.vocabulary, tokens, audited_cuts(answer))
             message = m.AnswerAudited(answer=answer.id, receipt=(signed(own),))
         event = e.DrawnAgain(peer=effect.peer, message=message)
         self._later(lambda: self._world.deliver(process, event), process)
+
+    def check_shown(
+        self, chunk: TokenChunk, seed: int, text: Sequence[int], trusted: Set[PeerId], own: Set[PeerId] = frozenset()
+    ) -> None:
+        """Check the invariant Validated for the last token of ``text``, which a community's client has got in ``chunk``: a trusted
+        auditor has sampled it, unless each of its hosts is ``trusted`` or the asker's ``own``."""
+        unbelieved = {chunk.peer, *chunk.later_stages} - trusted - own
+        if unbelieved and trusted.isdisjoint(self._auditors.get((seed, tuple(text)), ())):
+            raise Violation("Validated", f"a token of {min(unbelieved)[:12]} is shown before its audit")
 
     # --- requests ------------------------------------------------------------------------------------------
 

@@ -1,6 +1,5 @@
 // Gets the model's answer in a conversation: searches the documents, streams the completion, and saves the result.
 
-import { useChecks } from "./checks.js";
 import { failure, reasonOf } from "./failures.js";
 import { ask, events, streamed } from "./live.js";
 import { resumed } from "./resuming.js";
@@ -21,12 +20,10 @@ export const promptOf = (chat, messages) => [
 
 // Returns `answer` with what one `chunk` of the stream adds.
 function extended(answer, chunk) {
-  const { choices, uncertified, check, sources, answer_type: type, setting, correction, citations, quotation } = chunk;
+  const { choices, sources, answer_type: type, setting, correction, citations, quotation } = chunk;
   const { content = "", reasoning = "" } = choices[0].delta;
   const next = { ...answer, content: answer.content + content };
   if (reasoning) next.reasoning = (answer.reasoning ?? "") + reasoning;
-  if (uncertified?.length) next.untrusted = true;
-  if (check) next.check = check;
   if (type) next.type = type;
   if (setting) next.setting = setting;
   if (correction) next.correction = { question: correction.question, date: correction.date };
@@ -74,9 +71,7 @@ async function complete(chat, messages, fields, signal, show) {
       answer = unanswered;
       for await (const chunk of events(response)) {
         if (chunk.error) throw chunk.error;
-        if (chunk.check && response.gateway) chunk.check.gateway = response.gateway; // Only that knows the check.
         answer = extended(answer, chunk);
-        if (answer.check?.result === "wrong") return answer; // Another machine would only continue the wrong text.
         if (chunk.omitted_messages) answer.first = messages.indexOf(turns[chunk.omitted_messages]);
         finish = chunk.choices[0].finish_reason;
         show(answer);
@@ -85,7 +80,6 @@ async function complete(chat, messages, fields, signal, show) {
       return finish === "length" ? { ...answer, note: t("answer.cut") } : answer;
     });
   } catch (error) {
-    if (signal.reason?.check) return { ...answer, check: signal.reason.check };
     if (signal.aborted) return { ...answer, note: t("answer.stopped") };
     return { ...answer, error: error.message, reason: reasonOf(error) };
   }
@@ -110,12 +104,6 @@ export function useAnswering({ chat, chats, save }, isOnline) {
   useEffect(() => stop, []);
   const isUnwanted = writing && !chats.some((stored) => awaits(stored, writing.asking));
   useEffect(() => void (isUnwanted && stop()), [isUnwanted]);
-  function stopIfWrong(updated) {
-    const check = writing && updated(writing).check;
-    if (check?.result === "wrong") request.current.abort({ check });
-  }
-  // The stream stalls when its machine is excluded, so no chunk brings that verdict.
-  useChecks(writing ? [writing] : [], stopIfWrong, writing);
   // A phone may discard a hidden page without a further event. The stored answer then has the fields to `resume` with.
   useLayoutEffect(() => {
     const awaiting = writing && chats.find((stored) => awaits(stored, writing.asking));
@@ -143,7 +131,6 @@ export function useAnswering({ chat, chats, save }, isOnline) {
     const show = (partial) => setWriting({ ...partial, id: chat.id, asking });
     show(EMPTY);
     const whole = await complete(chat, messages, fields, controller.signal, show);
-    controller.abort(); // A wrong answer may still be streaming.
     const kept = newest.current.find((stored) => awaits(stored, asking));
     if (kept) save(withAnswer(kept, asking, whole));
     setWriting(null);

@@ -1,6 +1,5 @@
 // The conversations of the chat page, which stay in this browser's local storage, one item each, and their export file.
 
-import { useChecks } from "./checks.js";
 import { draftsOf, orNull, storage, useDraft, useOtherTabs } from "./drafts.js";
 import { t } from "./texts.js";
 import { useLayoutEffect, useState } from "./vendor/htm-preact.js";
@@ -24,8 +23,7 @@ const OF_A_MESSAGE = {
   error: "string",
   reason: "string",
   rating: "string",
-  untrusted: "boolean",
-  check: "object",
+  check: "object", // The verdict that followed an answer in version 0.6.0.
   first: "number",
   passages: "object",
   excerpts: "object",
@@ -79,11 +77,6 @@ export function useConversations(me) {
   const chat = chats.find((one) => one.id === id) ?? blank;
   const isNew = chat === blank;
   useLayoutEffect(() => void orNull(() => sessionStorage.setItem(openItem, chat.id)), [chat.id]);
-  const messages = chats.flatMap((one) => one.messages);
-  useChecks(messages, (updated) => {
-    const changed = chats.filter((one) => one.messages.some((message) => updated(message) !== message));
-    for (const one of changed) save({ ...one, messages: one.messages.map(updated) }, one.at);
-  });
 
   const change = (changes) => (isNew ? setBlank : save)({ ...chat, ...changes });
   // Opens the conversation with the id `chosen`, or without one a new conversation.
@@ -148,8 +141,6 @@ function checkedMessage(given, at, where) {
     throw new Error(`${where}: expected "setting" to have "community", "today" and "instructions"`);
   if (correction && !hasTexts(correction, "question", "date"))
     throw new Error(`${where}: expected "correction" to have a "question" and a "date"`);
-  if (message.check && !hasTexts({ reason: "", ...message.check }, "id", "result", "reason"))
-    throw new Error(`${where}: expected "check" to have an "id" and a "result"`);
   return message;
 }
 

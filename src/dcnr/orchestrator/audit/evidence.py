@@ -69,6 +69,7 @@ class EvidenceArchive:
         """Id and size in bytes of each piece of evidence that stays in the store, the newest last."""
         self._old: set[str] = set()
         """Ids of the evidence that is to be deleted."""
+        self._when_stored: dict[Sha256, Callable[[], None]] = {}
         self._copying: Counter[SessionId] = Counter()
         self._copied: dict[SessionId, set[str]] = {}
 
@@ -116,9 +117,14 @@ class EvidenceArchive:
         effects.flows.start(self._store(id, session, size_bytes, sources, sealed, outcomes))
         return id
 
-    def keep_answer(self, evidence: WrongResponse, session: SessionId, size_bytes: int) -> Sha256:
-        """Stores the evidence of a wrong completion, and returns its id. The weights, of ``size_bytes``, are objects of ``session``."""
-        return self._keep_from(replace(evidence, objects=evidence.inputs), session, size_bytes, lambda: None)
+    def keep_answer(
+        self, evidence: WrongResponse, size_bytes: int, stored: Callable[[Sha256, WrongResponse], None]
+    ) -> Sha256:
+        """Stores the evidence of a wrong completion, whose weights have ``size_bytes``, and returns its id. Calls ``stored`` afterwards."""
+        with_objects = replace(evidence, objects=evidence.inputs)
+        id = self._keep_from(with_objects, evidence.session, size_bytes, lambda: None)
+        self._when_stored[id] = partial(stored, id, evidence)
+        return id
 
     def expect_sum(self, session: SessionId) -> None:
         """Announces that PNodes upload evidence of a wrong gradient sum. Other evidence leaves them in place until :meth:`keep_sum` ends."""
@@ -176,6 +182,8 @@ class EvidenceArchive:
     async def _describe(self, id: Sha256, sealed: bytes) -> None:
         """Stores the signed description of new evidence, and deletes the evidence that exceeds the limits."""
         await self._effects.write(description_key(id), sealed)
+        if stored := self._when_stored.pop(id, None):
+            stored()
         keys = await self._effects.listed_once(PREFIX) if self._old else None
         if old := tuple(key for key in keys or () if key.removeprefix(PREFIX).partition("/")[0] in self._old):
             self._effects.out.append(StoreDelete(keys=old))

@@ -75,14 +75,9 @@ def lacks_trusted(effects: Effects) -> bool:
     return effects.community is not None and all(node.operator_known and not node.operator for node in connected)
 
 
-def validates_responses(effects: Effects) -> bool:
-    """Whether the charter forbids releasing tokens of untrusted PNodes before their audit."""
-    return effects.community is not None and effects.community.charter.validate_responses
-
-
 def may_serve_on_gpu(effects: Effects, node: Node) -> bool:
     """Whether a PNode has a GPU for serving, and may use it. Nobody can audit or validate a GPU's tokens."""
-    return node.capabilities.serving_gpu is not None and trusts(effects, node) and not validates_responses(effects)
+    return node.capabilities.serving_gpu is not None and trusts(effects, node)
 
 
 def check_limit(effects: Effects, name: str, count: int) -> None:

@@ -6,29 +6,30 @@ import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import IntEnum
-from functools import partial
+from functools import cache, partial
 
 from dcnr.flow import Asked
 from dcnr.ids import PeerId, Sha256
 from dcnr.machine import Instant
 from dcnr.membership.roster import Node
-from dcnr.orchestrator.community.rules import may_audit
+from dcnr.orchestrator.community.rules import may_audit, reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
 from dcnr.orchestrator.inference.replicas import ReplicaSet
 from dcnr.protocol import messages as m
 from dcnr.training.recipe import STREAMED_AUDITS
+from dcnr.trust.readers import Privacy
 
 BATCH_AUDITS = 16
+"""Number of audits that one PNode computes at once."""
 BATCH_TOKENS = 2048
-"""A streaming auditor that has this many tokens in flight, or :data:`BATCH_AUDITS` responses, only gets more important audits."""
+"""A streaming auditor that has this many tokens in flight gets no further audits."""
 _SLOWEST_TOKENS_PER_S = 2.0
 """Prefill speed that deadlines assume: that of a large model on one throttled core."""
 _QUEUED_S = 10.0
 """Wait of an audit after which one more PNode loads the model."""
-OVERDUE_S = 60.0
-"""Wait after which a drawn audit ranks with the required ones, so that these cannot suppress the audit rate."""
+_RESPONSES_KEPT = 1024
+"""Number of responses whose auditor is remembered, so that it gets their next pieces."""
 _LONGEST_WAIT_S = 3600.0
 """Longest wait for auditors that are busy, or still download the weights."""
 _UNTRUSTED_CANDIDATES = 16
@@ -39,33 +40,25 @@ Reply = tuple[PeerId, m.AnswerAudited] | str
 """An auditor with its result or refusal, or the reason why no auditor was found."""
 
 
-class Priority(IntEnum):
-    """The priority of a response's audit, the most important one first."""
-
-    REQUIRED = 0
-    """A person waits for the verdict."""
-    DRAWN = 1
-    """The response is in the audited share, is a newcomer's, or is disputed."""
-    OPTIONAL = 2
-    """Only an idle PNode audits the response."""
-
-
 @dataclass(slots=True, kw_only=True, eq=False)
 class QueuedAudit:
     """The scheduling state of one response's audit, which asks one auditor at a time."""
 
     id: Sha256
+    opening: Sha256
+    """The id that all pieces of the response share."""
     receipt: bytes
+    cache_salt: str
+    privacy: Privacy
     model: AuditorSet
     needs: AuditNeeds
-    priority: Priority
     reporter: str
-    among_first: bool
-    """Whether the response is one of a newcomer's first ones, which a full queue drops last."""
     excluded: set[str] = field(default_factory=set)
-    """The PNodes and operators that are not asked any more."""
+    """The PNodes that are not asked any more."""
+    avoided: set[str] = field(default_factory=set)
+    """The PNodes and operators that must not give the next opinion, because others can."""
     disputed: bool = False
-    """Whether a trusted auditor has contradicted the response. Untrusted PNodes may then audit it too."""
+    """Whether a trusted auditor has contradicted the response. Untrusted PNodes that may read it then audit it too."""
     turn: int = 0
     """The audit's round in the round robin of the members who report."""
     queued_at: Instant = Instant(0.0)
@@ -82,7 +75,11 @@ class QueuedAudit:
     @property
     def kind(self) -> Hashable:
         """A key that is equal for audits that usually wait for the same auditors."""
-        return self.model, self.priority, self.disputed, bool(self.obstacle)
+        return self.model, self.disputed and self.privacy, bool(self.obstacle)
+
+    def eligible(self, nodes: Iterable[Node]) -> list[Node]:
+        barred = self.excluded | self.avoided
+        return [node for node in nodes if barred.isdisjoint((node.descriptor.peer, node.operator))]
 
 
 class AuditQueue:
@@ -92,33 +89,39 @@ class AuditQueue:
         self._effects, self._served = effects, served
         self.models: dict[str, AuditorSet] = {}
         self._audits: dict[QueuedAudit, Callable[[Reply], None]] = {}
+        self._auditor_of: dict[Sha256, PeerId] = {}
+        """The PNode that has the KV cache of each recent response, the newest last."""
         self._timer_set = False
 
     def due(self) -> set[AuditorSet]:
-        """The models with required or drawn audits that a PNode can compute."""
-        return {audit.model for audit in self._audits if audit.priority is not Priority.OPTIONAL and not audit.obstacle}
+        """The models with audits that a PNode can compute."""
+        return {audit.model for audit in self._audits if not audit.obstacle}
 
     def ask(self, audit: QueuedAudit) -> Asked[Reply]:
         """Has one more auditor recompute a response."""
         return Asked(partial(self._add, audit))
 
+    def prefill(self, opening: QueuedAudit) -> None:
+        """Has an auditor prefill the prompt of a response that has no tokens yet. Nothing depends on that but the speed."""
+        self._add(opening, lambda reply: None)
+
+    def has_auditor(self, audit: QueuedAudit) -> bool:
+        """Whether any PNode may give a second opinion on a disputed response, and is able to."""
+        nodes = self._trusted() + self._untrusted_candidates(audit.privacy)
+        return bool(self._able(audit.model, audit.eligible(nodes), audit.needs))
+
     def _add(self, audit: QueuedAudit, then: Callable[[Reply], None]) -> None:
-        effects, optional = self._effects, audit.priority is Priority.OPTIONAL
-        rivals = [each for each in self._audits if (each.priority is Priority.OPTIONAL) == optional]
-        own = (each.turn + 1 for each in rivals if each.reporter == audit.reporter)
-        audit.turn = max(own, default=min((each.turn for each in rivals), default=0))
+        """Queues an audit. If too many wait, drops the newest one of the member who has most."""
+        effects = self._effects
+        own = (each.turn + 1 for each in self._audits if each.reporter == audit.reporter)
+        audit.turn = max(own, default=min((each.turn for each in self._audits), default=0))
         audit.auditor, audit.queued_at = PeerId(""), effects.awake
         audit.deadline = Instant(effects.awake + effects.limits.auditor_patience_s)
         self._audits[audit] = then
-        self.prioritize(audit, audit.priority)
-
-    def prioritize(self, audit: QueuedAudit, priority: Priority) -> None:
-        """Sets an audit's priority. If too many of that priority wait, drops the newest one of the member who has most."""
-        audit.priority = priority
-        waiting = [each for each in reversed(self._audits) if each.priority is priority and not each.auditor]
-        if len(waiting) > self._effects.limits.max_response_audits:
+        waiting = [each for each in reversed(self._audits) if each.disputed == audit.disputed and not each.auditor]
+        if len(waiting) > effects.limits.max_response_audits:
             counts = Counter(each.reporter for each in waiting)
-            dropped = max(waiting, key=lambda each: (bool(each.obstacle), counts[each.reporter], not each.among_first))
+            dropped = max(waiting, key=lambda each: (bool(each.obstacle), counts[each.reporter]))
             self._finish(dropped, dropped.obstacle or FULL)
         self.reconcile()
 
@@ -176,11 +179,11 @@ class AuditQueue:
         """Schedules the waiting audits, and returns the PNodes that make room for them. Without ``every_audit``, those behind a similar
         one that still waits are left to the next tick, so that the cost of a report does not grow with the queue."""
         waiting = sorted((each for each in self._audits if not each.auditor), key=self._rank)
-        untrusted = self._untrusted_candidates() if any(each.disputed for each in waiting) else []
+        untrusted = cache(self._untrusted_candidates)
         claimed, blocked = set[PeerId](), set[Hashable]()
         for audit in waiting:
             if every_audit or audit.kind not in blocked:
-                self._schedule(audit, trusted + untrusted if audit.disputed else trusted, claimed)
+                self._schedule(audit, trusted + untrusted(audit.privacy) if audit.disputed else trusted, claimed)
                 if not audit.auditor:
                     blocked.add(audit.kind)
         return claimed
@@ -188,14 +191,15 @@ class AuditQueue:
     def _trusted(self) -> list[Node]:
         return [node for node in self._effects.nodes.values() if node.operator and node.usable]
 
-    def _untrusted_candidates(self) -> list[Node]:
-        """The untrusted PNodes that are most likely to have room for an auditor."""
+    def _untrusted_candidates(self, privacy: Privacy) -> list[Node]:
+        """The untrusted PNodes that may read a request, and are most likely to have room for an auditor."""
 
         def rank(node: Node) -> tuple[bool, bool, int]:
             return STREAMED_AUDITS in node.capabilities.features, not node.trains, node.capabilities.memory_bytes
 
         untrusted = (node for node in self._effects.nodes.values() if not node.operator and node.available)
-        return heapq.nlargest(_UNTRUSTED_CANDIDATES, untrusted, key=rank)
+        readers = (node for node in untrusted if reads(self._effects, node, privacy))
+        return heapq.nlargest(_UNTRUSTED_CANDIDATES, readers, key=rank)
 
     def _tick(self) -> None:
         self._timer_set = False
@@ -207,20 +211,17 @@ class AuditQueue:
             self.models.setdefault(id, AuditorSet(effects=effects, weights=served.weights))
         for id, model in list(self.models.items()):
             model.served, model.awaited = self._served.get(id), None
-            computing = [
-                audit.auditor
-                for audit in self._audits
-                if audit.model is model and audit.priority is not Priority.OPTIONAL
-            ]
+            computing = [audit.auditor for audit in self._audits if audit.model is model]
             model.refresh(has_audits=model in audited, computing=computing)
             if model.served is not None:
                 model.served_at = effects.now
             elif not (model.takes_reports or model in audited or model.leases):
                 del self.models[id]
 
-    def _rank(self, audit: QueuedAudit) -> tuple[Priority, int]:
-        overdue = audit.priority is Priority.DRAWN and self._effects.awake - audit.queued_at > OVERDUE_S
-        return Priority.REQUIRED if overdue else audit.priority, audit.turn
+    @staticmethod
+    def _rank(audit: QueuedAudit) -> tuple[bool, int]:
+        """The order of audits. A person waits for each, except for a second opinion."""
+        return audit.disputed, audit.turn
 
     def _watch(self, audit: QueuedAudit) -> None:
         """Gives up on an auditor that is lost, or has missed its deadline."""
@@ -232,18 +233,18 @@ class AuditQueue:
 
     def _schedule(self, audit: QueuedAudit, nodes: Sequence[Node], claimed: set[PeerId]) -> None:
         """Sends a waiting audit to one of ``nodes``, or loads an auditor for it. ``claimed``: PNodes that make room for earlier audits."""
-        effects, model, optional = self._effects, audit.model, audit.priority is Priority.OPTIONAL
-        nodes = [node for node in nodes if audit.excluded.isdisjoint((node.descriptor.peer, node.operator))]
+        effects, model, nodes = self._effects, audit.model, audit.eligible(nodes)
         able = self._able(model, nodes, audit.needs)
         audit.obstacle = "" if able else audit.refusal or model.why_not(nodes, audit.needs)
         waited_s = effects.awake - audit.queued_at
         has_turn = any(node.descriptor.peer in effects.nodes.promised for node in able)
-        if not optional and (has_turn or any(model.state_on(node, audit.needs) for node in able)):
+        if has_turn or any(model.state_on(node, audit.needs) for node in able):
             audit.deadline = Instant(effects.awake + effects.limits.auditor_patience_s)
         if effects.reached(audit.deadline) or waited_s > _LONGEST_WAIT_S:
             self._finish(audit, audit.obstacle or "the trusted PNodes were busy")
             return
-        able = [node for node in able if node.descriptor.peer not in claimed and not (optional and self._is_busy(node))]
+        able = [node for node in able if node.descriptor.peer not in claimed]
+        able.sort(key=lambda node: node.descriptor.peer != self._auditor_of.get(audit.opening))
         others = []
         for node in able:
             model.keep(node.descriptor.peer)
@@ -258,7 +259,7 @@ class AuditQueue:
         if others and not self._load(model, others, audit.needs):
             claimed.add(others[0].descriptor.peer)
             self._make_room(others[0].descriptor.peer, audit)
-            if not optional and others[0].operator:
+            if others[0].operator:
                 model.awaited = others[0], audit.needs
 
     def _load(self, model: AuditorSet, nodes: Iterable[Node], needs: AuditNeeds) -> bool:
@@ -268,10 +269,10 @@ class AuditQueue:
         return any(model.load(node, needs) for node in nodes if node.descriptor.peer not in starting)
 
     def _make_room(self, peer: PeerId, audit: QueuedAudit) -> None:
-        """Ends a PNode's streaming auditors, except those that an earlier audit needs, or a running one that is not optional."""
+        """Ends a PNode's streaming auditors, except those that an earlier audit needs, or a running one."""
         ranked = sorted(self._audits, key=self._rank)
         earlier = (each for each in ranked[: ranked.index(audit)] if not each.obstacle and peer not in each.excluded)
-        running = (each for each in ranked if each.auditor == peer and each.priority is not Priority.OPTIONAL)
+        running = (each for each in ranked if each.auditor == peer)
         needed = {each.model for each in (*earlier, *running)}
         for model in self.models.values():
             if model not in needed:
@@ -290,11 +291,9 @@ class AuditQueue:
         return node.trains or any(own) or any(node.descriptor.peer in each.hosts and each.load for each in replicas)
 
     def _has_room(self, node: Node, audit: QueuedAudit) -> bool:
-        running = (each for each in self._audits if each.auditor == node.descriptor.peer)
-        tokens = [each.needs.tokens for each in running if each.priority <= audit.priority]
-        if (lease := audit.model.leases.get(node.descriptor.peer)) is None:
-            return not tokens
-        return not lease.turn_over and len(tokens) < BATCH_AUDITS and sum(tokens) < BATCH_TOKENS
+        tokens = [each.needs.tokens for each in self._audits if each.auditor == node.descriptor.peer]
+        lease = audit.model.leases.get(node.descriptor.peer)
+        return len(tokens) < BATCH_AUDITS and (lease is None or (not lease.turn_over and sum(tokens) < BATCH_TOKENS))
 
     def _send(self, audit: QueuedAudit, node: Node) -> None:
         effects = self._effects
@@ -303,7 +302,11 @@ class AuditQueue:
         tokens = BATCH_TOKENS + sum(each.needs.tokens for each in self._audits if each.auditor == audit.auditor)
         computing_s = tokens / _SLOWEST_TOKENS_PER_S if audit.auditor in audit.model.leases else 0.0
         audit.deadline = Instant(effects.awake + effects.limits.audit_silence_s + computing_s)
-        effects.send(audit.auditor, m.AuditAnswer(receipt=audit.receipt, urgent=audit.priority is Priority.REQUIRED))
+        effects.send(audit.auditor, m.AuditAnswer(receipt=audit.receipt, urgent=True, cache_salt=audit.cache_salt))
+        self._auditor_of.pop(audit.opening, None)
+        self._auditor_of[audit.opening] = audit.auditor
+        if len(self._auditor_of) > _RESPONSES_KEPT:
+            del self._auditor_of[next(iter(self._auditor_of))]
 
     def _prepare(
         self, model: AuditorSet, served: ReplicaSet, trusted: Sequence[Node], claimed: Collection[PeerId]

@@ -262,7 +262,7 @@ class AuditorSet:
 
     def refresh(self, *, has_audits: bool, computing: Collection[PeerId]) -> None:
         """Renews the leases, and ends those that are lost, have failed, have not been needed for a while, or are in the way.
-        ``computing``: the PNodes with running audits that are not optional."""
+        ``computing``: the PNodes with running audits."""
         now, limits, served = self.effects.now, self.effects.limits, self.served
         self._failed = {peer: failure for peer, failure in self._failed.items() if failure[0] > now}
         for peer, lease in list(self.leases.items()):

@@ -1,10 +1,9 @@
-"""Audits of inference: other PNodes resample the responses of untrusted PNodes, a random share always and the others while they are idle.
+"""Validation of inference: a trusted PNode resamples each piece of an untrusted PNode's response, before its client shows it.
 
-Clients report the signed receipts, and only then are responses drawn for an audit, so no PNode can predict it. The consequences are those of
-training: distrust, quarantine, and evidence that everybody can check.
+The consequences of a wrong one are those of training: distrust, quarantine, and evidence, which is as private as the request.
 
-A PNode has its receipts before its clients, and can report them or invented ones itself. So each member's reports have their own audits,
-verdicts and counts, which no other member can change.
+A PNode has its receipts before its clients, and can report them or invented ones itself. So each member's reports have their own audits
+and verdicts, which no other member can change.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from dcnr.errors import ProtocolError, Unavailable, UsageError
+from dcnr.errors import ProtocolError, Unavailable
 from dcnr.flow import Asked, Flow
 from dcnr.ids import SERVING, Instance, PeerId, SessionId, Sha256, sha256_of
 from dcnr.membership.identity import peer_of
@@ -22,23 +21,19 @@ from dcnr.orchestrator.audit.auditors import Auditors
 from dcnr.orchestrator.community.admissions import Admissions
 from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.effects import Effects
-from dcnr.orchestrator.inference.audit_queue import FULL, AuditQueue, Priority, QueuedAudit
-from dcnr.orchestrator.inference.auditor_set import AuditNeeds, AuditorSet
+from dcnr.orchestrator.inference.audit_queue import FULL, AuditQueue, QueuedAudit
+from dcnr.orchestrator.inference.auditor_set import AuditNeeds
 from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
-from dcnr.orchestrator.inference.withheld import WithheldFindings, is_vote_number
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, VERDICT_POLL_S, WRONG
 from dcnr.trust.ledger import SettledWork
+from dcnr.trust.readers import TRUSTED_DATA, Privacy
 from dcnr.trust.responses import ResponseReceipt, WrongResponse
 from dcnr.trust.verdict import FAILED, PASSED, UNAUDITED
 
 AUDITORS_MOST = 4
-"""Number of auditors after whose disagreement an audit ends without a result."""
-NEWCOMER_RESPONSES = 10
-"""Number of a PNode's responses to one member that must have passed their audits before further ones are only sampled."""
-_REPORTERS_MOST = 32
-"""Number of members for whom a PNode's passed audits are counted. For the one who was added first, it then is a newcomer again."""
+"""Number of results after whose disagreement an audit ends without a result."""
 _ATTEMPTS = 3
 """Number of times that one auditor is asked for a response. Its process may have restarted."""
 _VERDICT_TTL_S = 30.0
@@ -56,7 +51,8 @@ class _Audit:
 
     finding: Finding
     queued: QueuedAudit
-    interim: bool
+    counted: list[PeerId]
+    """The hosts for which the audit counts as a response; none for the pieces after the first."""
     distrust_keys: dict[PeerId, str] = field(default_factory=dict)
     polls: list[Callable[[None], None]] = field(default_factory=list)
 
@@ -81,8 +77,8 @@ class ResponseAudits:
         self._effects, self._auditors, self._queue = effects, auditors, queue
         self._admissions, self._distrust = admissions, distrust
         self._contradicted = contradicted
-        self.withheld: WithheldFindings | None = None
-        """The findings about ballots; ``None`` = this is a standby, which leaves them to the store."""
+        self.evidence_stored: Callable[[Sha256, WrongResponse], None] = lambda id, evidence: None
+        """Called with each piece of evidence when it is in the store. Its person may have been erased meanwhile."""
         self._running: dict[_Report, _Audit] = {}
         self._verdicts: dict[_Report, m.AnswerReported] = {}
 
@@ -91,54 +87,50 @@ class ResponseAudits:
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
         """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong, and
         :class:`Unavailable` for an unknown model, because after a restart the report may arrive before the client's subscription."""
-        if message.ballot and not is_vote_number(message.ballot):
-            raise UsageError(f"ballot: expected the number of a vote, found {message.ballot!r:.40}")
         report = sha256_of(message.receipt.body), message.reporter
         if not self._knows(report):
-            response = await self._verified(message.receipt)
-            model = self._queue.models.get(response.model)
-            if model is None or not model.takes_reports:
-                raise Unavailable("it is no response of a model that is served here")
-            if response.audit or not response.tokens:
+            if not (response := ResponseReceipt.from_bytes(message.receipt.body)).tokens:
+                self._queue.prefill(self._queued(response, message))
+                return m.AnswerReported()
+            await self._verified(message.receipt)
+            queued = self._queued(response, message)
+            if response.audit:
                 return m.AnswerReported(result=UNCHECKED, reason="it is not the receipt of a response")
             if all(map(self._auditors.is_trusted, response.hosts)):
                 return m.AnswerReported(result=CHECKED)
             if not self._knows(report):  # The verification may have waited for the store.
-                self._start(response, message, model)
+                self._start(response, message, queued)
         if report in self._verdicts:
             return self._verdicts[report]
-        audit = self._running[report]
-        if message.required and audit.queued.priority is not Priority.REQUIRED:
-            self._queue.prioritize(audit.queued, Priority.REQUIRED)
-        return await self._poll(audit, required=message.required) if message.wait else m.AnswerReported()
+        return await self._poll(self._running[report]) if message.wait else m.AnswerReported()
 
     def _knows(self, report: _Report) -> bool:
         return report in self._running or report in self._verdicts
 
-    def _start(self, response: ResponseReceipt, message: m.ReportAnswer, model: AuditorSet) -> None:
-        effects, nodes, reporter = self._effects, self._effects.nodes, message.reporter
-        if not message.interim:
-            nodes.responses_reported.update(host for host in response.hosts if host in nodes)
-        drawn = int(effects.draw_key(), 16) < effects.limits.response_audit_share * 2**128
-        untrusted = (host for host in response.hosts if not self._auditors.is_trusted(host))
-        passed = {host: nodes.responses_passed.get(host, Counter())[reporter] for host in untrusted}
-        own = (each.finding.response for each in self._running.values() if each.queued.reporter == reporter)
-        running = Counter(host for each in own for host in each.hosts)
-        priority = Priority.DRAWN if drawn or min(passed.values()) < NEWCOMER_RESPONSES else Priority.OPTIONAL
-        queued = QueuedAudit(
+    def _queued(self, response: ResponseReceipt, message: m.ReportAnswer) -> QueuedAudit:
+        model = self._queue.models.get(response.model)
+        if model is None or not model.takes_reports:
+            raise Unavailable("it is no response of a model that is served here")
+        return QueuedAudit(
             id=response.id,
+            opening=response.opening.id,
             receipt=message.receipt.body,
+            cache_salt=message.cache_salt,
+            privacy=message.privacy or TRUSTED_DATA,
             model=model,
             needs=AuditNeeds.of(response),
-            priority=Priority.REQUIRED if message.required else priority,
-            reporter=reporter,
-            among_first=any(count + running[host] < NEWCOMER_RESPONSES for host, count in passed.items()),
+            reporter=message.reporter,
         )
-        finding = Finding(response=response, signed=message.receipt, weights=model.weights, ballot=message.ballot)
-        audit = self._running[queued.id, reporter] = _Audit(finding=finding, queued=queued, interim=message.interim)
-        effects.flows.start(self._audit(audit))
 
-    async def _poll(self, audit: _Audit, *, required: bool) -> m.AnswerReported:
+    def _start(self, response: ResponseReceipt, message: m.ReportAnswer, queued: QueuedAudit) -> None:
+        nodes, weights = self._effects.nodes, queued.model.weights
+        counted = [] if message.continues else [host for host in response.hosts if host in nodes]
+        nodes.responses_reported.update(counted)
+        finding = Finding(response=response, signed=message.receipt, weights=weights, privacy=queued.privacy)
+        audit = self._running[queued.id, queued.reporter] = _Audit(finding=finding, queued=queued, counted=counted)
+        self._effects.flows.start(self._audit(audit))
+
+    async def _poll(self, audit: _Audit) -> m.AnswerReported:
         def wait(then: Callable[[None], None]) -> None:
             audit.polls.append(then)
             self._effects.after(VERDICT_POLL_S, lambda: audit.polls.pop(0)(None))
@@ -146,7 +138,7 @@ class ResponseAudits:
         await Asked(wait)
         # The audit goes on waiting for an auditor, but no person should.
         obstacle = audit.queued.obstacle
-        undecided = m.AnswerReported(result=UNCHECKED if obstacle and required else PENDING, reason=obstacle)
+        undecided = m.AnswerReported(result=UNCHECKED if obstacle else PENDING, reason=obstacle)
         return self._verdicts.get(audit.report, undecided)
 
     def _announce(self, audit: _Audit, result: str, reason: str = "") -> None:
@@ -184,7 +176,7 @@ class ResponseAudits:
             pinned.append(weights.step)
             reason = await self._ask_auditors(audit)
             pinned.remove(weights.step)
-            if reason == FULL and audit.queued.priority is Priority.REQUIRED and not finding.results:
+            if reason == FULL and not finding.results:
                 self._defer(audit)
                 return
         self._announce(audit, CHECKED if finding.verdict == PASSED else UNCHECKED, reason)
@@ -193,10 +185,10 @@ class ResponseAudits:
         self._effects.after(_VERDICT_TTL_S, partial(self._verdicts.__delitem__, audit.report))
 
     def _defer(self, audit: _Audit) -> None:
-        """Forgets a required audit for which the queue has no room. Its client holds the tokens back, and its next poll reports it anew."""
+        """Forgets an audit for which the queue has no room. Its client holds the tokens back, and its next poll reports it anew."""
         nodes = self._effects.nodes
         del self._running[audit.report]
-        nodes.responses_reported -= Counter(audit.finding.response.hosts)
+        nodes.responses_reported -= Counter(audit.counted)
 
     async def _ask_auditors(self, audit: _Audit) -> str:
         """Asks one auditor after another until they decide. Returns why the last one has given no result, or ''."""
@@ -205,15 +197,17 @@ class ResponseAudits:
         while not finding.verdict and len(finding.results) < AUDITORS_MOST:
             if failures.total() >= _ATTEMPTS * AUDITORS_MOST or any(map(self._is_quarantined, finding.contradicted)):
                 return queued.refusal
+            if queued.disputed:
+                self._prepare_second_opinion(audit)
             if isinstance(outcome := await self._queue.ask(queued), str):
                 return outcome
             auditor, reply = outcome
             trusted = self._auditors.is_trusted(auditor)
             counts = reply.receipt and (trusted or queued.disputed)
             if (result := finding.add(auditor, reply.receipt[0], trusted=trusted) if counts else None) is None:
-                queued.refusal = (
-                    f"PNode {auditor[:12]} has not audited it: {reply.reason or 'its receipt is invalid':.200}"
-                )
+                # The errors of a grammar quote it, and refusals appear in events and in the status.
+                why = "it cannot use the grammar" if finding.response.tokenizer else reply.reason
+                queued.refusal = f"PNode {auditor[:12]} has not audited it: {why or 'its receipt is invalid':.200}"
                 failures[auditor] += 1
                 if failures[auditor] == _ATTEMPTS:
                     queued.excluded.add(auditor)
@@ -222,27 +216,29 @@ class ResponseAudits:
                 await self._effects.pause(self._effects.limits.resend_after_s)
                 continue
             queued.model.refusals.clear()
-            if not (queued.disputed or audit.interim):
-                self._count(audit, result.wrong)
-            queued.excluded |= {auditor, nodes[auditor].operator} if trusted and result.wrong != auditor else {auditor}
-            if trusted and result.wrong and result.wrong not in audit.distrust_keys:
-                queued.disputed, queued.priority = True, Priority.DRAWN
+            if not queued.disputed:
+                nodes.responses_checked.update(audit.counted)
+                nodes.responses_wrong.update({result.wrong} & nodes.keys())
+            if not trusted:
+                queued.excluded.add(auditor)
+            elif result.wrong and result.wrong not in audit.distrust_keys:
+                queued.disputed = True
                 await self._exclude(audit, result.wrong, "has computed something else than a trusted auditor")
         return ""
 
-    def _count(self, audit: _Audit, wrong: PeerId) -> None:
-        """Counts an audited response. ``wrong``: the PNode that its auditor contradicts; '' = none."""
-        nodes = self._effects.nodes
-        hosts = [host for host in audit.finding.response.hosts if host in nodes]
-        nodes.responses_checked.update(hosts)
-        if wrong:
-            nodes.responses_wrong.update(host for host in hosts if host == wrong)
-            return
-        for host in hosts:
-            by_reporter = nodes.responses_passed.setdefault(host, Counter())
-            by_reporter[audit.queued.reporter] += 1
-            if len(by_reporter) > _REPORTERS_MOST:
-                del by_reporter[next(iter(by_reporter))]
+    def _prepare_second_opinion(self, audit: _Audit) -> None:
+        """Chooses the most independent auditors that may read a disputed response: not of the operators who have audited it, or else other
+        PNodes of theirs. If there are none, a trusted auditor repeats its audit, for which a new salt keeps it from using its caches."""
+        queued, nodes = audit.queued, self._effects.nodes
+        asked = {
+            each.receipt.peer for each in audit.finding.results if each.trusted and each.wrong != each.receipt.peer
+        }
+        operators = {nodes[peer].operator for peer in asked if peer in nodes} - {""}
+        queued.cache_salt = self._effects.draw_key()
+        choices: list[set[str]] = [{*asked, *operators}, {*asked}, set()]
+        for queued.avoided in choices:
+            if self._queue.has_auditor(queued):
+                return
 
     def _is_quarantined(self, peer: PeerId) -> bool:
         return peer in self._effects.nodes and bool(self._effects.nodes[peer].quarantine)
@@ -250,15 +246,8 @@ class ResponseAudits:
     async def _exclude(self, audit: _Audit, peer: PeerId, fault: str) -> None:
         """Distrusts a PNode, and then tells clients that its response is wrong."""
         audit.queued.excluded.add(peer)
-        audit.distrust_keys[peer] = await self._begin_distrust(audit.finding, peer)
+        audit.distrust_keys[peer] = await self._distrust.begin(peer, audit.finding.response.id)
         self._announce(audit, WRONG, f"PNode {peer[:12]} {fault}")
-
-    async def _begin_distrust(self, finding: Finding, peer: PeerId) -> str:
-        self._effects.nodes.responses_passed.pop(peer, None)
-        key = await self._distrust.begin(peer, finding.response.id)
-        if finding.ballot and self.withheld is not None:
-            await self.withheld.exclude(finding.ballot, peer, finding.response.id)
-        return key
 
     async def _conclude(self, audit: _Audit, reason: str) -> None:
         finding, verdict, evidence = audit.finding, audit.finding.verdict, Sha256("")
@@ -268,20 +257,18 @@ class ResponseAudits:
         if verdict:
             for peer, key in audit.distrust_keys.items():
                 if peer != accused:
-                    if finding.ballot and self.withheld is not None:
-                        self.withheld.readmit(finding.ballot, peer, audit.queued.id)
                     await self._distrust.clear(key)
-            self._auditors.suspect(*(auditor for auditor, each in finding.results.items() if each.wrong != accused))
+            self._auditors.suspect(*(each.receipt.peer for each in finding.results if each.wrong != accused))
         elif finding.contradicted:
             self._auditors.suspect(*finding.contradicted)
             reason = "a trusted PNode has got another result, and nobody else has decided, so nobody was accused"
-        if finding.ballot or (audit.queued.priority is Priority.OPTIONAL and not audit.distrust_keys):
-            return  # The order of a ballot's audits could tell its answers apart, and optional audits would flood the event log.
+        if verdict == PASSED and not audit.distrust_keys:
+            return  # Each response has many pieces, which would flood the event log.
         data = {
             "peer": accused or next(iter(audit.distrust_keys), finding.response.peer),
             "model": finding.weights.name,
             "result": verdict or UNAUDITED,
-            "auditors": list(finding.results),
+            "auditors": finding.auditors,
             "reason": reason,
             "evidence": evidence,
         }
@@ -293,36 +280,31 @@ class ResponseAudits:
         self,
         receipts: Sequence[m.Signed],
         weights: ModelVersion,
-        ballot: str,
+        privacy: Privacy,
         certifies: Callable[[PeerId], Flow[bool]],
     ) -> None:
         """Quarantines a PNode after an audit at a standby, if the signed receipts prove it wrong: the response's, and then the auditors'.
         Distrusts it if they decide nothing, but a trusted auditor contradicts it. Otherwise raises :class:`ProtocolError`."""
         response = await self._verified(receipts[0])
-        finding = Finding(response=response, signed=receipts[0], weights=weights, ballot=ballot)
+        finding = Finding(response=response, signed=receipts[0], weights=weights, privacy=privacy)
         for signed in receipts[1 : 1 + AUDITORS_MOST]:
             auditor = (await self._verified(signed)).peer
             finding.add(auditor, signed, trusted=await certifies(auditor))
-        valid = response.model == weights.id and not response.audit and (not ballot or is_vote_number(ballot))
+        valid = response.model == weights.id and not response.audit
         if not valid or finding.verdict == PASSED or not finding.contradicted:
             raise ProtocolError(f"the receipts do not prove that PNode {response.peer[:12]} was wrong")
         if finding.verdict == FAILED:
-            await self.accuse(finding)
+            self.accuse(finding)
             return
         for peer in finding.contradicted:
             self._auditors.suspect(peer)
-            await self._begin_distrust(finding, peer)
+            await self._distrust.begin(peer, response.id)
 
-    async def accuse(self, finding: Finding) -> Sha256:
-        """Quarantines the PNode that a finding proves wrong, for a ballot after its vote. Returns the id of the published evidence, or ''."""
+    def accuse(self, finding: Finding) -> Sha256:
+        """Quarantines the PNode that a finding proves wrong. Returns the id of the evidence, or ''."""
         if (evidence := finding.evidence) is None:
             return Sha256("")
-        size_bytes = sum(state.size_bytes for state in finding.weights.manifest.states.values())
-        if not finding.ballot:
-            return self.publish(evidence, size_bytes)
-        assert self.withheld is not None
-        await self.withheld.keep(finding.ballot, evidence, size_bytes)
-        return Sha256("")
+        return self.publish(evidence, sum(state.size_bytes for state in finding.weights.manifest.states.values()))
 
     def publish(self, evidence: WrongResponse, size_bytes: int) -> Sha256:
         """Quarantines the accused PNode, and returns the id of the evidence; '' = it is quarantined, or has been for this response."""
@@ -337,8 +319,8 @@ class ResponseAudits:
             last=1,
             flops=0,
             result=FAILED,
-            auditors=tuple(other.peer for other in evidence.others),
-            evidence=self._auditors.archive.keep_answer(evidence, evidence.session, size_bytes),
+            auditors=tuple(dict.fromkeys(other.peer for other in evidence.others)),
+            evidence=self._auditors.archive.keep_answer(evidence, size_bytes, self.evidence_stored),
         )
         self._auditors.settle([work])
         return work.evidence

@@ -8,6 +8,7 @@ from dcnr.errors import ProtocolError
 from dcnr.ids import PeerId
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.protocol import messages as m
+from dcnr.trust.readers import Privacy, strictest
 from dcnr.trust.responses import ResponseReceipt, WrongResponse, wrong_host
 from dcnr.trust.verdict import FAILED, decided
 
@@ -34,9 +35,14 @@ class Finding:
     signed: m.Signed
     """The receipt of the response, as its PNode has signed it."""
     weights: ModelVersion
-    ballot: str = ""
-    """The number of the vote until whose end the finding is withheld; '' = none."""
-    results: dict[PeerId, Resampled] = field(default_factory=dict)
+    privacy: Privacy
+    """The privacy of the request."""
+    results: list[Resampled] = field(default_factory=list)
+    """An untrusted auditor has at most one. A trusted one has two if it has repeated its audit."""
+
+    @property
+    def auditors(self) -> list[PeerId]:
+        return list(dict.fromkeys(each.receipt.peer for each in self.results))
 
     def add(self, auditor: PeerId, signed: m.Signed, *, trusted: bool) -> Resampled | None:
         """Verifies and records an auditor's receipt; ``None`` = it is not a valid resampling of this response."""
@@ -47,9 +53,11 @@ class Finding:
             return None
         if receipt.peer != auditor or not receipt.is_audit_of(self.response) or not self._can_sample(receipt):
             return None
+        if auditor in self.auditors and not trusted:
+            return None
         wrong = wrong_host(self.response, receipt)
-        self.results[auditor] = Resampled(receipt=receipt, signed=signed, trusted=trusted, wrong=wrong)
-        return self.results[auditor]
+        self.results.append(Resampled(receipt=receipt, signed=signed, trusted=trusted, wrong=wrong))
+        return self.results[-1]
 
     def _can_sample(self, receipt: ResponseReceipt) -> bool:
         network = self.weights.network
@@ -66,21 +74,19 @@ class Finding:
     @property
     def contradicted(self) -> list[PeerId]:
         """The PNodes that trusted auditors contradict."""
-        return list(dict.fromkeys(each.wrong for each in self.results.values() if each.trusted and each.wrong))
+        return list(dict.fromkeys(each.wrong for each in self.results if each.trusted and each.wrong))
 
     @property
     def verdict(self) -> str:
         """``PASSED``, ``FAILED``, or '' if another auditor is needed."""
-        verdict = decided(
-            list(self.results.values()), lambda each: bool(each.wrong), Resampled.agrees, lambda each: each.trusted
-        )
+        verdict = decided(self.results, lambda each: bool(each.wrong), Resampled.agrees, lambda each: each.trusted)
         return "" if verdict == FAILED and self.evidence is None else verdict
 
     @property
     def evidence(self) -> WrongResponse | None:
-        """The evidence, if a trusted auditor and another one agree against a PNode. A stage's audit of itself is no part of it."""
+        """The evidence, if a trusted audit and another one agree against a PNode. A stage's audit of itself is no part of it."""
         weights = self.weights
-        accusers = [each for auditor, each in self.results.items() if each.wrong not in ("", auditor)]
+        accusers = [each for each in self.results if each.wrong not in ("", each.receipt.peer)]
         for accuser in accusers:
             agreeing = tuple(each.signed for each in accusers if each.agrees(accuser))
             if accuser.trusted and len(agreeing) > 1:
@@ -92,5 +98,7 @@ class Finding:
                     precision=weights.precision,
                     source=weights.origin,
                     states=weights.states,
+                    privacy=strictest(self.privacy, weights.source.privacy),
+                    person=self.privacy.person,
                 )
         return None

@@ -18,7 +18,7 @@ from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Instant
 from dcnr.model.weight_formats import GGUF_FORMAT, precisions
 from dcnr.orchestrator.community.distrust import Distrust
-from dcnr.orchestrator.community.rules import believes_client, reader_of, validates_responses
+from dcnr.orchestrator.community.rules import believes_client, reader_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference import contenders, demand
 from dcnr.orchestrator.inference.audit_queue import AuditQueue
@@ -432,9 +432,8 @@ class ServedModels:
             too_large = why_hopeless(weights)
             reason = too_large or reason
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
-        validate = validates_responses(self._effects)
         changed = tuple(m.ChangedStanding(peer=peer, reader=self._reader(peer)) for peer in self._changed_until)
-        coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted, validate
+        coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted
         coarse += unserved, queued, changed
         loads = tuple(
             (replica.open, replica.prefill_tokens, replica.tokens_per_s, replica.prefill_per_s, replica.gpu)
@@ -466,7 +465,6 @@ class ServedModels:
                 reason=reason,
                 distrusted=distrusted,
                 unaudited=served.unaudited,
-                validate=validate,
                 queued=queued,
                 too_large=bool(too_large),
                 unserved=unserved,

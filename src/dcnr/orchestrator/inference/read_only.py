@@ -1,13 +1,13 @@
 """Read-only placements: the VNodes of a checkpoint on PNodes, for evaluation, forward passes and generation without a KV cache.
 
 They never use weights that are in training. A placement has serving tickets under a random session id and is not logged: if it is lost, its
-requests are retried on a new one.
+requests are retried on a new one. No audit covers its results, so in a community only trusted PNodes are its hosts.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -17,6 +17,7 @@ from dcnr.model.compatibility import required
 from dcnr.model.graph import canonical_json
 from dcnr.model.memory import memory
 from dcnr.model.network import Network
+from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.placement.planner import Planner, plan
@@ -31,6 +32,7 @@ MakeRoom = Callable[[SessionId, Problem], Flow[bool]]
 """Unloads models for a placement that has found no room, and returns whether it has: :meth:`.ServedModels.make_room`."""
 RESULT = -1
 """Edge number of the first model output sent to the orchestrator; others count down. Outputs are awaited, as ``Done`` may come first."""
+_TRUSTED_ONLY = "only trusted PNodes compute results that no audit covers"
 _RENEWALS_PER_TTL = 3
 """How often a busy placement renews its tickets within their time to live, so that one late renewal does not lose them."""
 
@@ -128,7 +130,11 @@ class ReadOnlyPlacement(ABC):
         # Without optimizer states, a PNode that has room to train frozen weights may have none for a second copy.
         # Nor may the copy take the memory of an audit.
         audited = locations is not None and session is not None and bool(session.audits.trusted.needs(session.state))
-        if locations is not None and (not (self.network.frozen or audited) or self._fits(locations)):
+        if (
+            locations is not None
+            and self._trusts(locations.values())
+            and (not (self.network.frozen or audited) or self._fits(locations))
+        ):
             self._load_manifest(locations)
             return
         problem = replace(self._problem(), network=self.network, training=False, only=self._vnodes, rows=self.rows)
@@ -138,11 +144,12 @@ class ReadOnlyPlacement(ABC):
                 replace(c, memory_bytes=nodes.free_bytes(nodes[c.peer], None, self.network)) for c in problem.candidates
             )
             problem = replace(problem, candidates=tuple(free))
-        if operator:
-            trusted = tuple(c for c in problem.candidates if nodes[c.peer].operator == operator)
-            problem = replace(problem, candidates=trusted)
+        trusted = (c for c in problem.candidates if self._trusts([c.peer]) and operator in ("", nodes[c.peer].operator))
+        self.effects.flows.start(self._search(replace(problem, candidates=tuple(trusted)), operator))
 
-        self.effects.flows.start(self._search(problem, operator))
+    def _trusts(self, peers: Iterable[PeerId]) -> bool:
+        nodes = self.effects.nodes
+        return all(trusts(self.effects, nodes[peer]) for peer in peers if peer in nodes)
 
     async def _search(self, problem: Problem, operator: str) -> None:
         answer = await plan(self.effects, problem)
@@ -152,7 +159,7 @@ class ReadOnlyPlacement(ABC):
         if freed:
             self.start(operator)
         elif isinstance(answer, str):
-            self._refuse(answer)
+            self._refuse(answer if self._trusts(self.effects.nodes) else f"{_TRUSTED_ONLY}: {answer}")
         else:
             self._load_manifest(dict(answer.spots))
 
@@ -332,8 +339,12 @@ class ReadOnlyPlacement(ABC):
 
     def advance(self) -> None:
         self.used_at = self.effects.now
-        if self.ready and not self.closed:
+        if not self.ready or self.closed:
+            return
+        if self._trusts(self.hosts):
             self._open_next()
+        else:
+            self.lose(_TRUSTED_ONLY)
 
     def _open(
         self,

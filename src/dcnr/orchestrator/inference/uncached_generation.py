@@ -5,17 +5,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
-from dcnr.ids import PeerId, VNodeId
 from dcnr.machine import Compute, Computed, ComputeFailed, Release, TensorRef
 from dcnr.model.network import Network
-from dcnr.orchestrator.community.rules import trusts, validates_responses
 from dcnr.orchestrator.inference.request_queue import QueuedRequest, RequestQueue
-from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
-
-_TRUSTED_ONLY = "the charter demands validated responses, so only trusted PNodes generate without a KV cache"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,28 +43,6 @@ class UncachedGeneration(RequestQueue[GenerateRequest]):
     """Generates text from one checkpoint. Requests are served round-robin, token by token, so that a long one does not block short ones."""
 
     may_change_checkpoint = True
-
-    def _allows(self, peer: PeerId) -> bool:
-        """Whether a PNode may be a host. No audit covers these tokens, so a charter that demands validation needs trusted ones."""
-        effects = self.effects
-        return not validates_responses(effects) or (peer in effects.nodes and trusts(effects, effects.nodes[peer]))
-
-    def _training_locations(self) -> dict[VNodeId, PeerId] | None:
-        locations = super()._training_locations()
-        return locations if locations and all(map(self._allows, locations.values())) else None
-
-    def _problem(self) -> Problem:
-        problem = super()._problem()
-        return replace(problem, candidates=tuple(one for one in problem.candidates if self._allows(one.peer)))
-
-    def _open_next(self) -> None:
-        if all(map(self._allows, self.hosts)):
-            super()._open_next()
-        else:
-            self.lose(_TRUSTED_ONLY)
-
-    def _on_refused(self, reason: str) -> None:
-        super()._on_refused(f"{_TRUSTED_ONLY}: {reason}" if validates_responses(self.effects) else reason)
 
     def _inputs(self, request: GenerateRequest) -> tuple[m.InlineTensor, ...]:
         (entry,) = self.network.definition.inputs

@@ -20,7 +20,7 @@ from dcnr.orchestrator.people.own_data import own_data
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.people import erasure, labels
 from dcnr.people.directory import BEGUN, ERASED, REQUESTED, Directory, Person
-from dcnr.people.log import LABELS, submission_of, text_key, tombstone_key
+from dcnr.people.log import EVIDENCE, LABELS, submission_of, text_key, tombstone_key
 from dcnr.people.organizers import Actor, check_change
 from dcnr.protocol import messages as m
 
@@ -100,6 +100,7 @@ class Erasure:
         sealed.check(message.confirmed)
         for dataset in sealed.datasets:
             await self._effects.delete_dataset(dataset)
+        await self._submissions.delete_texts([EVIDENCE + one for one in await self.plans.evidence_of(person)])
         await self._delete_labels(person)
         await self._directory.commit(partial(Directory.advance_erasure, id=id, stage=ERASED))
         return replace(plan, stage=ERASED, datasets=plan.datasets | sealed.datasets, remains=sealed.remains)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
+from dcnr.errors import ProtocolError
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -24,6 +26,8 @@ from dcnr.people.submission import APPROVED, REPLACED, WITHDRAWN, Submission
 from dcnr.people.submissions import is_frozen_name
 from dcnr.people.votes import Votes
 from dcnr.trust.evidence import PREFIX as EVIDENCE
+from dcnr.trust.evidence import described, description_key
+from dcnr.trust.responses import WrongResponse
 
 _ID_DIGITS = 12
 
@@ -70,7 +74,7 @@ class ErasurePlans:
             ],
             "entries": await self._entries([person.id, *(submission.id for submission in own)]),
             "shards": [str(len(loose_shards))] if loose_shards else [],
-            "evidence": await self._evidence(),
+            "evidence": await self._other_evidence(person),
             "invites": list(person.invites),
             "namesakes": await self.namesakes(person),
         }
@@ -144,9 +148,22 @@ class ErasurePlans:
         logs: tuple[StoredLog[Any], ...] = self.directory, self.submissions.log, self._set_aside
         return sorted({log.state.key(number) for log in logs for id in ids for number in log.unlabeled.get(id, ())})
 
-    async def _evidence(self) -> list[str]:
+    async def evidence_of(self, person: Person) -> list[str]:
+        """Returns the ids of the evidence with a person's questions, and with those of version 0.6.0, which has not recorded who asked."""
+        own = []
+        for id in await self._evidence_ids():
+            with suppress(ProtocolError):  # It was deleted meanwhile.
+                evidence = described(await self.effects.read(description_key(id)) or b"")
+                if isinstance(evidence, WrongResponse) and (evidence.person == person.id or evidence.privacy is None):
+                    own.append(id)
+        return own
+
+    async def _other_evidence(self, person: Person) -> list[str]:
+        return sorted(id[:_ID_DIGITS] for id in {*await self._evidence_ids()} - {*await self.evidence_of(person)})
+
+    async def _evidence_ids(self) -> list[str]:
         parts = (key.removeprefix(EVIDENCE).partition("/") for key in await self.effects.listed(EVIDENCE))
-        return sorted({id[:_ID_DIGITS] for id, _, name in parts if name})
+        return [id for id, _, name in parts if name == f"{id}.json"]
 
 
 def _session_name(owner: Owner) -> str:

@@ -16,6 +16,8 @@ from dcnr.people.log import checked_id, checked_time
 from dcnr.protocol import messages as m
 from dcnr.session.log import signed_from_json
 from dcnr.session.standby import FINDING, RETRACT, SUBMIT
+from dcnr.trust.readers import TRUSTED_DATA
+from dcnr.trust.responses import privacy_from_json
 
 
 async def deliver(
@@ -37,7 +39,7 @@ async def deliver(
                 weights = await clients.targets.for_replicas(
                     clients.releases.find(entry["release"]).id, entry["precision"]
                 )
-                await audits.accept_finding(entry["receipts"], weights, entry["ballot"], operators.certifies)
+                await audits.accept_finding(entry["receipts"], weights, entry["privacy"], operators.certifies)
         except (ProtocolError, UnknownName) as error:
             effects.emit("queued_entry_refused", None, {"reason": str(error)})
     await clients.people.deliver(entries)
@@ -53,8 +55,9 @@ def parse_entry(data: bytes) -> dict[str, Any]:
         entry = json.loads(data)
         if entry["do"] == FINDING:
             first, *others = map(signed_from_json, entry["receipts"])
+            privacy = privacy_from_json(entry["privacy"]) if "privacy" in entry else TRUSTED_DATA
             model = {name: str(entry[name]) for name in ("release", "precision")}
-            return {"do": FINDING, "receipts": (first, *others), "ballot": str(entry.get("ballot", "")), **model}
+            return {"do": FINDING, "receipts": (first, *others), "privacy": privacy, **model}
         own = {"person": str(entry["person"]), "id": checked_id(entry["id"])}
         if entry["do"] == RETRACT:
             return {"do": RETRACT, **own}

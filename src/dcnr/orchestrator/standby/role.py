@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from dcnr.errors import Unavailable, UnknownName, Unreachable
 from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.json_documents import field_values
 from dcnr.machine import Event
 from dcnr.membership.community import Community
 from dcnr.membership.roster import Node
@@ -206,8 +207,9 @@ class StandbyRole:
         response, weights, evidence = finding.response, finding.weights, finding.evidence
         peer = finding.contradicted[0] if evidence is None else evidence.accused
         assert weights.release is not None
-        receipts = (finding.signed, *(result.signed for result in finding.results.values()))
-        entry = {"do": FINDING, "release": weights.release.id, "precision": weights.precision, "ballot": finding.ballot}
+        receipts = (finding.signed, *(result.signed for result in finding.results))
+        privacy = field_values(finding.privacy)
+        entry = {"do": FINDING, "release": weights.release.id, "precision": weights.precision, "privacy": privacy}
         data = json_bytes(entry | {"receipts": [signed_to_json(receipt) for receipt in receipts]})
         await self._effects.write(queue_key(FINDING, f"{response.id}.{peer}"), data)
         return Sha256("")

@@ -155,7 +155,7 @@ class Copier:
             self.mirrored.add(key)
             # Another orchestrator may have copied the text since this one has listed the mirror.
             await self._delete(layout.withdrawn_texts([key]))
-            is_deletable = key.startswith((*TEXT_PREFIXES, LABELS))
+            is_deletable = key.startswith((*TEXT_PREFIXES, LABELS, layout.EVIDENCE))
             if is_deletable and await objects.exists(self._mirror, tombstone_key(submission_of(key))):
                 await self._delete([key])  # A standby's change feed has brought the withdrawal meanwhile.
         except NotFound:

@@ -19,7 +19,7 @@ COMMUNITY = ("charter/", "community/")
 """Key prefixes of the objects that decide who belongs to a community."""
 WORK = ("networks/", "datasets/", "releases/", "sessions/")
 """Key prefixes of all other persistent objects. The leases of orchestrators, for example, are not persistent."""
-EVIDENCE = "community/evidence/"
+EVIDENCE = people.EVIDENCE_FOLDER
 SERIES = ("community/ledger/", "community/draws/")
 TRIMMED = (*SERIES, EVIDENCE)
 """Key prefixes under which orchestrators delete the oldest objects."""

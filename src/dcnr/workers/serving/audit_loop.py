@@ -1,13 +1,12 @@
-"""The main loop of a streaming auditor's process: batches the waiting audits, urgent ones first, and yields to people's requests."""
+"""The main loop of a streaming auditor's process: batches the waiting audits within its memory."""
 
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty
-from typing import Any, Final
+from typing import Any
 
 from dcnr.config import LIMITS
 from dcnr.errors import DCNRError, UsageError
@@ -17,17 +16,6 @@ from dcnr.platform.allocator import return_freed_memory
 from dcnr.runtime import frames
 from dcnr.trust.responses import ResponseReceipt
 from dcnr.workers.serving.auditor import Audit, Auditor
-
-_BUSY_S: Final = 2 * LIMITS.response_keepalive_s
-"""Time after a sign of a person's request for which the PNode counts as busy."""
-_PAUSE_FACTOR: Final = 9
-"""Pause after a step on a busy PNode, as a multiple of its CPU time. Without a bound, steady requests would prevent all audits."""
-_OVERDUE_S: Final = LIMITS.audit_silence_s
-"""Wait after which any audit is urgent. The rest of the orchestrator's deadline is the time for computing."""
-
-
-class _Preempted(Exception):
-    """Abandons a batch for an urgent audit. There is no memory for both."""
 
 
 class AuditLoop:
@@ -45,12 +33,9 @@ class AuditLoop:
         self._batch_bytes: int = settings["cache_bytes"]
         self._open: dict[int, Audit] = {}
         """The running and waiting audits by request. Requests for the same response share one."""
-        self._urgent_at: dict[int, float] = {}
-        """By request, the monotonic time from which its audit gives way to nothing."""
         self._batch: list[Audit] = []
         self._tokenizer = b""
         """The tokenizer's file until it is loaded, for which there is memory between batches."""
-        self._busy_until = self._cpu_s = 0.0
         self._resize: dict[str, int] | None = None
         """The sizes that the PNode has ordered, until the audits that it had given before fit into them."""
 
@@ -70,14 +55,11 @@ class AuditLoop:
                 with suppress(DCNRError):  # Only the audits with grammars fail.
                     self._auditor.vocabulary = self._load_vocabulary(self._tokenizer, model.vocabulary)
                 self._tokenizer = b""
-            with suppress(_Preempted):
-                self._run_batch()
+            self._run_batch()
 
     def _handle(self, kind: int, id: int, data: bytes) -> None:
         if kind == frames.ALIVE:
             self._pipes.send(frames.ALIVE, flush=True)
-        elif kind == frames.BUSY:
-            self._busy_until = time.monotonic() + _BUSY_S
         elif kind == frames.RESIZE:
             self._resize = sizes = json.loads(data)
             self._batch_bytes = sizes["cache_bytes"]
@@ -86,15 +68,12 @@ class AuditLoop:
             self._tokenizer = data
         elif kind == frames.END:
             self._open.pop(id, None)
-            self._urgent_at.pop(id, None)
             self._confirm_resize()
         else:
             try:
                 self._open[id] = self._accept(ResponseReceipt.from_bytes(data))
             except DCNRError as error:
                 self._pipes.send(frames.END, id, str(error).encode(), flush=True)
-                return
-            self._urgent_at[id] = time.monotonic() + (0.0 if kind == frames.URGENT else _OVERDUE_S)
 
     def _confirm_resize(self) -> None:
         """Tells the PNode once neither the running batch nor an open audit needs more than the memory that it has ordered."""
@@ -103,10 +82,6 @@ class AuditLoop:
             self._auditor.parser_bytes = self._resize["parser_bytes"]
             self._pipes.send(frames.RESIZE, sum(self._resize.values()), flush=True)
             self._resize = None
-
-    def _urgent(self) -> set[Audit]:
-        now = time.monotonic()
-        return {audit for id, audit in self._open.items() if self._urgent_at[id] <= now}
 
     def _accept(self, response: ResponseReceipt) -> Audit:
         equal = (audit for audit in self._open.values() if audit.response == response)
@@ -118,29 +93,20 @@ class AuditLoop:
 
     def _run_batch(self) -> None:
         batch = self._batch = []
-        urgent = self._urgent()
         for audit in dict.fromkeys(self._open.values()):
-            eligible = len(batch) < LIMITS.max_num_seqs and (audit in urgent or not urgent)
+            has_room = len(batch) < LIMITS.max_num_seqs
             # An audit that was accepted before a resize may not fit, and then runs alone.
-            if eligible and (not batch or self._auditor.batch_bytes([*batch, audit]) <= self._batch_bytes):
+            if has_room and (not batch or self._auditor.batch_bytes([*batch, audit]) <= self._batch_bytes):
                 batch.append(audit)
         self._pipes.report({"open": len(batch), "waiting": len(self._open) - len(batch)})
-        self._cpu_s = time.thread_time()
         self._auditor.run(batch)
         for id in [id for id, audit in self._open.items() if audit in batch]:
             audit = self._open.pop(id)
-            del self._urgent_at[id]
             self._pipes.send(frames.AGAIN, id, json.dumps([*audit.tokens, *audit.cuts]).encode())
             self._pipes.send(frames.END, id, audit.failure.encode(), flush=True)
 
     def _between_steps(self) -> None:
-        """Handles the frames that have arrived, among them the watchdog's, and pauses unless an audit is urgent."""
-        resume_at = time.monotonic() + _PAUSE_FACTOR * (time.thread_time() - self._cpu_s)
+        """Handles the frames that have arrived, among them the watchdog's."""
         with suppress(Empty):
             while True:
-                pause_s = 0.0 if self._urgent() else min(resume_at, self._busy_until) - time.monotonic()
-                self._handle(*self._pipes.inbox.get(timeout=max(pause_s, 0.0)))
-        self._cpu_s = time.thread_time()
-        urgent = self._urgent()
-        if urgent and urgent.isdisjoint(self._batch):
-            raise _Preempted
+                self._handle(*self._pipes.inbox.get(timeout=0.0))

@@ -63,7 +63,7 @@ class Audit:
 
 class Auditor:
     """Audits responses of ``model``. ``parser_bytes``: the memory for a grammar beyond ``parser_least_bytes``. ``between_steps`` is called
-    often, and may wait, or raise an exception that abandons the batch."""
+    often."""
 
     def __init__(
         self, model: StreamedModel, parser_bytes: float, between_steps: Callable[[], None] = lambda: None

@@ -253,8 +253,9 @@ class EngineLoop:
                     self._refuse(id, str(error))
         elif kind == frames.AGAIN:
             self._audits.add(id)
-            receipt = ResponseReceipt.from_bytes(data)
-            self._accept(id, receipt.question, len(receipt.tokens))
+            body, cache_salt = json.loads(data)
+            receipt = ResponseReceipt.from_bytes(body.encode())
+            self._accept(id, replace(receipt.question, cache_salt=cache_salt), len(receipt.tokens))
         else:
             self._accept(id, self._codec.decode(data), 0)
 

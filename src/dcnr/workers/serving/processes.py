@@ -13,8 +13,8 @@ import json
 import logging
 import sys
 from collections import ChainMap
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
 from itertools import count
@@ -41,6 +41,7 @@ from dcnr.runtime.ports import Home, Links, ObjectTransfer
 from dcnr.runtime.watchdog import Backoff, Watchdog
 from dcnr.training.dataset import tokenizer_key
 from dcnr.trust.responses import ANSWER, ResponseReceipt
+from dcnr.workers.serving.resampling import Resampler
 from dcnr.workers.serving.serving_process import ServingProcess
 
 logger = logging.getLogger(__name__)
@@ -77,6 +78,7 @@ class _Replica:
     responses: dict[int, asyncio.Queue[bytes | _End]] = field(default_factory=dict)
     files: dict[Sha256, str] = field(default_factory=dict)
     """The paths of the replica's weights that have been verified."""
+    resampler: Resampler = field(default_factory=Resampler)
     queued_batches: int = 0
     """Number of messages that a pipeline stage has received, minus those that it has sent."""
     stopping: bool = False
@@ -159,11 +161,8 @@ class ServingProcesses:
         """The newest process of each base."""
         self._numbers = count(1)
         """The numbers of requests, and of replicas in shared processes."""
-        self._requests = 0
-        """The number of people's open requests, to which audits yield."""
         self._generating = 0
-        """The number of open requests that generate tokens. The others only score a text, as evaluations do."""
-        self._busy, self._quiet = asyncio.Event(), asyncio.Event()
+        """The number of open requests that generate tokens, and of audits. The others only score a text, as evaluations do."""
         self._backoff = Backoff()
         self._grammars = GrammarSandbox(limits, limits.replica_grammar_cpu_s)
 
@@ -196,7 +195,6 @@ class ServingProcesses:
             replica.queued_batches += 1
             replica.send(frames.PART, message.part, message.data)
             self._request_arrived()
-            self._slow_auditors()
 
     def stop(self, serving: str, patience_s: float) -> None:
         if (replica := self._running.get(serving)) is None:
@@ -350,36 +348,26 @@ class ServingProcesses:
             raise Unavailable(f"{NOT_SERVING}: it only audits", reason_code="not_serving")
         if not any(hmac.compare_digest(ask.token.encode(), token.encode()) for token in replica.tokens):
             raise Refused("the permission to ask this PNode is wrong or too old: ask the orchestrator for another one")
-        self._count_requests(ask, 1)
-        try:
+        with nullcontext() if only_scores(ask.max_tokens, ask.prompt_logprobs) else self._answering():
             async with aclosing(self._stream(replica, ask, frames.DATA, data)) as chunks:
                 async for chunk in chunks:
                     # A chunk that has outlived its replica would be signed with the serving class of a restarted one.
                     if ask.signed and self._running.get(ask.serving) is not replica:
                         raise Unavailable("the process that computed the response has ended")
-                    self._slow_auditors()
                     yield chunk
-        finally:
-            self._count_requests(ask, -1)
 
     def is_answering(self) -> bool:
-        """Whether somebody waits for tokens of a replica here, or of a later pipeline stage, which only sees batches."""
+        """Whether somebody waits for a replica or an auditor here, or for a later pipeline stage, which only sees batches."""
         return self._generating > 0 or any(replica.queued_batches > 0 for replica in self._running.values())
 
-    def _count_requests(self, ask: Ask, change: int) -> None:
-        if not only_scores(ask.max_tokens, ask.prompt_logprobs):
-            self._generating += change
-            self._request_arrived()
-        self._requests += change
-        begun, ended = (self._busy, self._quiet) if self._requests else (self._quiet, self._busy)
-        begun.set()
-        ended.clear()
-        self._slow_auditors()
-
-    def _slow_auditors(self) -> None:
-        for replica in self._running.values():
-            if replica.model.audits and replica.responses:
-                replica.send(frames.BUSY, 0)
+    @contextmanager
+    def _answering(self) -> Iterator[None]:
+        self._generating += 1
+        self._request_arrived()
+        try:
+            yield
+        finally:
+            self._generating -= 1
 
     def receipt(self, ask: Ask, tokens: Sequence[int]) -> Signed | None:
         replica = self._running.get(ask.serving)
@@ -403,12 +391,13 @@ class ServingProcesses:
         """Audits another PNode's response by resampling each token after the response's own earlier ones, in one prefill."""
         response = Sha256(hashlib.sha256(effect.receipt).hexdigest())
         try:
-            message = AnswerAudited(answer=response, receipt=(await self._drawn_again(effect),))
+            message = AnswerAudited(answer=response, receipt=await self._drawn_again(effect))
         except DCNRError as error:
             message = AnswerAudited(answer=response, reason=str(error) or type(error).__name__)
         post(DrawnAgain(peer=effect.peer, message=message))
 
-    async def _drawn_again(self, effect: DrawAgain) -> Signed:
+    async def _drawn_again(self, effect: DrawAgain) -> tuple[Signed, ...]:
+        """Returns the auditor's receipt; none for a response without tokens, whose prompt is only prefilled."""
         response = ResponseReceipt.from_bytes(effect.receipt)
         try:
             replica = self._ready(auditor_id(response.model))
@@ -416,43 +405,30 @@ class ServingProcesses:
             if response.stages:
                 raise
             replica = self._ready(response.serving)
-        if not response.tokens or self._sign is None:
-            raise Refused("there is nothing to draw, or this PNode has no key")
-        forced = replace(response, tokens=embeddable(response.tokens, replica.vocabulary))
-
-        async def recompute(kind: int, data: bytes) -> list[Any]:
-            if self._ready(replica.model.serving) is not replica:
-                raise Unavailable("the replica has been restarted while the audit waited")
-            async with aclosing(self._stream(replica, forced.question, kind, data)) as chunks:
-                return [each async for chunk in chunks for each in json.loads(chunk or b"[]")]
-
-        if replica.model.audits:
-            results = await recompute(frames.URGENT if effect.urgent else frames.AGAIN, effect.receipt)
-        else:
-            audit = partial(recompute, frames.AGAIN, forced.to_bytes())
-            results = await (audit() if effect.urgent else self._yielding(audit))
+        if self._sign is None:
+            raise Refused("this PNode has no key")
+        with self._answering():
+            resample = partial(self._resample, replica, effect.cache_salt)
+            results = await replica.resampler.results(response, effect.cache_salt, resample)
+        if not response.tokens:
+            return ()
         tokens, cuts = results[: len(response.tokens)], results[len(response.tokens) :]
         receipt = response.audited(
             self._home.peer, replica.status.serving_class, replica.model.vocabulary, tokens, cuts
         )
-        return self._sign(ANSWER, receipt.to_bytes())
+        return (self._sign(ANSWER, receipt.to_bytes()),)
 
-    async def _yielding(self, audit: Callable[[], Coroutine[Any, Any, list[Any]]]) -> list[Any]:
-        """Runs an audit in a replica's engine. For ``audit_yield_s``, it waits for people's requests, and starts again after a new one."""
-        loop = asyncio.get_running_loop()
-        until = loop.time() + self._limits.audit_yield_s
-        while True:
-            with suppress(TimeoutError):
-                while self._requests:
-                    await asyncio.wait_for(self._quiet.wait(), until - loop.time())
-            work, request = asyncio.create_task(audit()), asyncio.create_task(self._busy.wait())
-            try:
-                await asyncio.wait((work, request), return_when=asyncio.FIRST_COMPLETED)
-                if work.done() or loop.time() >= until:
-                    return await work
-            finally:
-                work.cancel()
-                request.cancel()
+    async def _resample(self, replica: _Replica, cache_salt: str, response: ResponseReceipt) -> list[Any]:
+        if self._ready(replica.model.serving) is not replica:
+            raise Unavailable("the replica has been restarted while the audit waited")
+        forced = replace(response, tokens=embeddable(response.tokens, replica.vocabulary))
+        data = (
+            response.to_bytes()
+            if replica.model.audits
+            else json.dumps([forced.to_bytes().decode(), cache_salt]).encode()
+        )
+        async with aclosing(self._stream(replica, forced.question, frames.AGAIN, data)) as chunks:
+            return [each async for chunk in chunks for each in json.loads(chunk or b"[]")]
 
     def _ready(self, serving: str) -> _Replica:
         replica = self._running.get(serving)

@@ -39,7 +39,6 @@ export default {
   },
   "answer.thinking": { en: "Thinking…", de: "Denkt nach…" },
   "answer.waiting": { en: "Waiting for the answer…", de: "Warten auf die Antwort…" },
-  "answer.again": { en: "Answer again", de: "Neu antworten" },
   "answer.reasoning": { en: "Reasoning", de: "Gedankengang" },
   "answer.copy_code": { en: "Copy the code", de: "Code kopieren" },
 
@@ -63,10 +62,6 @@ export default {
   "serving.place": { en: "You are number {place} in the queue.", de: "Du bist Nummer {place} in der Warteschlange." },
   "serving.next": { en: "You are next.", de: "Du bist als Nächstes dran." },
   "serving.progress": { en: "Loading", de: "Ladefortschritt" },
-  "serving.validates": {
-    en: "The answer is checked before it is shown.",
-    de: "Die Antwort wird geprüft, bevor du sie siehst.",
-  },
 
   "chat.forgotten": {
     en: {
@@ -109,20 +104,6 @@ export default {
   "settings.documents": { en: "Use the documents", de: "Dokumente verwenden" },
   "settings.think": { en: "Think first (slower)", de: "Erst nachdenken (langsamer)" },
 
-  "check.pending": {
-    en: "<b>Not checked yet.</b> An untrusted machine has computed this answer.",
-    de:
-      "<b>Noch nicht geprüft.</b> Diese Antwort stammt von einem Rechner, der nicht als vertrauenswürdig bestätigt " +
-      "ist.",
-  },
-  "check.unchecked": {
-    en: "<b>Not checked.</b> An untrusted machine has computed this answer.",
-    de: "<b>Nicht geprüft.</b> Diese Antwort stammt von einem Rechner, der nicht als vertrauenswürdig bestätigt ist.",
-  },
-  "check.checked": {
-    en: "<b>Checked.</b> An untrusted machine has computed this answer, and a trusted one has got the same result.",
-    de: "<b>Geprüft.</b> Ein vertrauenswürdiger Rechner hat diese Antwort nachgerechnet und kam zum selben Ergebnis.",
-  },
   "check.wrong": {
     en:
       "<b>Wrong.</b> An untrusted machine has computed this answer, and a trusted one has got another result. Do " +

@@ -107,12 +107,6 @@ export default {
       "Das Modell kann gerade nicht antworten, weil kein Rechner dafür bereit ist. Versuch es später noch einmal " +
       "oder bitte die Verantwortlichen deiner Community, einen einzuschalten.",
   },
-  "failure.unaudited": {
-    en: "Answers cannot be checked. Read them with care, and tell whoever runs your community if it lasts.",
-    de:
-      "Antworten werden zurzeit nicht geprüft. Lies sie kritisch und sag den Verantwortlichen Bescheid, wenn es so " +
-      "bleibt.",
-  },
   "failure.stale": {
     en: "The connection is broken. What you see may be old. Trying again…",
     de: "Die Verbindung ist unterbrochen. Was du siehst, ist vielleicht veraltet. Neuer Versuch läuft…",

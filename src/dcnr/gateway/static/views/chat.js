@@ -12,7 +12,7 @@ import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { Chats } from "./chats.js";
 import { Composer } from "./messages.js";
-import { Serving, Unaudited, useServing } from "./serving.js";
+import { Serving, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
 import { Transcript } from "./transcript.js";
 import { Welcome } from "./welcome.js";
@@ -98,7 +98,6 @@ function Thread({ me, conversations, answering, serving, library, following, onR
         <${Welcome} me=${me} busy=${Boolean(writing)} onAsk=${submit} />
       <//>
       <div role="status">
-        <${Unaudited} reason=${serving.unaudited} />
         ${!me.remembered && html`<${Serving} serving=${serving} waiting=${writing && !writing.content} />`}
         <${Failure} error=${storage.error()} />
       </div>

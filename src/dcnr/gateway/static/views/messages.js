@@ -1,6 +1,5 @@
 // The messages of a conversation on the chat page, and the field in which they are written.
 
-import { Untrusted } from "../checks.js";
 import { useDraft } from "../drafts.js";
 import { Failure, failure } from "../failures.js";
 import { copy, Markdown } from "../markdown.js";
@@ -69,13 +68,15 @@ export function Question({ me, draft, message, busy, onEdit }) {
     </div>`;
 }
 
+// Whether a stored answer of version 0.6.0 has failed its audit after it was shown.
+const isWrong = (message) => message.check?.result === "wrong";
+
 // The buttons below an answer. `draft`: the name under which a correction is kept.
 function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
   const [better] = useDraft(me, draft, null);
   const correctable = message.rating === "bad" || better !== null;
-  const isWrong = message.check?.result === "wrong"; // The model has not said that, and its note offers the retry.
   const ratings = {
-    ...(isGenerated(message) && !isWrong && { good: t("answer.good"), bad: t("answer.bad") }),
+    ...(isGenerated(message) && !isWrong(message) && { good: t("answer.good"), bad: t("answer.bad") }),
     better: better === null ? t("answer.improve") : t("answer.continue"),
   };
   const copyAnswer = ({ target }) => copy(message.content, target);
@@ -91,7 +92,7 @@ function Actions({ me, draft, message, busy, isLast, onRedo, onRate }) {
     <div class="actions">
       ${onRate && message.content.trim() && Object.entries(ratings).map(rate)}
       ${message.content && html`<button onClick=${copyAnswer}>${t("common.copy")}</button>`}
-      ${isLast && !isWrong && html`<button disabled=${busy} onClick=${() => onRedo()}>${t("answer.retry")}</button>`}
+      ${isLast && html`<button disabled=${busy} onClick=${() => onRedo()}>${t("answer.retry")}</button>`}
     </div>`;
 }
 
@@ -133,7 +134,6 @@ export function Answer({ message, ...actions }) {
   const { sources, error } = usePassages(message);
   const basis = message.content && basisOf(message);
   const awaited = message.reasoning ? t("answer.thinking") : t("answer.waiting");
-  const again = html`<button disabled=${actions.busy} onClick=${() => actions.onRedo()}>${t("answer.again")}</button>`;
   return html`
     <div class="message assistant">
       <${Origin} type=${message.type} correction=${message.correction} />
@@ -153,7 +153,7 @@ export function Answer({ message, ...actions }) {
       ${basis && html`<p class="muted note">${basis}</p>`}
       <${Sources} sources=${sources} answer=${message.content} />
       ${hasAlternatives(message) && html`<${Alternatives} message=${message} ...${actions} />`}
-      ${message.untrusted && html`<${Untrusted} check=${message.check}>${again}<//>`}
+      ${isWrong(message) && html`<p class="note wrong">${rich("check.wrong")}</p>`}
       ${message.note && html`<p class="muted note">${message.note}</p>`}
       ${!message.writing && html`<${Actions} message=${message} ...${actions} />`}
     </div>`;

@@ -7,8 +7,6 @@ import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 
 const POLL_MS = 2000;
-// A model may stay unaudited for days, and the polls of all tabs count against the person's limits.
-const UNAUDITED_POLL_MS = 20000;
 
 // Asks whether a model is ready: until it is, and all the time while `waiting` for an answer.
 export function useServing(model, waiting) {
@@ -24,7 +22,6 @@ export function useServing(model, waiting) {
       // A refused poll says nothing about the question, which keeps its place.
       if (!(waiting && state.error?.status === 429)) setServing(state);
       if (waiting || !state.ready || state.gate === "calibrating") timer = setTimeout(poll, POLL_MS);
-      else if (state.unaudited) timer = setTimeout(poll, UNAUDITED_POLL_MS);
     }
     timer = setTimeout(poll, waiting ? POLL_MS / 2 : 0);
     return () => {
@@ -35,9 +32,6 @@ export function useServing(model, waiting) {
   return serving;
 }
 
-export const Unaudited = ({ reason }) =>
-  reason && html`<${Failure} tone="warning" error=${failure("unaudited", reason)} />`;
-
 const placeText = (place) => (place > 1 ? t("serving.place", { place }) : t("serving.next"));
 
 // The place of this page's request, for a view that shows it only while that is open.
@@ -46,7 +40,7 @@ export function QueuePlace() {
   return place > 0 && html`${" "}<b>${placeText(place)}</b>`;
 }
 
-export function Serving({ serving: { ready, error, reason, turns, progress = 0, place, gate, validates }, waiting }) {
+export function Serving({ serving: { ready, error, reason, turns, progress = 0, place, gate }, waiting }) {
   const advice = waiting ? t("serving.keep_open") : t("serving.type_already");
   if (turns) return html`<p class="muted">${t("serving.turns")} ${advice}</p>`;
   if (error?.reason === "offline") return null; // The page's banner says that.
@@ -61,6 +55,5 @@ export function Serving({ serving: { ready, error, reason, turns, progress = 0, 
         <progress value=${progress} aria-label=${t("serving.progress")} />
       </p>`;
   if (queued) return queued;
-  if (waiting && validates) return html`<p class="muted">${t("serving.validates")}</p>`;
   return gate === "calibrating" && html`<p class="muted">${t("serving.calibrating")}</p>`;
 }

@@ -1,6 +1,5 @@
 // A chat with a model through the gateway's API. A model without a chat template continues a text instead.
 
-import { Untrusted, useChecks } from "../checks.js";
 import { ask, events } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
@@ -31,7 +30,6 @@ function useTurns() {
   const [turns, setTurns] = useState([]);
   const [asking, setAsking] = useState(null);
   useEffect(() => () => asking?.abort(), [asking]);
-  useChecks(asking ? [] : turns, (updated) => setTurns(turns.map(updated)));
 
   async function add(model, text) {
     const before = turns.slice(1 - TURNS);
@@ -46,15 +44,10 @@ function useTurns() {
     show({});
     try {
       const reply = await ask(path, { body, signal: stop.signal });
-      for await (const { choices, error, uncertified, check } of events(reply)) {
+      for await (const { choices, error } of events(reply)) {
         if (error) throw error;
         const { content = choices[0]?.text ?? "", reasoning = "" } = choices[0]?.delta ?? {};
-        show({
-          answer: turn.answer + content,
-          reasoning: turn.reasoning + reasoning,
-          untrusted: turn.untrusted || uncertified?.length > 0,
-          check,
-        });
+        show({ answer: turn.answer + content, reasoning: turn.reasoning + reasoning });
       }
     } catch (error) {
       if (stop.signal.aborted) return;
@@ -71,7 +64,6 @@ const Turn = ({ turn }) => html`
     <b>${turn.text}</b>
     ${turn.reasoning && html`<p class="muted note">${turn.reasoning}</p>`}
     <span class="answer">${turn.answer}</span>
-    ${turn.untrusted && html`<${Untrusted} check=${turn.check} />`}
     ${turn.error && html`<p class="error">${turn.error}</p>`}
   </div>`;
 

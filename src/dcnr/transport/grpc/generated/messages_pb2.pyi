@@ -2298,20 +2298,26 @@ class TokenSignature(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., vocabulary: _Optional[int] = ..., nonce: _Optional[bytes] = ..., sample: _Optional[int] = ..., statements: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
-    __slots__ = ("receipt", "wait", "required", "ballot", "reporter", "interim")
+    __slots__ = ("receipt", "wait", "required", "ballot", "reporter", "interim", "cache_salt", "privacy", "continues")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     REPORTER_FIELD_NUMBER: _ClassVar[int]
     INTERIM_FIELD_NUMBER: _ClassVar[int]
+    CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
+    PRIVACY_FIELD_NUMBER: _ClassVar[int]
+    CONTINUES_FIELD_NUMBER: _ClassVar[int]
     receipt: Signed
     wait: bool
     required: bool
     ballot: str
     reporter: str
     interim: bool
-    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: bool = ...) -> None: ...
+    cache_salt: str
+    privacy: Privacy
+    continues: bool
+    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: bool = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: bool = ...) -> None: ...
 
 class AnswerReported(_message.Message):
     __slots__ = ("result", "reason")
@@ -2322,12 +2328,14 @@ class AnswerReported(_message.Message):
     def __init__(self, result: _Optional[str] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AuditAnswer(_message.Message):
-    __slots__ = ("receipt", "urgent")
+    __slots__ = ("receipt", "urgent", "cache_salt")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     URGENT_FIELD_NUMBER: _ClassVar[int]
+    CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
     receipt: bytes
     urgent: bool
-    def __init__(self, receipt: _Optional[bytes] = ..., urgent: bool = ...) -> None: ...
+    cache_salt: str
+    def __init__(self, receipt: _Optional[bytes] = ..., urgent: bool = ..., cache_salt: _Optional[str] = ...) -> None: ...
 
 class AnswerAudited(_message.Message):
     __slots__ = ("answer", "receipt", "reason")
