@@ -19,6 +19,7 @@ from tests import hub_server, small_qwen3
 from tests.e2e.forked_command import start_command
 from tests.e2e.test_gateway import ask
 from tests.huggingface.conftest import _imported
+from tests.other_account import as_other_account
 from tests.schemas import validate
 from tests.tool_templates import HERMES, WEATHER
 
@@ -116,6 +117,9 @@ def test_serve_starts_a_network_prints_its_address_and_ends_both(tmp_path):
             found = ask(address, "/v1/responses", input="Hi", text=text, reasoning={"effort": "none"})
             assert (found["model"], found["status"]) == ("talker", "completed")
             validate(found["output"][0]["content"][0]["text"], WEATHER)
+            if os.geteuid() == 0:
+                with as_other_account(address) as other:
+                    assert ask(other, CHAT, model="talker", messages=HELLO, max_tokens=2)["choices"]
         finally:
             process.send_signal(signal.SIGINT)
     assert process.returncode == 0

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dcnr.cli.show.output import warn
 from dcnr.errors import Unreachable, UsageError
 from dcnr.membership.invite import Invite
+from dcnr.platform import files
 from dcnr.platform.durable import lock, open_file, read_file, remove, replace_whole
 from dcnr.roles.state import STANDBY_COMMANDS, joined_home, orchestrator_store, standby_home, state_folder
 from dcnr.system.addresses import parse_hosts
@@ -73,7 +74,7 @@ def leave_note(address: str, home: Path) -> None:
     """Record this process's orchestrator for the other commands, as long as the process runs. '' = it is starting."""
     from dcnr.platform.process_start import start_of
 
-    _file().parent.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(_file().parent)
     _record(UpNote(address=address, pid=os.getpid(), home=home.resolve(), started=start_of(os.getpid())))
 
 
@@ -96,7 +97,7 @@ def _record(*own: UpNote) -> None:
     """Rewrites the file of running networks under a lock, replacing this process's note with ``own``, or removing it."""
     path = _file()
     guard = path.with_suffix(".lock")
-    with open_file(guard, "ab") as file:
+    with open_file(guard, "ab", private=True) as file:
         lock(file.fileno(), guard, wait=True)  # Two networks may start or end at the same time.
         notes = [
             {"address": note.address, "pid": note.pid, "process_started": note.started, "home": str(note.home)}

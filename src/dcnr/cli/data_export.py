@@ -12,6 +12,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from dcnr import platform
 from dcnr.cli.connection import open_client
 from dcnr.cli.export import whole_folder
 from dcnr.cli.options import JsonOption, NetworkOption
@@ -58,7 +59,7 @@ def export(
     if any(example.setting for _, example in examples):
         defaults[SETTING_DATE] = ""
     counts = Counter({_SHEET: len(examples)})
-    with whole_folder(folder) as fresh, ExitStack() as stack:
+    with platform.files.private_by_default(), whole_folder(folder) as fresh, ExitStack() as stack:
         files: dict[str, IO[str]] = {}
         # The byte order mark tells Excel that this is UTF-8.
         sheet = csv.writer(stack.enter_context((fresh / _SHEET).open("w", encoding="utf-8-sig", newline="")))

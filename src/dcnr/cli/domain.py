@@ -57,7 +57,7 @@ def record_consent(domain: Domain, accepted: bool) -> None:
         agree_to_terms(domain.directory, accepted)
         files.make_private_folder(domain.home)
         files.make_private_folder(domain.folder)
-        domain.consent_file.touch()
+        domain.consent_file.touch(0o600)
 
 
 def check_domain(domain: str) -> None:

@@ -9,6 +9,7 @@ import typer
 
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable, UsageError
+from dcnr.platform import files
 from dcnr.platform.shell import quote
 from dcnr.roles.state import client_key
 
@@ -23,7 +24,7 @@ def open_identity(file: Path | None = None) -> PrivateKey:
     from dcnr.runtime.keys import open_key
 
     path = file or client_key()
-    path.parent.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(path.parent)
     return open_key(path)
 
 
@@ -78,7 +79,7 @@ def new(
         warn(
             f"Your old key {old} is kept in {kept}: `dcnr identity new --from {quote(str(kept))} --replace` restores it"
         )
-    path.parent.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(path.parent)
     say((open_identity() if source is None else copy_key(source, path)).key.hex())
 
 

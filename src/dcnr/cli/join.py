@@ -283,7 +283,7 @@ def pause(
     if undo:
         remove(folder / settings.PAUSED)
     else:
-        (folder / settings.PAUSED).touch()
+        (folder / settings.PAUSED).touch(0o600)
     if not user_of(folder):
         outlook = (
             "`dcnr join` or `dcnr service restart` starts it" if undo else "It starts paused, until `dcnr pause --undo`"

@@ -62,6 +62,7 @@ from dcnr.devtools import simulate
 from dcnr.devtools.bench import bench
 from dcnr.devtools.faults import chaos, demo
 from dcnr.platform import files, processes
+from dcnr.system.private_files import protect_user_folders
 
 _RESTARTING = frozenset({"join", "pnode"})
 """The commands whose process may replace itself, as after a hang."""
@@ -244,6 +245,7 @@ def main() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
     completion.register_shells()
+    protect_user_folders()
     try:
         parser()()
     except KeyboardInterrupt:

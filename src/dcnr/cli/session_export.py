@@ -45,7 +45,7 @@ def export(
         sys.stdout.write(as_csv(curves))
         return
     try:
-        replace_whole(output, as_csv(curves).encode())
+        replace_whole(output, as_csv(curves).encode(), private=False)
     except OSError as error:
         raise Unavailable(f"--output: {output} cannot be written: {error.strerror or error}") from error
     warn(f"wrote {len(curves):,} step{'s' if len(curves) != 1 else ''} to {output}")

@@ -35,7 +35,7 @@ from dcnr.cli.service.down import detach_network
 from dcnr.cli.show.output import say, warn
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import AddressInUse, Unavailable, UsageError
-from dcnr.platform import processes
+from dcnr.platform import files, processes
 from dcnr.platform.durable import sync_folder
 from dcnr.roles.https.domain import domain_of
 from dcnr.roles.state import state_folder
@@ -229,7 +229,7 @@ def up(
         gateway=gateway,
         metrics=metrics_of_children(metrics, folder, orchestrators + pnodes),
     )
-    folder.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(folder)
     if exposure is not None:
         open_keys(exposure.url(exposure.listen), key_file)
     if charter is not None or not loopback:

@@ -133,7 +133,7 @@ def write_tokenizer(
 def write_card(folder: Path, provenance: Provenance, licence: str, *, library: str) -> None:
     """Write the model card, unless the folder has the user's own README."""
     if not has_own_readme(folder):
-        replace_whole(folder / README, model_card(provenance, licence, library=library).encode())
+        replace_whole(folder / README, model_card(provenance, licence, library=library).encode(), private=False)
 
 
 def write_json(path: Path, value: Mapping[str, Any]) -> None:

@@ -99,4 +99,4 @@ def write_ref(folder: Path, revision: str, commit: str) -> None:
     ref = folder / "refs" / (revision or MAIN)
     with suppress(OSError):  # A read-only cache is still usable.
         ref.parent.mkdir(parents=True, exist_ok=True)
-        replace_whole(ref, commit.encode())
+        replace_whole(ref, commit.encode(), private=False)

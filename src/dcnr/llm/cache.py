@@ -20,7 +20,7 @@ from importlib import metadata
 from pathlib import Path
 
 from dcnr.kernels.target import cache_in
-from dcnr.platform import machine
+from dcnr.platform import files, machine
 
 logger = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ def packed_folder(name: str, paths: Sequence[Path], version: str) -> Path | None
     # Another version of DCNR may import the same files differently.
     folder = versions / f"{metadata.version('dcnr')}-{version}"
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        files.make_private_folder(folder)
         for outdated in set(versions.iterdir()) - {folder}:
             shutil.rmtree(outdated, ignore_errors=True)
     except OSError as error:

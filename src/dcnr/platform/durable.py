@@ -99,9 +99,9 @@ def replace_durably(path: Path, data: bytes) -> None:
     replace_whole(path, data, durable=True)
 
 
-def replace_whole(path: Path, data: bytes | memoryview, *, durable: bool = False) -> None:
+def replace_whole(path: Path, data: bytes | memoryview, *, durable: bool = False, private: bool = True) -> None:
     """Replace a file atomically for other processes. Without ``durable`` a power failure may undo it. Raises ``OSError``."""
-    with replacing(path, durable=durable) as file:
+    with replacing(path, durable=durable, private=private) as file:
         file.write(data)
 
 

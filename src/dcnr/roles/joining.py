@@ -53,7 +53,7 @@ def client_security(invite: Invite, key: Path, joined: Path) -> Security:
     """Returns a client's credentials. ``key``: the user's key file, which is made at the first use; the newest charter is kept beside it to
     prevent a rollback. ``joined``: the home of the PNode by which this machine may have joined the community."""
     try:
-        key.parent.mkdir(parents=True, exist_ok=True)
+        files.make_private_folder(key.parent)
         signer = open_key(key)
     except OSError as error:
         raise Unavailable(f"your key {key} cannot be read or written: {error}") from error
@@ -202,7 +202,7 @@ async def _read(store: Store, key: Callable[[int], str] = charter_key) -> list[b
 
 
 def _private_charter(folder: HomeFolder, founder: Path) -> bytes:
-    founder.parent.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(founder.parent)
     signer = open_key(founder)
     governor = signer.key.hex()
     charter = Charter(

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from dcnr.config import LIMITS
 from dcnr.errors import AddressInUse
-from dcnr.platform import machine, processes
+from dcnr.platform import files, machine, processes
 from dcnr.platform.children import command
 from dcnr.protocol.messages import Descriptor
 from dcnr.roles.child import end_with_parent
@@ -141,6 +141,7 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
     """Lock the home and log into it, and if not ``quiet`` to stderr, too. With ``DCNR_LIFELINE=1``, end with the parent process."""
     from dcnr.system import logs
     from dcnr.system.home import HomeFolder
+    from dcnr.system.private_files import protect_user_folders
 
     # Set this before gRPC is loaded, which would otherwise print its own message when a port is in use.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -148,12 +149,10 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
     child = supervised()
     if child:
         end_with_parent()
-    folder = HomeFolder(home)
-    try:
+    protect_user_folders()
+    with files.private_by_default(), contextlib.closing(HomeFolder(home)) as folder:
         # A supervised process writes stderr to an unlimited file, so log only warnings there. The home has the full log.
         yield folder, logs.configure(folder.path, console=logging.WARNING if child or quiet else logging.INFO)
-    finally:
-        folder.close()
 
 
 def supervised() -> bool:

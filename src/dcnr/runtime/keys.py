@@ -63,7 +63,7 @@ def open_api_keys(path: Path) -> tuple[tuple[str, ...], bool]:
     """Read the API keys in a file, one a line (# begins a comment), and create the file with a new key if it is missing. Returns the keys
     and whether it was created. Raises :class:`Unavailable` if it has no key, ``OSError``."""
     made = not path.exists()
-    path.parent.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(path.parent)
     text = decoded(_read_private(path, lambda: f"{_API_KEY}{secrets.token_urlsafe(32)}\n".encode()), "replace")
     keys = tuple(key for line in text.splitlines() if (key := line.strip()) and not key.startswith("#"))
     if not keys:

@@ -23,9 +23,9 @@ from typing import IO, TYPE_CHECKING, ClassVar, Self
 
 from dcnr.errors import Unavailable
 from dcnr.membership.names import invented, readable
-from dcnr.platform import processes
+from dcnr.platform import files, processes
 from dcnr.platform.children import ChildProcess
-from dcnr.platform.durable import remove, replace_whole
+from dcnr.platform.durable import open_file, remove, replace_whole
 from dcnr.platform.process_start import start_of
 from dcnr.runtime.forks import FORK_SERVERS, OFFER_PORTABLE, ORCHESTRATOR, computing
 
@@ -487,12 +487,12 @@ class LocalNetwork:
     ) -> Child:
         """Start a child. ``without``: a prefix of environment variables that it does not get; ``secrets``: variables for it alone."""
         home = self.home / name
-        home.mkdir(parents=True, exist_ok=True)
+        files.make_private_folder(home)
         environment = self._environment() | {**(secrets or {})}
         if without is not None:
             environment = {key: value for key, value in environment.items() if not key.startswith(without)}
         loaded = computing(self._threads, "--portable" in arguments) if arguments[0] == "pnode" else ORCHESTRATOR
-        with open(home / "stderr.log", "ab") as log:
+        with open_file(home / "stderr.log", "ab", private=True) as log:
             log_from = log.tell()
             process = FORK_SERVERS.popen(self.main, [*arguments, "--home", str(home)], environment, log, loaded)
         lines: queue.Queue[bytes] = queue.Queue(1)

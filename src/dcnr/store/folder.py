@@ -46,6 +46,11 @@ _ATTEMPTS = 10
 _SINGLE_USE = re.compile(rf"(sessions/{AUDIT}|community/(intervals|evidence)/)[^/]+/")
 """Matches the keys whose folders belong to one audit, and are removed with their last object. Other folders stay, because they may be
 filled again, and a process of an older version never creates a folder twice."""
+_TOP_LEVEL = (
+    *("people", "datasets", "sessions", "releases", "networks", "charter", "community", "snapshots"),
+    *("standby", "lineage", "orchestrators", "handover", IDENTITY_KEY, _TEMPORARY),
+)
+"""The entries of a store's root that earlier versions may have left open to other accounts."""
 _FOLDERS_KEPT = 1000
 """Most folders that a process remembers as durable. A forgotten one costs an fsync."""
 
@@ -63,7 +68,11 @@ class FolderStore:
         self._durable_folders: set[Path] = set()
         try:
             made = [folder for folder in (self.root, *self.root.parents) if not folder.exists()]
-            self._temporary.mkdir(parents=True, exist_ok=True)
+            files.make_private_folder(self.root)
+            self._temporary.mkdir(exist_ok=True)
+            if (self.root / IDENTITY_KEY).exists():  # The root may have other files too.
+                for name in _TOP_LEVEL:
+                    files.make_private(self.root / name)
             self._remove_strays()
             for folder in (self.root, *(folder.parent for folder in made)):
                 sync_folder(folder)

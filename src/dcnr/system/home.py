@@ -56,6 +56,7 @@ from dcnr.system.disk import disk_space
 from dcnr.system.home_cleanup import CACHES, OWN_NAMES, cached_files, remove_leftovers, session_folders
 from dcnr.system.home_lock import lock_home
 from dcnr.system.home_space import HomeSpace
+from dcnr.system.private_files import protect_home
 from dcnr.system.weight_files import WeightFiles, packed_from
 
 if TYPE_CHECKING:
@@ -112,7 +113,7 @@ class HomeFolder:
         self._unwritable = False
         """Whether the last fsynced write to this process's home folder failed, so that the next scan retries and reports the problem."""
         try:
-            path.mkdir(parents=True, exist_ok=True)
+            protect_home(path)
             self._lock = lock_home(path / "lock")
             remove_leftovers(path)  # First, because they may have filled the disk.
             saved = _contents(path / "peer_id")

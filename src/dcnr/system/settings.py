@@ -14,6 +14,7 @@ from typing import Any
 
 from dcnr.errors import UsageError
 from dcnr.model.memory import mb
+from dcnr.platform import files
 from dcnr.platform.durable import read_file, replacing
 from dcnr.pnode.limits import DAY_MINUTES, DAYS, WEEK_MINUTES, Hours, VolunteerLimits
 from dcnr.system.sizes import parse_rate, parse_size_from
@@ -170,6 +171,6 @@ def change(home: Path, settings: Mapping[str, Any], changes: Mapping[str, Any]) 
 def save(home: Path, settings: Mapping[str, Any]) -> None:
     """Replaces the settings of a home. Raises :class:`UsageError` for an invalid limit, and ``OSError``."""
     parse_limits(settings)
-    home.mkdir(parents=True, exist_ok=True)
+    files.make_private_folder(home)
     with replacing(home / SETTINGS, durable=True, private=True) as file:
         file.write(json.dumps(settings).encode())

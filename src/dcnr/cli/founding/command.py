@@ -265,7 +265,7 @@ def _advise_gpu(gpu: bool) -> None:
 def _locked() -> Iterator[None]:
     """Keeps a second ``dcnr init`` from running during the block."""
     files.make_private_folder(folder().parent)
-    folder().mkdir(exist_ok=True)
+    files.make_private_folder(folder())
     if process := user_of(folder()):
         raise Unavailable(f"`dcnr init` runs already, as process {process}")
     lock = lock_home(folder() / "lock")

@@ -132,7 +132,7 @@ class Restore:
             remove(home / "key")
             copy_key(takeover_files.key_file(self.file), home / "key")
             takeover_files.save(charter_file(), takeover)
-            (home / ADVISED).touch()  # That advice is about the governor's key, which is elsewhere.
+            (home / ADVISED).touch(0o600)  # That advice is about the governor's key, which is elsewhere.
         except BaseException:
             shutil.rmtree(staged, ignore_errors=True)
             raise

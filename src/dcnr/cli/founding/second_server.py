@@ -83,7 +83,7 @@ class _SecondServer(StepRunner):
     """Installs a further server's services."""
 
     def run(self, store: str, name: str, lan: bool, acme_directory: str) -> None:
-        (state_folder() / "orchestrator" / ADVISED).touch()  # Nobody governs from here.
+        (state_folder() / "orchestrator" / ADVISED).touch(0o600)  # Nobody governs from here.
         self._install_orchestrator(store)
         if lan:
             listen, url = f"0.0.0.0:{_LAN_PORT}", url_of(name, lan=True)

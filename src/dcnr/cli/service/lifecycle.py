@@ -97,7 +97,7 @@ def _start(service: Service) -> None:
     """Starts a service and waits until it is ready. Raises :class:`Unavailable` if it ends or hangs before that."""
     manager = MANAGERS[service.manager]
     for folder in (service.home, *service.writable):
-        Path(folder).mkdir(parents=True, exist_ok=True)  # An isolated process cannot create them.
+        files.make_private_folder(Path(folder))  # An isolated process cannot create them.
     manager.start(service)
     started, first = time.monotonic(), 0
     while (pid := manager.pid(service)) == first or not first:

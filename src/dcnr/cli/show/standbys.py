@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dcnr.cli.show.output import duration, moment, printable, warn
+from dcnr.platform import files
 
 if TYPE_CHECKING:
     from dcnr.membership.health import Finding
@@ -26,8 +27,8 @@ def advise_founder(home: Path) -> None:
     """Prints :data:`FOUNDER_ADVICE`, once for the home of a community's orchestrator or ``dcnr up``."""
     if not (home / ADVISED).exists():
         warn(FOUNDER_ADVICE)
-        home.mkdir(parents=True, exist_ok=True)
-        (home / ADVISED).touch()
+        files.make_private_folder(home)
+        (home / ADVISED).touch(0o600)
 
 
 def described(state: StandbyState) -> str:

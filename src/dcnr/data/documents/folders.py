@@ -12,6 +12,7 @@ from pathlib import Path
 from dcnr.data.documents.passages import clean
 from dcnr.errors import InvalidData
 from dcnr.model.io.file_kinds import is_of_program
+from dcnr.platform import files
 from dcnr.platform.durable import read_file, replace_whole
 
 _SYSTEM_FOLDERS = re.compile(
@@ -55,7 +56,7 @@ class Origins:
         return [name for name, path in inside.items() if name not in self._taken or _is_of_system(path)]
 
     def save(self) -> None:
-        self._record.parent.mkdir(parents=True, exist_ok=True)
+        files.make_private_folder(self._record.parent)
         replace_whole(self._record, json.dumps(self._paths).encode())
 
 

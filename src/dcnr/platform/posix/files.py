@@ -6,14 +6,16 @@ import contextlib
 import errno
 import fcntl
 import os
+import stat
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 assert sys.platform != "win32"  # mypy skips the rest on Windows.
 
 _UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSYS})
 """Error numbers by which a file system says that it does not support an operation."""
+_OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
 def open_descriptor(path: Path | str, flags: int, *, private: bool = False) -> int:
@@ -22,8 +24,39 @@ def open_descriptor(path: Path | str, flags: int, *, private: bool = False) -> i
 
 
 def make_private_folder(folder: Path) -> None:
-    """Creates a folder to which only its owner has access, and its parents, unless it exists."""
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    """Creates a folder to which only its owner has access, and its missing parents likewise, unless it exists."""
+    for missing in reversed([parent for parent in folder.parents if not parent.exists()]):
+        missing.mkdir(mode=0o700, exist_ok=True)
+    folder.mkdir(mode=0o700, exist_ok=True)
+
+
+def make_private(path: Path) -> None:
+    """Takes all access from other accounts, if they have any: to a file, or to a folder and all in it. It does what the file system allows,
+    and raises nothing. Links below ``path`` are not followed."""
+    with contextlib.suppress(OSError):
+        found = path.stat()
+        if found.st_mode & _OTHERS and found.st_uid == os.geteuid() and not found.st_mode & stat.S_ISVTX:
+            for folder, folders, names in os.walk(path):
+                for name in (*folders, *names):
+                    _close(os.path.join(folder, name))
+            _close(path.resolve())  # It comes last, so that an interrupted call is repeated.
+
+
+def _close(path: Path | str) -> None:
+    with contextlib.suppress(OSError):  # It may have been deleted meanwhile.
+        mode = os.lstat(path).st_mode
+        if mode & _OTHERS and not stat.S_ISLNK(mode):
+            os.chmod(path, stat.S_IMODE(mode) & ~_OTHERS)
+
+
+@contextlib.contextmanager
+def private_by_default() -> Iterator[None]:
+    """During the block, other accounts get no access to what this process and its children create."""
+    before = os.umask(_OTHERS)
+    try:
+        yield
+    finally:
+        os.umask(before)
 
 
 def read_at(descriptor: int, size_bytes: int, offset: int) -> bytes:

@@ -11,9 +11,9 @@ import msvcrt
 import os
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from ctypes import byref
-from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID, LPWSTR, MAX_PATH
+from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID, LPWSTR, MAX_PATH, WORD
 from pathlib import Path
 
 from dcnr.platform.windows.api import function
@@ -40,6 +40,12 @@ _PROCESS_TOKEN = -4
 _TOKEN_USER = 1
 _TOKEN_OWNER = 4
 _OWNER_SECURITY_INFORMATION = 1
+_DACL_SECURITY_INFORMATION = 4
+_PROTECTED_DACL = 0x80000000
+_SE_DACL_PROTECTED = 0x1000
+_SE_FILE_OBJECT = 1
+_DESCRIPTOR_BYTES = 1 << 17
+"""Room for a security descriptor, whose access control list has at most 64 KiB."""
 _SDDL_REVISION_1 = 1
 _EVERYONE = "S-1-1-0"
 _LOCKED_OFFSET = 1 << 62
@@ -59,6 +65,9 @@ _free = _kernel32("LocalFree", LPVOID, LPVOID, checked=False)
 _token_information = _advapi32("GetTokenInformation", BOOL, HANDLE, DWORD, LPVOID, DWORD, LPVOID)
 _file_security = _advapi32("GetFileSecurityW", BOOL, LPCWSTR, DWORD, LPVOID, DWORD, LPVOID)
 _owner = _advapi32("GetSecurityDescriptorOwner", BOOL, LPVOID, LPVOID, LPVOID)
+_control = _advapi32("GetSecurityDescriptorControl", BOOL, LPVOID, LPVOID, LPVOID)
+_dacl = _advapi32("GetSecurityDescriptorDacl", BOOL, LPVOID, LPVOID, LPVOID, LPVOID)
+_set_security = _advapi32("SetNamedSecurityInfoW", DWORD, LPCWSTR, DWORD, DWORD, *[LPVOID] * 4, checked=False)
 _sid_to_text = _advapi32("ConvertSidToStringSidW", BOOL, LPVOID, LPVOID)
 _parse_sddl = _advapi32("ConvertStringSecurityDescriptorToSecurityDescriptorW", BOOL, LPCWSTR, DWORD, LPVOID, LPVOID)
 
@@ -80,6 +89,26 @@ def make_private_folder(folder: Path) -> None:
     folder.parent.mkdir(parents=True, exist_ok=True)
     with contextlib.suppress(FileExistsError):
         _create_folder(str(long_path(folder)), byref(_owner_only(inherited=True)))
+
+
+def make_private(path: Path) -> None:
+    """Gives a path the list of a private folder, unless it has a protected one. The system passes it on to all that inherits from it."""
+    name, needed, control = str(long_path(path)), DWORD(), WORD()
+    descriptor, entries = ctypes.create_string_buffer(_DESCRIPTOR_BYTES), LPVOID()
+    with contextlib.suppress(OSError):
+        _file_security(name, _DACL_SECURITY_INFORMATION, descriptor, len(descriptor), byref(needed))
+        _control(descriptor, byref(control), byref(DWORD()))
+        if not control.value & _SE_DACL_PROTECTED:
+            _dacl(_owner_only(inherited=path.is_dir()).descriptor, byref(BOOL()), byref(entries), byref(BOOL()))
+            _set_security(
+                name, _SE_FILE_OBJECT, _DACL_SECURITY_INFORMATION | _PROTECTED_DACL, None, None, entries, None
+            )
+
+
+@contextlib.contextmanager
+def private_by_default() -> Iterator[None]:
+    """Does nothing: a new file inherits the list of its folder."""
+    yield
 
 
 def read_at(descriptor: int, size_bytes: int, offset: int) -> bytes:

@@ -1,0 +1,32 @@
+"""Closes the folders of earlier versions, and those that were copied or unpacked, to other accounts."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from dcnr.platform import files, machine
+from dcnr.system.home_cleanup import LOGS, OWN_NAMES, PERSISTED
+
+_OF_OTHER_ROLES = (
+    *("store", "copy", "copy-*-*", "copy-age.json", "downloads", "init", "last-store.json", "commands"),
+    *("search", "gate", "acme", "api-keys", "metrics-keys", "local-access", "founder-advised", "upnp"),
+    *("admission.json", "peers.json", "continuation.json", "gpu.json", "[0-9a-f]" * 64 + ".json"),
+)
+"""Patterns for the entries of a home that :mod:`~dcnr.system.home_cleanup` does not name."""
+
+
+def protect_user_folders() -> None:
+    """Closes this user's folders for state and caches, which only have files of DCNR."""
+    for folder in (machine.state_folder(os.environ), machine.cache_folder(os.environ)):
+        files.make_private(folder)
+
+
+def protect_home(home: Path) -> None:
+    """Closes DCNR's files in a home, and the home itself unless it has others too, as it does with ``--home .``. Raises ``OSError``."""
+    files.make_private_folder(home)
+    patterns = (*OWN_NAMES, *PERSISTED, *LOGS, *_OF_OTHER_ROLES)
+    entries = list(home.iterdir())
+    own = [entry for entry in entries if any(map(entry.match, patterns))]
+    for path in (*own, home) if own == entries else own:
+        files.make_private(path)

@@ -1,0 +1,76 @@
+"""Other accounts can read no file of a home, whichever version has written it."""
+
+import os
+import sys
+
+import pytest
+
+import dcnr
+from dcnr.runtime.supervisor import LocalNetwork
+from dcnr.store.folder import FolderStore
+from dcnr.system.private_files import protect_home, protect_user_folders
+from tests import released, small_qwen3
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="it reads modes")
+
+
+@pytest.fixture(autouse=True)
+def usual_umask():
+    before = os.umask(0o022)
+    yield
+    os.umask(before)
+
+
+def open_to_others(folder):
+    paths = folder, *folder.rglob("*")
+    return sorted(str(path.relative_to(folder)) for path in paths if path.lstat().st_mode & 0o077)
+
+
+@pytest.fixture
+def old_machines(tmp_path):
+    """The state folders of a community of 0.6.0, in which all is open."""
+    released.unpack(released.FOLDER / "community-1ac66107.tar.xz", tmp_path)
+    for path in tmp_path.rglob("*"):
+        path.chmod(0o755 if path.is_dir() else 0o644)
+    return tmp_path
+
+
+def test_old_homes_are_closed_wherever_they_are(old_machines):
+    for home in ("ana/dcnr/joined", "server/dcnr/orchestrator", "server/dcnr/gateway"):
+        protect_home(old_machines / home)
+        assert open_to_others(old_machines / home) == []
+
+
+def test_an_old_state_folder_and_cache_are_closed(old_machines, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(old_machines / "server"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(old_machines / "ben"))
+    protect_user_folders()
+    assert open_to_others(old_machines / "server" / "dcnr") == open_to_others(old_machines / "ben" / "dcnr") == []
+
+
+def test_an_old_store_outside_of_a_home_is_closed(old_machines):
+    store = old_machines / "server/dcnr/orchestrator/store"
+    FolderStore(store)
+    assert set(open_to_others(store)) <= {".", "probe"}
+
+
+def test_the_users_own_files_in_a_home_and_behind_its_links_stay_as_they_are(tmp_path):
+    (tmp_path / "serving").mkdir()
+    for name in ("notes.txt", "log.jsonl"):
+        (tmp_path / name).touch()
+    (tmp_path / "serving" / "link").symlink_to(tmp_path / "notes.txt")
+    tmp_path.chmod(0o755)
+    protect_home(tmp_path)
+    assert open_to_others(tmp_path) == [".", "notes.txt", "serving/link"]
+
+
+@pytest.mark.trial
+def test_a_network_that_has_served_leaves_nothing_open(tmp_path):
+    from dcnr.huggingface import read_pretrained
+
+    model, home = read_pretrained(small_qwen3.write(tmp_path / "model")), tmp_path / "network"
+    with LocalNetwork(home, 1, gateway=("--listen", "127.0.0.1:0")) as local, dcnr.connect(local.address) as net:
+        net.add_release(model, name="base")
+        assert "".join(net.generate("base", "Hi", 2, 0.0, 1.0, 1))
+    assert list(home.glob("*/serving/*"))
+    assert open_to_others(home) == []
