@@ -6,9 +6,10 @@ import sys
 import pytest
 
 import dcnr
+from dcnr.roles.state import protect_user_folders
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.store.folder import FolderStore
-from dcnr.system.private_files import protect_home, protect_user_folders
+from dcnr.system.private_files import protect_home
 from tests import released, small_qwen3
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="it reads modes")

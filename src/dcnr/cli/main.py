@@ -62,7 +62,7 @@ from dcnr.devtools import simulate
 from dcnr.devtools.bench import bench
 from dcnr.devtools.faults import chaos, demo
 from dcnr.platform import files, processes
-from dcnr.system.private_files import protect_user_folders
+from dcnr.roles.state import protect_user_folders
 
 _RESTARTING = frozenset({"join", "pnode"})
 """The commands whose process may replace itself, as after a hang."""

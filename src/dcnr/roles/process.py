@@ -139,9 +139,9 @@ async def _wait_while_borrowed(port: int) -> None:
 @contextlib.contextmanager
 def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, EventSink]]:
     """Lock the home and log into it, and if not ``quiet`` to stderr, too. With ``DCNR_LIFELINE=1``, end with the parent process."""
+    from dcnr.roles.state import protect_user_folders
     from dcnr.system import logs
     from dcnr.system.home import HomeFolder
-    from dcnr.system.private_files import protect_user_folders
 
     # Set this before gRPC is loaded, which would otherwise print its own message when a port is in use.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")

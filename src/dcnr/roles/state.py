@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from dcnr.platform import machine
+from dcnr.platform import files, machine
 
 STANDBY_COMMANDS = "commands"
 """File in a standby's home with the loopback address at which it takes commands."""
@@ -14,6 +14,12 @@ STANDBY_COMMANDS = "commands"
 def state_folder() -> Path:
     """Returns the folder of this user's homes, keys and services."""
     return machine.state_folder(os.environ)
+
+
+def protect_user_folders() -> None:
+    """Closes this user's folders for state and caches to other accounts. They only have files of DCNR."""
+    for folder in (state_folder(), machine.cache_folder(os.environ)):
+        files.make_private(folder)
 
 
 def client_key() -> Path:

@@ -1,11 +1,10 @@
-"""Closes the folders of earlier versions, and those that were copied or unpacked, to other accounts."""
+"""Closes a home to other accounts, also one of an earlier version or one that was copied."""
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
-from dcnr.platform import files, machine
+from dcnr.platform import files
 from dcnr.system.home_cleanup import LOGS, OWN_NAMES, PERSISTED
 
 _OF_OTHER_ROLES = (
@@ -14,12 +13,6 @@ _OF_OTHER_ROLES = (
     *("admission.json", "peers.json", "continuation.json", "gpu.json", "[0-9a-f]" * 64 + ".json"),
 )
 """Patterns for the entries of a home that :mod:`~dcnr.system.home_cleanup` does not name."""
-
-
-def protect_user_folders() -> None:
-    """Closes this user's folders for state and caches, which only have files of DCNR."""
-    for folder in (machine.state_folder(os.environ), machine.cache_folder(os.environ)):
-        files.make_private(folder)
 
 
 def protect_home(home: Path) -> None:
