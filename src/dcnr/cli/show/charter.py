@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 
 WIDTH = 15
 
+_READ_EVERYTHING = "keys", "orchestrators", "producers", "standbys"
+"""The lists of a charter whose holders, with their gateways, copies and backups, have all documents, submissions and questions."""
+
 
 def charter_values(charter: Charter) -> dict[str, Any]:
     optional = "approvals", "vote", "trusted_documents", "instructions"
@@ -99,7 +102,8 @@ def _differences(old: Charter, new: Charter) -> Iterator[str]:
             if before is not None:
                 yield f"all {word}s that producers add are allowed"
             continue
-        yield from (f"adds {word} {one}" for one in after if one not in (before or ()))
+        reads = ", which can read all of the community's data" if field in _READ_EVERYTHING else ""
+        yield from (f"adds {word} {one}{reads}" for one in after if one not in (before or ()))
         yield from (f"removes {word} {one}" for one in before or () if one not in after)
         if before and not after:
             yield f"names no {word} any more"
