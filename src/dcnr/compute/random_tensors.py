@@ -17,10 +17,7 @@ _CHUNK = 1 << 20
 def normal(
     *, seed: int, vnode: VNodeId, parameter: str, shape: tuple[int, ...], std: float, dtype: torch.dtype
 ) -> Tensor:
-    """Normal(0, std) values by the method of Box and Muller (1958) on 53-bit uniforms, rounded to ``dtype``.
-
-    bfloat16 is rounded from float32, because versions of torch differ in how they round it from float64.
-    """
+    """Normal(0, std) values by the method of Box and Muller (1958) on 53-bit uniforms, rounded once to ``dtype``."""
     values = torch.empty(shape, dtype=dtype)
     flat = values.view(-1)
     generator = stream("weights", seed, vnode, parameter)
@@ -31,8 +28,7 @@ def normal(
         radius = np.sqrt(-2.0 * np.log((uniform[0::2] + 1.0) * 2.0**-53))
         angle = uniform[1::2] * (2.0 * np.pi * 2.0**-53)
         pairs = np.stack([radius * np.cos(angle), radius * np.sin(angle)], axis=1).reshape(-1)[:count] * std
-        rounded = pairs if dtype == torch.float64 else pairs.astype(np.float32)
-        flat[first : first + count].copy_(torch.from_numpy(rounded))
+        flat[first : first + count].copy_(torch.from_numpy(pairs))
     return values
 
 
