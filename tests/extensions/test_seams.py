@@ -168,7 +168,7 @@ def test_a_probe_concerns_only_the_models_with_its_type(later, monkeypatch):
 
 
 def test_the_probes_that_name_the_portable_class_are_frozen():
-    stored = json.loads((HERE.parents[1] / "docs/reference/numeric/amd-epyc-26-2.json").read_text())["kernels"]
+    stored = json.loads((HERE.parents[1] / "docs/reference/numeric/amd-epyc-25-1.json").read_text())["kernels"]
     assert {name for name, _ in library_results()} <= set(stored)
 
 

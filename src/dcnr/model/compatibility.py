@@ -66,7 +66,7 @@ def _arithmetic(kind: NodeType, config: Settings | None = None) -> set[str]:
     """Returns the capabilities that identify the bits of a node type, or of a node with ``config``: the revision and the portable probe."""
     probe = []
     if kind.probe is not None and (config is None or kind.probe.covers(config)):
-        probe.append(f"{kind.name} probe {kind.probe.digest}")
+        probe.append(f"{kind.name} probe {kind.probe.first_digest or kind.probe.digest}")
     return {_type_capability(kind.name, kind.revision, kind.package), *probe}
 
 

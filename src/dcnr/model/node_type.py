@@ -261,6 +261,8 @@ class Probe:
     digest: str
     keys: tuple[str, ...] = ()
     """For a type that the frozen probes cover: the later config keys for which it needs this one."""
+    first_digest: str = ""
+    """The digest with which the probe was released, if newer libraries compute another. Records and PNodes still name the probe by it."""
 
     def covers(self, settings: Settings) -> bool:
         return not self.keys or any(settings.get(key) for key in self.keys)

@@ -314,7 +314,8 @@ _ATTENTION = NodeType(
     probe=Probe(
         keys=_OPTIONS,
         example=Example(config=_PROBED | dict.fromkeys(_SWITCHES, True), inputs=((37, 67),)),
-        digest="6f199af82fdd",
+        digest="52388f7bfcfb",
+        first_digest="6f199af82fdd",
     ),
     matrices=_PROJECTIONS,
     state=arithmetic.kv_cache,
@@ -342,7 +343,8 @@ TYPES = (
         kernel_families=lambda _settings, _inputs: (VARIANT_KERNELS, BASE_KERNELS),
         probe=Probe(
             example=Example(config=_PROBED | {"output_gate": True}, inputs=((37, 67), (37, 2, 1, 35))),
-            digest="2fa86bcbe72e",
+            digest="1a1f1ed14cdb",
+            first_digest="2fa86bcbe72e",
         ),
     ),
     NodeType(

@@ -160,7 +160,8 @@ TYPES = (
         probe=Probe(
             keys=("softcap",),
             example=Example(config={"in_dim": 67, "out_dim": 131, "softcap": 7.0}, inputs=((13, 67),)),
-            digest="8f31a5873107",
+            digest="2b565011c8cf",
+            first_digest="8f31a5873107",
         ),
         matrices=(("weight",),),
         lora_targets=_linear_targets,

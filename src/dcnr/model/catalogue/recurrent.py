@@ -266,7 +266,8 @@ TYPES = (
         saved=_conv_saved,
         probe=Probe(
             example=Example(config={"dim": 67, "kernel_size": 4, "activation": "silu"}, inputs=((13, 67),)),
-            digest="fce370f640d9",
+            digest="3911acece5c8",
+            first_digest="fce370f640d9",
         ),
     ),
     NodeType(
@@ -301,6 +302,8 @@ TYPES = (
         state=_delta_state,
         saved=_delta_saved,
         scratch=_delta_scratch,
-        probe=Probe(example=_delta_example(_CHUNK + 13, 3, 6, 19, 35), digest="87a84f487543"),
+        probe=Probe(
+            example=_delta_example(_CHUNK + 13, 3, 6, 19, 35), digest="14f6ab219eb5", first_digest="87a84f487543"
+        ),
     ),
 )
