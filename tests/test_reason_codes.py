@@ -37,6 +37,8 @@ RELEASED = {
     "it needs 2 s per microbatch, and the CPU's threads 1 s": "gpu_unsuited",
     "the model computes in float64, and GPUs only in float32": "gpu_unsuited",
     "name: 'tiny' is the name of a release, choose another one": "name_refused",
+    "peer a was excluded from community b: its producers and governors can admit it again": "excluded",
+    "this machine is not a member of the community, or was excluded with the invite by which it joined.": "excluded",
     "example 2: This model's maximum context length is 64 tokens": "",
     "the store is away": "",
     "": "",

@@ -32,6 +32,9 @@ class Endless:
     def __init__(self, floods):
         self.running, self._floods, self._changed = 0, floods, asyncio.Event()
 
+    async def authorize(self, caller, key):
+        return True
+
     async def until_running(self, count):
         async with asyncio.timeout(DEADLINE_S):
             while self.running != count:

@@ -17,6 +17,7 @@ from dcnr.transport.grpc import server as server_module
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.downloads import serve_read
 from dcnr.transport.grpc.generated import services_pb2
+from dcnr.transport.grpc.status import watch_nobody
 from dcnr.transport.grpc.uplink import ConnectionWindow, Uplink
 from dcnr.transport.grpc.uploads import UploadReceiver
 from tests.proxy import Fault
@@ -116,7 +117,7 @@ async def test_a_silent_reader_gets_one_window_and_stops_no_other_one() -> None:
 
     limits, full = replace(LIMITS, uplink_pause_s=0.01), asyncio.Event()
     uplink, reader = Uplink(limits), Silent(services_pb2.GetObject(key="k"))  # type: ignore[arg-type]
-    serving = asyncio.create_task(serve_read(Holding(), limits, uplink, None, reader))
+    serving = asyncio.create_task(serve_read(Holding(), limits, uplink, watch_nobody, None, reader))
     await full.wait()
     assert not uplink.state.has_room()
     await ConnectionWindow(limits, uplink).begin(1, last=False)

@@ -286,6 +286,9 @@ class Shelf:
     async def get_object(self, key: str, token: str, start: int = 0) -> Any:
         raise NotFound(key)
 
+    async def authorize(self, caller: object, key: str) -> bool:
+        return True
+
     async def signed_object(self, key: str, token: str) -> None:
         return None
 

@@ -107,6 +107,10 @@ class Data:
     late: DCNRError | None = None
     signed: dict[str, str] = field(default_factory=dict)
     asked: list[str] = field(default_factory=list)
+    is_public: bool = True
+
+    async def authorize(self, caller: object, key: str) -> bool:
+        return self.is_public
 
     async def signed_object(self, key: str, token: str) -> tuple[int, str] | None:
         self.asked.append("signed")
@@ -367,6 +371,10 @@ async def test_a_state_comes_from_its_signed_address(tmp_path: Path) -> None:
             async with DataClient(service.address) as client:
                 assert await client.get_dataset_object(key) == data
                 assert service.data.asked == ["signed", "stream"], "clients may be far from the store"
+            service.data.is_public = False
+            async with DataClient(lambda peer: service.address) as client:
+                assert await client.get_object(PeerId("p"), SessionId("s"), sha256, "token") == data
+                assert service.data.asked == ["signed", "stream", "stream"], "a private object is never presigned"
 
 
 @pytest.mark.parametrize("wrong", ["missing", "other bytes", "longer", "shorter", "nobody listens", "a file"])
