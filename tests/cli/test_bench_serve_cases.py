@@ -58,6 +58,7 @@ def test_the_comparison_with_another_version_needs_its_sources(options):
     ("cases", "goals"),
     [
         pytest.param("prefill,signing", [1.5, 0.15, 1.75, 0.15, 3, 0.03, 0.03], marks=pytest.mark.trial),
+        pytest.param("validation", [1.5, 1.3] * 2, marks=pytest.mark.trial),
         pytest.param(
             "drafts,overhead,stages,turns,up", [1.35, 0.97, 0.97, 1.6, 16, 2], marks=pytest.mark.trial(long=True)
         ),

@@ -252,7 +252,7 @@ async def test_wrong_responses_at_once_do_not_make_a_first_stage_count_as_unreac
 
 
 async def test_the_auditor_hears_of_the_prompt_first_and_pieces_are_shown_while_the_replica_goes_on(monkeypatch):
-    monkeypatch.setattr(replica_streams, "_PAUSE_MOST_S", 0.0)
+    monkeypatch.setattr(replica_streams, "_PIECE_S", 0.0)
     network = Audited(FIRST)
     network.breaks[FIRST.peer] = [(5, None)]  # It never finishes.
     async with network.opened() as answers:

@@ -59,7 +59,7 @@ async def audited(net: AsyncClient, receipt: m.Signed) -> dict[str, Any]:
 
 def own(address, peers):
     with dcnr.connect(address) as client:
-        make_members(client, peers)
+        make_members(client, peers, "Ana")
 
 
 def third_pnode(address, known):

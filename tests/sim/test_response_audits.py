@@ -426,6 +426,8 @@ def test_the_work_for_a_report_grows_neither_with_the_pnodes_nor_with_the_disput
     small = machine._effects.nodes[village.pnodes[2].peer]
     machine._effects.nodes.update(dict.fromkeys(map(str, range(1000)), small))
     monkeypatch.setattr(AuditorSet, "obstacle", lambda *_: f"is obstacle {next(examined)}")
+    machine._models.audits.reconcile(every_audit=True)
+    examined = count()
     machine._models.audits.reconcile()
     assert 0 < next(examined) < 50
 

@@ -23,9 +23,9 @@ from dcnr.protocol.inference import CHECKED, UNCHECKED, WRONG
 
 logger = logging.getLogger(__name__)
 
-_PAUSE_FACTOR, _PAUSE_MOST_S = 2.0, 2.0
-"""Pause before the next piece, as a multiple of the time that the last verdict took, and its bound. An audit of a few tokens costs little
-more than one decode step, so without a pause the auditor would be as busy as the replica. The last piece never waits."""
+_PIECE_TOKENS, _PIECE_S = 8, 1.0
+"""After the first token, a piece is due when it has this many tokens, or this long after the last verdict. An audit reads all weights once,
+so with one for each token, the auditor would be as busy as the replica."""
 
 
 class ReplicaStreams:
@@ -71,20 +71,20 @@ class ReplicaStreams:
                     held.append(chunk)
                 if not arrived.empty():  # The newest receipt is for all tokens that have arrived.
                     continue
-                if chunk and not chunk.finish and (not held or loop.time() < due_at):
+                count = len(response.tokens)
+                is_due = count >= response.validated + _PIECE_TOKENS or (held and loop.time() >= due_at)
+                if chunk and not chunk.finish and not is_due:
                     yield replace(KEEPALIVE, queue_place=DECODING if response.tokens else chunk.queue_place)
                     continue
-                if response.receipt and (count := len(response.tokens)) > response.validated:
-                    asked_at = loop.time()
+                if response.receipt and count > response.validated:
                     tasks.append(verdict := asyncio.create_task(self._validator.verdict(response, response.receipt)))
                     while not verdict.done():
                         yield replace(KEEPALIVE, queue_place=DECODING)
                         await asyncio.wait({verdict}, timeout=self._client.limits.response_keepalive_s)
-                    completion.heard_at = now = loop.time()
+                    completion.heard_at = loop.time()
                     if (reply := tasks.pop().result()).result != CHECKED:
                         break
-                    due_at = now + min(_PAUSE_FACTOR * (now - asked_at), _PAUSE_MOST_S)
-                    response.validated, attempts = count, 0
+                    response.validated, attempts, due_at = count, 0, loop.time() + _PIECE_S
                 while held:
                     yield held.pop(0)
                 if chunk is None:

@@ -33,7 +33,6 @@ from dcnr.inference_types import Sampling
 from dcnr.roles.client import connect_async
 from dcnr.roles.text_models import TextModel, TextModels
 from dcnr.runtime.switch import Switch
-from dcnr.trust.readers import TRUSTED_DATA, Privacy
 
 PROMPTS: Final = tomllib.loads(files(__package__).joinpath("serve_prompts.toml").read_text("utf-8"))
 _SETTING: Final = Setting("Riverside Rowing Club", "2025-05-12")
@@ -137,8 +136,8 @@ async def respond(
     stop_tokens: Sequence[int] = (),
     cache_salt: str = "",
     drafts: bool = True,
-    privacy: Privacy = TRUSTED_DATA,
     follows: str = "",
+    seed: int = 0,
 ) -> TimedResponse:
     """Requests a greedy completion."""
     response, begun = TimedResponse(), time.perf_counter()
@@ -147,11 +146,10 @@ async def respond(
         prompt=tuple(prompt),
         max_tokens=max_tokens,
         sampling=greedy,
-        seed=0,
+        seed=seed,
         stop_tokens=tuple(stop_tokens),
         cache_salt=cache_salt,
         drafts=drafts,
-        privacy=privacy,
         follows=follows,
     )
     async with aclosing(model.stream(params)) as chunks:

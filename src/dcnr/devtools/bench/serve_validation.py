@@ -69,9 +69,10 @@ async def validation(pools: Pools, rounds: int) -> AsyncGenerator[Figure]:
 
 
 async def _answer(model: TextModel, prompt: tuple[int, ...], asker: str, machine: PeerId) -> TimedResponse:
-    """Has ``machine`` answer a member who has opened her questions, without a cached prefix."""
-    privacy = Privacy(audience=Audience.MEMBERS, person=asker)
-    response = await respond(model, prompt, TOKENS, cache_salt=secrets.token_hex(8), privacy=privacy, follows=machine)
+    """Has ``machine`` answer a member who has opened her questions, without a cached prefix or verdict."""
+    hers = model.with_privacy(Privacy(audience=Audience.MEMBERS, person=asker))
+    seed = secrets.randbits(31)
+    response = await respond(hers, prompt, TOKENS, seed=seed, cache_salt=str(seed), follows=machine)
     if response.peer != machine:
         raise ComputeError("the trusted PNode has answered, expected the member's machine")
     return response
