@@ -49,6 +49,7 @@ def test_these_requests_are_stamped():
     with_key = (m.AddDocument, m.KeepAddressing, m.ModerateSubmission, m.SetDocumentDate, m.SetEncoder)
     with_key += (m.ErasePerson, m.ChangePerson, m.RevokeJoinLink, m.SetOrganizer)
     expected = {request: ["by"] for request in (*with_key, m.CompareStore, m.DeliverSetAside)}
+    expected |= {m.FetchGovernorKey: ["machine"], m.ReleaseGovernorKey: ["by"]}
     expected |= {m.FollowChanges: ["peer"], m.ReportStandby: ["state"]}
     expected |= {m.ReportAnswer: ["reporter"], m.FollowReplicas: ["reporter", "reader"]}
     expected |= {m.Generate: ["reader"], m.Forward: ["reader"]}

@@ -7,23 +7,32 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dcnr.cli.connection import open_client
+from dcnr.cli.governor_key import BACK_UP, fetch_key, say_fetched
+from dcnr.cli.options import NetworkOption
+from dcnr.cli.pnode_argument import HELP, identified, named_id
 from dcnr.cli.show.output import say, warn
-from dcnr.errors import Unavailable, UsageError
+from dcnr.errors import Refused, Unavailable, UnknownName, UsageError
 from dcnr.platform import files
 from dcnr.platform.shell import quote
-from dcnr.roles.state import client_key
+from dcnr.roles.state import client_key, joined_home, key_moved, state_folder
 
 if TYPE_CHECKING:
     from dcnr.runtime.keys import PrivateKey
 
-app = typer.Typer(help="Show, replace or back up the key that identifies you.", no_args_is_help=True)
+app = typer.Typer(help="Show, replace, move or back up the key that identifies you.", no_args_is_help=True)
 
 
 def open_identity(file: Path | None = None) -> PrivateKey:
-    """Returns the user's private key, or the one in ``file``, creating it on first use. Raises :class:`Unavailable`, ``OSError``."""
+    """Returns the user's private key, or the one in ``file``, creating it on first use. Raises :class:`Unavailable`, ``OSError``,
+    and :class:`Refused` on a server whose key has moved."""
     from dcnr.runtime.keys import open_key
 
     path = file or client_key()
+    if file is None and key_moved().exists() and not path.exists():
+        raise Refused(
+            "this command signs with the governor's key, which has moved from this server to the founder's own machine: run it there"
+        )
     files.make_private_folder(path.parent)
     return open_key(path)
 
@@ -80,16 +89,22 @@ def new(
             f"Your old key {old} is kept in {kept}: `dcnr identity new --from {quote(str(kept))} --replace` restores it"
         )
     files.make_private_folder(path.parent)
-    say((open_identity() if source is None else copy_key(source, path)).key.hex())
+    say((open_identity(path) if source is None else copy_key(source, path)).key.hex())
 
 
 @app.command("backup")
 def backup(
     file: Annotated[Path, typer.Argument(help="The file to write, for example on a USB stick. It must not exist.")],
 ) -> None:
-    """Copy your private key to a file. Whoever has this file can act in your name, so keep it where only you can read it."""
+    """Copy your private key to a file. Whoever has this file can act in your name, so keep it where only you can read it.
+
+    A server on the internet that still has this key then deletes its own copy. If it has offered the key to this machine, that is fetched first.
+    """
+    from dcnr.roles.governor_key import release
     from dcnr.runtime.keys import copy_key
 
+    if (fetched := fetch_key(joined_home())) not in (None, client_key()):
+        say_fetched(fetched)
     if not own_key():
         open_identity()
         warn(
@@ -103,3 +118,35 @@ def backup(
         raise UsageError(f"{file} exists, and a backup never replaces a file: choose another name") from error
     say(f"copied the key {key.key.hex()} to {file}")
     warn(f"To restore it on any machine:  dcnr identity new --from {quote(str(file))}")
+    is_backup = open_identity(file).key == key.key and not file.resolve().is_relative_to(state_folder().resolve())
+    if is_backup and release():
+        say("The server has deleted its copy of this key. From now on, run the commands that sign on this machine.")
+
+
+@app.command("move")
+def move(machine: Annotated[str, typer.Argument(help=f"{HELP}.")], network: NetworkOption = None) -> None:
+    """On a server: move your governor's key to a trusted machine of your own.
+
+    The server keeps its copy until `dcnr identity backup` on that machine has fetched the key and made a backup.
+    """
+    from dcnr.roles.governor_key import offer
+    from dcnr.roles.joining import local_key
+
+    with open_client(network) as net:
+        server, nodes = net.status().descriptor.peer, net.nodes()
+    if local_key(server) == client_key():
+        raise UsageError(
+            "run this command on the server that `dcnr init` has set up, with the account that has done so"
+        )
+    open_identity()
+    beginning = named_id(machine, nodes)
+    match [info for info in nodes if info.descriptor.peer.startswith(beginning)]:
+        case [info] if info.operator and not info.untrusted:
+            offer(machine=info.descriptor.peer)
+            say(f"Only {identified(info)} may fetch the key. Finish there, as with a USB stick:\n  {BACK_UP}")
+        case [info]:
+            raise Refused(
+                f"{identified(info)} is not trusted. If it is yours, first run:  dcnr trust issue {beginning}"
+            )
+        case _:
+            raise UnknownName(f"expected one PNode that `dcnr nodes` shows, found {machine!r}")

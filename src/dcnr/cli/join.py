@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -15,6 +16,7 @@ import typer
 
 from dcnr.cli.flags import PNODE, headings, pnode_flags, pnode_keywords, spelled
 from dcnr.cli.gateway import has_packages
+from dcnr.cli.governor_key import fetch_key, say_fetched
 from dcnr.cli.metrics import MetricsOption, open_metrics, parse_metrics
 from dcnr.cli.misbehave import MisbehaveOption, parse_misbehaviors
 from dcnr.cli.options import GroupOption, KeepAwakeOption, KeepServingOption, PNodeHomeOption
@@ -166,11 +168,19 @@ def join(
             **options,
             tell=_tell,
             tell_group=_tell,
+            joined=partial(_fetch_key, folder, options["http_proxy"]) if invite else lambda: None,
             page=page,
             misbehave=kinds,
             metrics=open_metrics(chosen.get("metrics"), folder),
             restart_with=restart_with,
         )
+
+
+def _fetch_key(home: Path, http_proxy: str) -> None:
+    """Fetches the governor's key for the founder's machine, whose invite also grants a copy of the store."""
+    if copy_home(home).exists():
+        with suppress(OSError):  # A service may only write its home, so `dcnr service install` fetches the key too.
+            say_fetched(fetch_key(home, http_proxy))
 
 
 def _check_loopback(invite: Invite) -> None:

@@ -7,7 +7,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
+from dcnr.cli import governor_key
 from dcnr.cli.connection import open_client
+from dcnr.cli.identity import own_key
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show import guests, health, standbys
 from dcnr.cli.show.invitations import organizer_warnings, unconfirmed_warnings
@@ -18,6 +20,7 @@ from dcnr.errors import Unavailable, Unreachable
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
     from dcnr.protocol.messages import StandbyState
+    from dcnr.trust.charter import Charter
 
 
 def status(network: NetworkOption = None, json: JsonOption = False) -> None:
@@ -36,13 +39,15 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         with suppress(Unavailable):  # Its start is slow, and it does not know its sessions yet.
             problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
         nodes = net.nodes()
-        servers = _servers(net) if is_alone_on_bucket(now) else 1
+        servers = len(_charter(net).orchestrators) if is_alone_on_bucket(now) else 1
+        is_governor = now.keeps_governor_key and own_key() in _charter(net).keys
     names = Names(nodes, ids=Verbose.on)
     domains = domains_of(now)
     warnings = [
         *health.warnings(now, nodes, servers),
         *unconfirmed_warnings(now.unconfirmed_people),
         *organizer_warnings(now),
+        *governor_key.warnings(now, nodes, is_governor=is_governor),
     ]
     warnings += [printable(names.in_text(warning)) for warning in (*now.serving_warnings, *now.expiry_warnings)]
     warnings += map(printable, now.training_warnings)
@@ -128,8 +133,7 @@ def _advising_on_loss(network: str | None) -> Iterator[None]:
         raise
 
 
-def _servers(net: Client) -> int:
-    """The number of servers that the charter names."""
+def _charter(net: Client) -> Charter:
     from dcnr.system.charter_files import read_draft
 
-    return len(read_draft(net.charters()).charters.current.orchestrators)
+    return read_draft(net.charters()).charters.current

@@ -79,6 +79,7 @@ _CALLS: dict[Access, tuple[str, ...]] = {
         *("QuerySessions", "ReadSession", "FollowSession", "GetDataset", "ListDatasets", "GetAudiences", "GetEvidence"),
         *("Generate", "Forward", "FollowReplicas", "Answer", "ReportAnswer", "CheckFit"),
         *("Certify", "ListCertificates"),  # A certificate has the signature of an operator, whoever brings it.
+        "FetchGovernorKey",  # Only the one machine gets it that the server's user has named.
     ),
     MEMBERS: (
         *_DOCUMENT_CALLS,
@@ -115,7 +116,7 @@ _CALLS: dict[Access, tuple[str, ...]] = {
         *("ChangePerson", "ListPeople", "CreateJoinLink", "ListJoinLinks", "RevokeJoinLink"),
         *("ProposeMachine", "ListMachines"),
     ),
-    _GOVERNORS: ("ListSetAside", "AcceptSetAside"),
+    _GOVERNORS: ("ListSetAside", "AcceptSetAside", "ReleaseGovernorKey"),
     _STANDBYS: ("ReportStandby", "FollowChanges", "DeliverQueue"),
     _BACKUPS: ("ListStore", "ReadStore", "InspectStandby"),
     _DELIVERIES: ("CompareStore", "DeliverSetAside"),
@@ -156,7 +157,7 @@ def _lacks_role(caller: Caller, call: str, access: Access) -> str:
             "invite it can join: `dcnr leave` ends its PNode if one runs, then `dcnr join INVITE`"
         )
     if access is _GOVERNORS:
-        return f"only governors decide about what was set aside, and your key is not one: {key}"
+        return f"only governors decide about this ({call}), and your key is not one: {key}"
     if access.roles.isdisjoint((PRODUCER, MEMBER)):
         return f"{call} is for {access.named}, and the charter does not name {key}"
     return (

@@ -20,6 +20,7 @@ from dcnr.protocol.erasure import *
 from dcnr.protocol.forward_passes import *
 from dcnr.protocol.frames import *
 from dcnr.protocol.gossip import *
+from dcnr.protocol.governor_key import *
 from dcnr.protocol.health import *
 from dcnr.protocol.heartbeats import *
 from dcnr.protocol.hosting import *

@@ -259,6 +259,8 @@ class Status(Message):
     too_old: tuple[TooOld, ...] = ()
     store_full: bool = False
     """Whether new data is refused for lack of space."""
+    keeps_governor_key: bool = False
+    """Whether a governor's key is on this server, which it should leave. It is only set for ``GetStatus.people``."""
 
     @property
     def serving_warnings(self) -> tuple[str, ...]:

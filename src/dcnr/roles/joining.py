@@ -97,15 +97,21 @@ def local_key(orchestrator: PeerId) -> Path:
 def _machine(home: Path, person: Security) -> Security | None:
     """Returns the credentials of this machine's PNode, if it is a member and its charter does not name the user."""
     known = community_of(home)
-    if known is None or known.community != person.community.id or not (home / _ADMISSION).exists():
+    if known is None or known.community != person.community.id:
         return None
     charter = open_community(known.community, known.charters).charter
     if person.signer.key.hex() in (*charter.producers, *charter.keys):
         return None
+    return machine_security(home, person.community)
+
+
+def machine_security(home: Path, community: Community, http_proxy: str = "") -> Security | None:
+    """Returns the credentials of the PNode with this home; ``None`` = it has no admission."""
+    if not (home / _ADMISSION).exists():
+        return None
     saved = _parse(read_file(home / _ADMISSION))
-    machine = Security(
-        signer=open_key(home / "key"), peer=Admission.from_bytes(saved.body).peer, community=person.community
-    )
+    peer = Admission.from_bytes(saved.body).peer
+    machine = Security(signer=open_key(home / "key"), peer=peer, community=community, http_proxy=http_proxy)
     machine.admission = (saved,)
     return machine
 

@@ -23,7 +23,8 @@ from dcnr.orchestrator.primary import PrimaryRole
 from dcnr.platform import processes
 from dcnr.protocol.messages import GetStatus, Message, SessionList, SessionQuery, Status
 from dcnr.roles import last_store, succession, training_requests
-from dcnr.roles.joining import found_or_find, has_charter
+from dcnr.roles.governor_key import WithGovernorKey
+from dcnr.roles.joining import found_or_find, has_charter, local_key
 from dcnr.roles.orchestrator_options import OrchestratorOptions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring, default_commands_address
 from dcnr.roles.own_addresses import OwnAddresses
@@ -107,6 +108,9 @@ class OrchestratorProcess:
         calls: ClientCalls = self._driver.clients
         if store.mirror is not None:
             calls = _WithMirror(calls, store.mirror)
+        # With another home, this machine's gateway and commands need the user's key themselves (`local_key`).
+        if store.security is not None and local_key(self._folder.peer) != client_key():
+            calls = WithGovernorKey(calls=calls, store=store.plain, community=store.security.community)
         standbys = await self._with_standbys(store, calls)
         data = self._data_service(store.shared)
         hub = await self._listen(store, standbys or calls, data)

@@ -71,6 +71,7 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
 
             joining = join_first(folder, options.invite, options.http_proxy, os.environ)
             asyncio.run(forgetting_if_refused(joining, folder.path))
+            options.joined()
         if tell is not None:
             tell(f"others see this machine as {options.name or invented(folder.peer)}")
         capabilities = _capabilities(options)

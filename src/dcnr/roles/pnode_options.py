@@ -194,6 +194,8 @@ class PNodeOptions:
     )
     tell_group: Callable[[str], None] = logging.getLogger("dcnr.roles.pnode").info
     """Callback that gets status lines about the group of machines that this PNode leads: how to join it, and how large it is."""
+    joined: Callable[[], None] = lambda: None
+    """Callback for the moment after the first attempt to join a community."""
     page: DashboardOptions | None = None
     """Settings of the web page on which the volunteer watches and controls this PNode. It needs a community and ``tell``."""
     restart_with: Sequence[str] = ()

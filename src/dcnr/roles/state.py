@@ -27,6 +27,16 @@ def client_key() -> Path:
     return state_folder() / "client" / "key"
 
 
+def key_offer() -> Path:
+    """On a server, the file that names the machine which may fetch the user's key."""
+    return client_key().with_name("offer.json")
+
+
+def key_moved() -> Path:
+    """On a server, the file that says that the user's key was deleted, because it has moved to another machine."""
+    return client_key().with_name("moved")
+
+
 def orchestrator_store() -> Path:
     """The store of `dcnr orchestrator` and `dcnr init` in their default home."""
     return state_folder() / "orchestrator" / "store"

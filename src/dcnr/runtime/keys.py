@@ -71,6 +71,11 @@ def open_api_keys(path: Path) -> tuple[tuple[str, ...], bool]:
     return keys, made
 
 
+def keep_key(path: Path, seed: bytes) -> bool:
+    """Writes a private key into a file, unless that exists. Returns whether the file has this key. Raises ``OSError``."""
+    return _read_private(path, lambda: seed) == seed
+
+
 def copy_key(source: Path, target: Path) -> PrivateKey:
     """Copy a key file to or from a backup. Raises :class:`Unavailable` if the source is no key, ``FileExistsError`` if the target exists."""
     with open(source, "rb") as file:

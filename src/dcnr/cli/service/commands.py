@@ -11,6 +11,7 @@ import typer
 from dcnr.cli import layers
 from dcnr.cli.domain import record_consent, refuse_root, require_ports
 from dcnr.cli.gateway import open_keys
+from dcnr.cli.governor_key import fetch_key, say_fetched
 from dcnr.cli.identity import open_identity
 from dcnr.cli.options import JsonOption
 from dcnr.cli.orchestrator import serves_community
@@ -19,6 +20,7 @@ from dcnr.cli.show.output import print_json, print_table, say, warn
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import UnknownName, UsageError
 from dcnr.platform import processes
+from dcnr.roles.state import copy_home
 
 if TYPE_CHECKING:
     from dcnr.cli.service.definition import Service
@@ -82,6 +84,8 @@ def install(
         say(f"https://{service.domain.name} has its certificate. If a browser cannot connect, {OPEN_PORTS}.")
     say(lifecycle.MANAGERS[service.manager].persist())
     say(f"`dcnr service logs {service.name}` shows what it does, and `dcnr service uninstall {service.name}` ends it.")
+    if name == "join" and parsed.params["invite"] and copy_home(Path(service.home)).exists():
+        say_fetched(fetch_key(Path(service.home), parsed.params["http_proxy"] or ""))
     if name == "join" and (parsed.params["invite"] or parsed.params["lan"]):
         report_disk_check(service)
     if service.is_pnode:

@@ -63,7 +63,7 @@ def invite_key(invite: str) -> str:
     return f"{_INVITES}{invite}.json"
 
 
-def _slot_key(invite: str, number: int) -> str:
+def slot_key(invite: str, number: int) -> str:
     return f"{_INVITES}{invite}/{number:020d}"
 
 
@@ -329,7 +329,7 @@ class Admissions:
     async def joined_by(self, invite: str) -> list[PeerId]:
         """Returns the machines that have used an invite, oldest first."""
         peers: list[PeerId] = []
-        while (data := await self._effects.read(_slot_key(invite, len(peers) + 1))) is not None:
+        while (data := await self._effects.read(slot_key(invite, len(peers) + 1))) is not None:
             peers.append(PeerId(data.decode(errors="replace")))
         return peers
 
@@ -397,7 +397,7 @@ class Admissions:
         stored = _parse_invite(await self._effects.read(invite_key(invite)) if message.join_key else None)
         if not stored.copy_secret or not stored.has_key(message.join_key):
             return ""
-        if await self._effects.read(_slot_key(invite, 1)) != message.peer.encode():
+        if await self._effects.read(slot_key(invite, 1)) != message.peer.encode():
             await self.take_slot(message)
         return "" if invite in self._community.closed else stored.copy_secret
 
@@ -434,7 +434,7 @@ class Admissions:
             if len(taken) >= stored.uses:
                 raise NotAdmitted(f"this invite is used up (number of machines: {stored.uses}): ask for a new one")
             place = len(taken) + 1
-            existing = await self._effects.write(_slot_key(invite, place), message.peer.encode())
+            existing = await self._effects.write(slot_key(invite, place), message.peer.encode())
             if len(taken) == place - 1:  # Another request may have been faster.
                 taken.append(message.peer if existing is None else existing.decode(errors="replace"))
         return invite
