@@ -65,7 +65,7 @@ def test_the_server_deletes_the_key_only_after_the_named_machine_has_a_backup(
 
     laptop.run("identity", "backup", "own.key")
     own = laptop.key.read_bytes()
-    assert (own != seed, "governor's key" in warnings()) == (True, False), "nothing is offered in a LAN"
+    assert (own != seed, "still on the server" in warnings()) == (True, False), "nothing is offered in a LAN"
     assert "is not trusted" in refusal("identity", "move", "guest")
     until(lambda: CliRunner().invoke(app, ["identity", "move", "laptop", *here]).exit_code == 0)
     assert "On your own machine, once it has joined:  dcnr identity backup FILE" in warnings()
@@ -90,6 +90,6 @@ def test_the_server_deletes_the_key_only_after_the_named_machine_has_a_backup(
     assert not any(seed in file.read_bytes() for file in processes.folder.rglob("*") if file.is_file())
     for words in (("charter", "propose", "--approvals", "2"), ("invite", "--trusted"), ("trust", "issue", guest.peer)):
         assert "has moved from this server" in refusal(*words)
-    assert "governor's key" not in warnings()
+    assert "still on the server" not in warnings()
     run("people", "add", "Ben", *here)
     assert "applies" in laptop.run("charter", "propose", "--approvals", "2")

@@ -136,18 +136,18 @@ class Club:
         """Runs the rest of the page's founding."""
         ana = self.ana
         with self.page as page:
-            self.remotely("scp", page)
+            assert "The server has deleted its copy" in page.run(ana, "dcnr identity backup").screen
+            assert not list(self.server.folder.glob(".local/state/dcnr/client/key*"))
             assert "certificate until" in page.run(ana, "dcnr status").screen
             assert re.search(r"Cem .* no ", page.run(ana, "dcnr people list").output)
             assert "Version 3 of the charter applies" in page.run(ana, "dcnr charter propose").output
-            self.remotely("ssh", page)
             assert f"{len(self._documents)} unchanged" in page.run(ana, "dcnr documents add").screen
         assert (DOMAIN if self._behind_nat else self.server.host.ipv4) in ana.run("dcnr invite").output
 
     def remotely(self, beginning, page):
-        """Runs a page's next `scp` or `ssh`, with the server's folder in place of a connection."""
+        """Runs a page's next `scp`, with the server's folder in place of a connection."""
         line = page.take(self.ana, beginning).replace(f"{REMOTE}:", f"{self.server.folder}/")
-        self.ana.run(line.replace(f"ssh {REMOTE}", f"cd {self.server.folder} &&").replace("scp ", "cp "))
+        self.ana.run(line.replace("scp ", "cp "))
 
     @asynccontextmanager
     async def browser(self, hosts=DOMAIN):

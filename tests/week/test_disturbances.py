@@ -47,7 +47,6 @@ class BusyClub:
         club.start_laptop(printed["own"], threads=1)
         club.ben.run(printed["volunteer"])
         self._key = printed["founder"].partition("#key=")[2]
-        club.ana.run(f"dcnr identity new --from {club.server.folder}/.local/state/dcnr/client/key --replace")
         options = "--steps 1000000 --lr 1e-5 --batch-size 16 --microbatches 16 --detach"
         club.ana.run(f"dcnr train current --data examples/club.csv --lora --name {SESSION} {options}")
 

@@ -126,6 +126,8 @@ async def test_members_keep_everything_and_the_status_has_no_warning(world, tmp_
         assert BETTER in await phone.ask(tab, FEE)
 
         until(lambda: old.versions() == [VERSION] * 3)
+        until(lambda: any("dcnr identity backup FILE" in text for text in old.status()["warnings"]))
+        assert "The server has deleted its copy" in old.laptop.run("dcnr identity backup stick/dcnr-key").screen
         until(lambda: not old.status()["warnings"])
         assert old.vote(BALLOTS[3:]) == "won"
         await phone.visit(anas_tab, founder, "Organize")

@@ -77,7 +77,6 @@ def fill_disk(club, ana, secret):
     ben = Person(club, stranger.call("join", secret=secret, name="Ben")["key"], PATIENCE_S)
     stranger.call("join", secret=secret, name="Eve")
     [private] = submit(ana, "Is this private?")["submissions"]
-    club.ana.run(f"dcnr identity new --from {club.disk}/state/dcnr/client/key --replace")
     club.ana.run("dcnr train current --data examples/club.csv --lora --steps 1 --name unneeded")
     ballast = test_full_disk.fill(club.disk)
 

@@ -95,6 +95,4 @@ class TwoServers(Club):
         return {"founder": founder, "members": members, "own": own, "volunteer": volunteer, "second": second}
 
     def move_key_home(self):
-        key = self.server.folder / ".local" / "state" / "dcnr" / "client" / "key"
-        self.ana.run(f"dcnr identity new --from {key} --replace")
-        key.unlink()
+        assert "The server has deleted its copy" in self.ana.run("dcnr identity backup stick/dcnr-key").screen

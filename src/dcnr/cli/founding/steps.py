@@ -14,6 +14,7 @@ from dcnr.cli.founding import bucket, second_server
 from dcnr.cli.founding.questions import NONE
 from dcnr.cli.founding.record import ORCHESTRATOR_PORT, Record, charter_file
 from dcnr.cli.founding.runner import StepRunner, await_orchestrator
+from dcnr.cli.governor_key import BACK_UP
 from dcnr.cli.invite_copy import CONTENTS
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.invitations import print_qr_code
@@ -21,8 +22,10 @@ from dcnr.cli.show.output import EXIT_FAILURE, say, warn
 from dcnr.errors import DCNRError
 from dcnr.huggingface.sources import local_gguf, means_gguf
 from dcnr.membership.identity import peer_of
+from dcnr.membership.invite import invite_id, parse_invite
 from dcnr.platform import allocator
 from dcnr.platform.shell import quote
+from dcnr.roles import governor_key
 from dcnr.roles.web import reachable_url
 from dcnr.system.charter_drafts import read_files
 from dcnr.trust.expiry import VALID_DAYS
@@ -84,7 +87,11 @@ class Founding(StepRunner):
         self._record.save()
         if not has_all_documents:
             say(f"Not all documents were added. To see why, or to retry:  dcnr documents add {quote(plan.documents)}")
-        say("\nBack up your key now, off this machine. Nobody can govern without it:\n  dcnr identity backup FILE")
+        if plan.domain and not plan.compute:
+            say("\nYour own machine's command also copies your key, without which nobody can govern.")
+            say(f"Back it up there. Then this server deletes its copy:\n  {BACK_UP}")
+        else:
+            say(f"\nBack up your key now, off this machine. Nobody can govern without it:\n  {BACK_UP}")
         say("From time to time, back up the community too, on a machine that has this key:\n  dcnr backup FILE")
 
     # --- steps ----------------------------------------------------------------------------------------------
@@ -144,6 +151,8 @@ class Founding(StepRunner):
         invite = self._invite()
         members = self._result("people", "link", "--url", self._url)
         own_invite = "" if plan.compute else self._own_invite("--copy")
+        if own_invite and plan.domain:
+            governor_key.offer(invite=invite_id(parse_invite(own_invite).join_key))
         # The founder's key is shown only once, so no failure after it ends the founding.
         own_link = "" if has_link else self._result("people", "add", plan.founder, "--url", self._url)["link"]
         self._appoint_founder()
