@@ -30,7 +30,7 @@ class Store:
         self.corrections: list[m.CorrectionInfo] = []
         self.requests: list[m.Message] = []
         self.error: Exception | None = None
-        self.trusted_only = False
+        self.trusted_only, self.community = False, ""
         self.readable = asyncio.Event()
         self.readable.set()
         for name, text in texts.items():
@@ -87,6 +87,7 @@ class Store:
             documents=page,
             more=len(infos) > 50,
             trusted_only=self.trusted_only,
+            community=self.community,
             encoder=self.encoder,
             encoder_off=self.encoder_off,
         )

@@ -114,12 +114,24 @@ async def test_an_outdated_index_is_rebuilt(tmp_path: Path, monkeypatch: pytest.
     assert reads(store) == 6
 
 
-async def test_without_an_orchestrator_only_the_index_of_the_same_network_is_searched(tmp_path: Path) -> None:
-    running = await opened(store := Store(**CLUB), tmp_path, "ours")
+async def test_without_an_orchestrator_a_communitys_documents_are_only_searched_for_a_moment(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alone = await opened(store := Store(**CLUB), tmp_path, "ours")
+    store.community = "Rowers"
+    running = await opened(store, tmp_path, "ours")
+    (source,) = await running.search("treasurer")
     store.error = Unreachable("no orchestrator answers")
+    assert await names(running, "treasurer") == ["board"]
+    monkeypatch.setattr(module, "_STALE_S", 0)
+    assert await names(alone, "treasurer") == ["board"]
     started = Library(store, tmp_path, "ours")
-    assert await names(running, "treasurer") == await names(started, "treasurer") == ["board"]
-    assert (running.trusted_only, started.trusted_only) == (False, True)
+    for asking in (running.search("treasurer"), running.passages([source.passage.id]), started.search("treasurer")):
+        with pytest.raises(Unavailable, match="still approved"):
+            await asking
+    store.error = None
+    assert await names(started, "treasurer") == ["board"]
+    store.error = Unreachable("no orchestrator answers")
     assert await names(Library(store, tmp_path, "theirs"), "treasurer") == []
 
 

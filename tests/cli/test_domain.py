@@ -2,13 +2,14 @@
 
 import re
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
 from dcnr.cli import domain
-from dcnr.cli.invite import _with_domains
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import Unavailable, UsageError
+from dcnr.membership.invite import invite_addresses
 from dcnr.orchestrator.community.domains import Domains
 from dcnr.platform import processes
 from dcnr.protocol.messages import DomainState
@@ -139,4 +140,4 @@ def test_an_orchestrator_keeps_few_reports_and_forgets_gateways_that_have_ended(
 )
 def test_an_invite_names_the_domain_and_then_the_addresses(addresses, added):
     domain = DomainState(name="chat.example.org", expires_unix_s=0.0, problem="")
-    assert _with_domains(addresses, [domain]) == added + addresses
+    assert invite_addresses(addresses, SimpleNamespace(domains=[domain], standbys=()), ()) == (*added, *addresses)

@@ -16,7 +16,7 @@ from tests.gateway.serving import Model, served
 from tests.gateway.test_joining import Calls
 from tests.gateway.test_people import KEYED
 from tests.orchestrator.test_erasure import dataset, freezing
-from tests.orchestrator.test_join_links import EVE, MAX, confirm
+from tests.orchestrator.test_join_links import EVE, MAX, confirm, stored_by_the_last_release
 from tests.orchestrator.test_moderation import document
 from tests.orchestrator.test_people import has, submit
 
@@ -29,8 +29,9 @@ async def test_an_unconfirmed_member_downloads_and_asks_and_an_organizer_confirm
     orchestrator, objects = calls.orchestrator, calls.orchestrator.store.objects
     for request in (confirm("Eve"), m.SetOrganizer(name="Eve", organizer=True)):
         orchestrator.ask(request)
-    orchestrator.review(EVE, orchestrator.ask(m.UploadDocument(key=MAX, text=document(MARKUP, "Flowerpot")))["id"])
-    orchestrator.review(EVE, orchestrator.ask(submit(MAX, "Call 0171-555?"))["submissions"][0])
+    with stored_by_the_last_release():
+        orchestrator.review(EVE, orchestrator.ask(m.UploadDocument(key=MAX, text=document(MARKUP, "Flowerpot")))["id"])
+        orchestrator.review(EVE, orchestrator.ask(submit(MAX, "Call 0171-555?"))["submissions"][0])
     orchestrator.ask(freezing(orchestrator))
 
     def text(key, **values):

@@ -82,6 +82,13 @@ async def two_servers():
         yield first, second, page
 
 
+async def let_in(page, server):
+    await shows(page, "Waiting for confirmation")
+    server.orchestrator.ask(confirm("Zoe"))
+    await page.evaluate(POLL)
+    await page.get_by_label("Your message").wait_for()
+
+
 async def ask(page, question):
     await page.get_by_label("Your message").fill(question)
     await page.keyboard.press("Enter")
@@ -106,11 +113,11 @@ async def test_a_page_joins_and_chats_at_the_other_gateway_and_returns():
         first.alive.clear()
         await enter(page, "Zoe")
         await shows(page, SINGLE_COPY)
+        await let_in(page, first)
         await ask(page, "One?")
         assert await answers(page, 1) == ["second"]
 
         first.alive.set()  # It now gets the join that the page has given up.
-        first.orchestrator.ask(confirm("Zoe"))
         await back_at(page, first)
         first.model.go_on = asyncio.Event()
         await ask(page, "Two?")
@@ -131,9 +138,7 @@ async def test_a_ballot_stays_at_the_gateway_of_its_pair_and_one_without_an_orch
     async with two_servers() as (first, second, page):
         first.away = True
         await enter(page, "Zoe")
-        await page.get_by_label("Your message").wait_for()
-        first.orchestrator.ask(confirm("Zoe"))
-        await page.evaluate(POLL)
+        await let_in(page, first)
         await page.goto(f"{first.url}/#/vote")
         await draw()
         await shows(page, "From the second.")

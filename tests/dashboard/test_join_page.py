@@ -61,17 +61,15 @@ async def test_a_person_joins_once_waits_for_confirmation_and_moves_to_a_second_
         await page.reload()
         await page.locator(".who", has_text=NAME).wait_for(state="attached")
         await page.locator(".offer").get_by_text("Safari may delete your conversations").wait_for()
-        await pictured(page, "offer")
-        for view in ("vote", "review"):
+        for view in ("documents", "review"):
             await page.goto(f"{url}/#join={SECRET}")
             await page.wait_for_url(f"{url}/")
-            await page.get_by_label("Your message").wait_for()
+            await shows(page, "Waiting for confirmation")
             await page.goto(f"{url}/#/{view}")
             await shows(page, "Waiting for confirmation")
         await pictured(page, "waiting")
         assert names(calls.orchestrator) == ["Ana", "Eve", "Max", NAME]
         calls.orchestrator.ask(confirm(NAME))
-        await page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
         await shows(page, "Nothing waits for your review")
 
         await page.goto(f"{url}/#/chat")

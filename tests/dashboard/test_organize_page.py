@@ -54,7 +54,10 @@ async def test_an_organizer_confirms_renews_removes_and_handles_join_links(langu
         await waiting.click()
         await shows(page, text("people.newcomers"))
         await pictured("people")
-        await press("people.confirm", page.get_by_role("listitem", name="Max", exact=True))
+        await press("people.confirm_several", page)
+        await dialog.get_by_label("Maximiliane").uncheck()
+        await pictured("several")
+        await dialog.get_by_role("button", name=text("people.confirm_chosen").format(count=1)).click()
 
         await press("people.renew", page.get_by_role("listitem", name="Max", exact=True))
         await press("people.renew", dialog)

@@ -1,6 +1,7 @@
 """What phones do to a member's page, in a real browser: they delete its storage, lock the screen, and lose the server."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
@@ -60,10 +61,50 @@ async def visit(page, address):
     await page.goto(address)
 
 
+async def sign_out(page):
+    await page.get_by_role("button", name="Sign out").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Sign out").click()
+
+
+async def test_signing_out_offers_the_export_and_leaves_nothing_although_another_tab_is_being_answered(tmp_path):
+    model = Model(piece_tokens=5)
+    async with (
+        served(model, KEYED, Watched(), Club()) as url,
+        browser(viewport=PHONE, profile=tmp_path) as page,
+    ):
+        await page.goto(f"{url}/#key={ANA}")
+        await ask(page, "When do we row?")
+        await shows(page, "Hello, world!")
+        await page.evaluate("localStorage['dcnr-chat/max/1'] = JSON.stringify({ messages: [] })")
+        model.go_on, other = asyncio.Event(), await page.context.new_page()
+        await other.goto(url)
+        await ask(other, "And where?")
+        await model.computes(1)
+        await other.get_by_label("Your message").fill("A draft")
+
+        await page.goto(f"{url}/#/devices")
+        await page.get_by_role("button", name="Sign out").click()
+        await shows(page, "somebody else has left")
+        await pictured(page, "sign-out")
+        async with page.expect_download() as download:
+            await page.get_by_role("button", name="Export my").click()
+        assert "When do we row?" in str(json.loads((await (await download.value).path()).read_text()))
+        await page.get_by_role("dialog").get_by_role("button", name="Sign out").click()
+        for tab in (page, other):
+            await shows(tab, "ask an organizer for a new one")
+        await model.computes(0)
+        for tab in (page, other):
+            assert await tab.evaluate("Object.keys({ ...localStorage, ...sessionStorage })") in (
+                [],
+                ["dcnr-community/"],
+            )
+        cached = await page.evaluate("caches.keys()")
+        assert (await page.context.cookies(), cached) == ([], [])
+
+
 async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server_is_off_and_knows_whom_to_ask():
     club = Club()
     async with phone(Model(piece_tokens=50), club) as (url, page):
-        page.on("dialog", lambda dialog: dialog.accept())
         assert await page.evaluate("[typeof AbortSignal.timeout, document.cookie]") == ["undefined", ""]
         assert [cookie["path"] for cookie in await page.context.cookies()] == ["/api/v1/cookie"]
         await page.evaluate("localStorage.clear()")
@@ -84,7 +125,7 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
         await page.goto(f"{url}/#/help")
         await shows(page, "ask Eve or Max for a new one")
         await page.goto(f"{url}/#/devices")
-        await page.get_by_role("button", name="Sign out").click()
+        await sign_out(page)
         await shows(page, "You are still signed in")
         await page.unroute("**/api/**")
 
@@ -100,7 +141,7 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
             async with page.expect_response("**/cookie/key"):
                 await visit(page, f"{url}/#key={ANA}")
             await page.goto(f"{url}/#/{view}")
-            await page.get_by_role("button", name="Sign out").click()
+            await sign_out(page)
             await shows(page, "ask an organizer for a new one")
             assert "API" not in await page.text_content("body")
             assert (await page.context.cookies(), await page.evaluate("localStorage['dcnr-key']")) == ([], None)
@@ -108,7 +149,6 @@ async def test_a_member_stays_signed_in_until_signing_out_reads_while_the_server
 
 async def test_another_key_deletes_the_cookie_and_a_proxy_that_refuses_it_keeps_nobody_signed_in():
     async with phone(Model(), Club()) as (url, page):
-        page.on("dialog", lambda dialog: dialog.accept())
         await page.evaluate("localStorage['dcnr-key'] = 'operator'")
         async with page.expect_response(lambda response: response.request.method == "DELETE"):
             await visit(page, f"{url}/#/chat")
@@ -117,7 +157,7 @@ async def test_another_key_deletes_the_cookie_and_a_proxy_that_refuses_it_keeps_
         await page.route("**/cookie/key", lambda route: route.fulfill(status=405))
         await visit(page, f"{url}/#key={ANA}")
         await page.goto(f"{url}/#/devices")
-        await page.get_by_role("button", name="Sign out").click()
+        await sign_out(page)
         await shows(page, "ask an organizer for a new one")
 
 

@@ -1,15 +1,14 @@
-"""Join links in a real community: the commands, and standbys of this version and of 4a2353c1."""
+"""Join links in a real community: the commands, and a standby."""
 
 import asyncio
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import aiohttp
 import pytest
 
 import dcnr
-from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
-from tests.e2e.test_moderation import RULES, example, local, send, waits_for  # noqa: F401
+from tests.e2e.test_moderation import RULES, local, send, waits_for  # noqa: F401
 from tests.e2e.test_people import call, run  # noqa: F401
 from tests.e2e.test_standby_pages import Standby
 from tests.gateway.serving import post
@@ -25,7 +24,7 @@ async def join(link, name, at=""):
 
 
 async def test_a_producer_makes_a_link_confirms_people_and_revokes_it(local, run):  # noqa: F811
-    assert "opens all documents" in await run("people", "link")
+    assert "wait until you let them in" in await run("people", "link")
     link = await run("people", "link", "--uses", 3, "--days", 1, "--json")
     ana, _, eve, late = [await join(link, name) for name in ("Ana", "Ben B.", "Eve", "Late")]
     assert late["error"]["reason"] == "link_used_up"
@@ -33,7 +32,9 @@ async def test_a_producer_makes_a_link_confirms_people_and_revokes_it(local, run
     assert "3 people have joined by a link" in await run("status")
     await run("people", "confirm", "ana", "Ben B.")
     assert "1 person has joined by a link" in await run("people", "list")
-    assert [(await call(one, "api/v1/review", after=0))[0] for one in (ana, eve)] == [200, 403]
+    assert [(await call(one, "api/v1/documents"))[0] for one in (ana, eve)] == [200, 403]
+    assert "Eve is confirmed" in await run("people", "confirm", "--all", "--yes")
+    assert (await call(eve, "api/v1/documents"))[0] == 200
     assert "3 people joined by it and can stay" in await run("people", "link", "revoke", link["link"])
     revoked = await run("people", "link", "revoke", link["id"], "--people", "--json")
     assert revoked["removed"] == ["Ana", "Ben B.", "Eve"]
@@ -41,7 +42,7 @@ async def test_a_producer_makes_a_link_confirms_people_and_revokes_it(local, run
 
 
 @pytest.mark.trial(long=True)
-async def test_a_standby_takes_no_unconfirmed_person_for_confirmed(local, run, tmp_path):  # noqa: F811
+async def test_a_standby_serves_no_unconfirmed_person_and_no_withdrawn_document(local, run, tmp_path):  # noqa: F811
     await run("charter", "propose", "--approvals", 0)
     home = tmp_path / "standby"
     await run("charter", "propose", "--add-standby", (await run("identity", "show", "--home", home)).split()[0])
@@ -56,25 +57,18 @@ async def test_a_standby_takes_no_unconfirmed_person_for_confirmed(local, run, t
         await asyncio.to_thread(until, is_mirrored)
         ana, eve = await join(link, "Ana"), await join(link, "Eve", f"http://{standby.http}")
         await run("people", "confirm", "Ana")
-        await send(standby.commands, m.UploadDocument(key=eve["key"], text=RULES.to_bytes()))
+        await send(standby.commands, m.UploadDocument(key=ana["key"], text=RULES.to_bytes()))
         at_standby = {"base_url": f"http://{standby.http}/v1"}
         assert (await call(eve | at_standby, "api/v1/review", after=0))[0] == 403
         await asyncio.to_thread(until, is_mirrored)
 
         local.orchestrators[0].kill()
         await asyncio.to_thread(until, lambda: waits_for(standby))
-        assert (await call(eve | at_standby, "api/v1/corrections"))[0] == 403
-        assert (await call(ana | at_standby, "api/v1/documents"))[1]["documents"] == []
+        assert (await call(eve | at_standby, "api/v1/documents"))[0] == 403
         assert (await join(link, "Late", f"http://{standby.http}"))["error"]["reason"] == "join_waits"
-        assert (await call(eve | at_standby, "api/v1/submissions", examples=[example("Who?", chosen="Me.")]))[1][
-            "waiting"
-        ]
-
-        await asyncio.to_thread(local.start_again, local.orchestrators[0])
-
-        def delivered():
-            with suppress(Unavailable):
-                return asyncio.run(send(local.address, m.ListSubmissions(key=eve["key"])))["submissions"]
-
-        await asyncio.to_thread(until, delivered)
-        assert [one["status"] for one in await asyncio.to_thread(delivered)] == ["pending"]
+        (document,) = (await call(ana | at_standby, "api/v1/documents"))[1]["documents"]
+        query = RULES.passages[0].text
+        assert (await call(ana | at_standby, "api/v1/search", query=query))[1]["sources"]
+        assert (await call(ana | at_standby, "api/v1/submissions/withdraw", submission=document["id"]))[1]["waiting"]
+        assert (await call(ana | at_standby, "api/v1/search", query=query))[1]["sources"] == []
+        assert (await call(ana | at_standby, f"api/v1/documents/text?id={document['id']}"))[0] == 404

@@ -97,6 +97,7 @@ def test_a_stale_takeover_destroys_nothing_of_a_fresher_standby_or_the_old_store
         call(founder, m.UploadDocument(key=ana, text=document("keys.md", "flowerpot").to_bytes()))
         link, cem = net.create_join_link(), "dcnr-person-cem"
         call(founder, m.JoinByLink(secret=link.secret, key=cem, name="Cem"))
+        net.confirm_person("Cem")
         submit(founder, cem, "of a new person")
         submit(founder, dan, "of somebody who is purged")
         call(founder, m.ReviewSubmission(key=ben, submission=precious, approve=True))

@@ -20,7 +20,7 @@ REMOVED, API_KEY = f"{KEY_PREFIX}Rex", "operator"
 KEYS = {"", UNCONFIRMED, MEMBER, FORMER, ORGANIZER, REMOVED, API_KEY}
 EXPECTED = (
     (r"\w+ /healthz", KEYS),
-    (r"GET /(static/.*|manifest.webmanifest|service-worker.js|api/v1/(state|events))?", KEYS - {REMOVED}),
+    (r"GET /(static/.*|download/.*|manifest.webmanifest|service-worker.js|api/v1/(state|events))?", KEYS - {REMOVED}),
     (r"\w+ /api/v1/(join|cookie/key)", KEYS - {REMOVED}),
     (r"GET /api/v1/(me|me/data|submissions)", KEYS - {"", REMOVED}),
     (r"POST /api/v1/(me/erasure|me/link|submissions/withdraw)", KEYS - {"", REMOVED}),

@@ -59,7 +59,7 @@ def test_members_see_who_has_confirmed_renewed_and_removed_whom():
         ("Ana", "remove", "Eve"),
     ]
     assert orchestrator.ask(m.ListPeopleChanges(key=MAX)).reason_code == "unconfirmed"
-    assert orchestrator.ask(m.GetProfile(key=EVE))["organizers"] == ["Ana"]
+    assert orchestrator.ask(m.GetProfile(key="Ben"))["organizers"] == ["Ana"]
 
 
 def test_the_pages_of_changes_have_each_change_once(monkeypatch):

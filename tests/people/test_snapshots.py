@@ -190,4 +190,4 @@ def test_the_snapshot_format_changes_with_the_effect_of_entries():
         for field in fields(part)
     ]
     digest = hashlib.sha256(json_bytes([source.split(), names])).hexdigest()[:12]
-    assert (SNAPSHOT_FORMAT, digest) == (9, "e01953959339")
+    assert (SNAPSHOT_FORMAT, digest) == (9, "753ef20b102d")

@@ -51,6 +51,7 @@ def assert_nothing_is_lost(machines, facts, years):
     assert machines.gateway.request(facts["keys"]["Cem"], "/api/v1/corrections")[0] == 403, "he is not confirmed"
 
     key = machines.call("", "/api/v1/join", secret=facts["join_secret"], name="Dan")["key"]
+    machines.call(facts["keys"]["Ana"], "/api/v1/organize/people/confirm", name="Dan")
     assert machines.gateway.chat(key)
     machines.home("eve").start(f"dcnr join --name eve '{facts['invite']}'")
     machines.ana.call(wait_for_nodes, "eve")

@@ -139,7 +139,7 @@ class Club:
             assert "The server has deleted its copy" in page.run(ana, "dcnr identity backup").screen
             assert not list(self.server.folder.glob(".local/state/dcnr/client/key*"))
             assert "certificate until" in page.run(ana, "dcnr status").screen
-            assert re.search(r"Cem .* no ", page.run(ana, "dcnr people list").output)
+            assert re.search(r"Ben .* no ", page.run(ana, "dcnr people list").output)
             assert "Version 3 of the charter applies" in page.run(ana, "dcnr charter propose").output
             assert f"{len(self._documents)} unchanged" in page.run(ana, "dcnr documents add").screen
         assert (DOMAIN if self._behind_nat else self.server.host.ipv4) in ana.run("dcnr invite").output

@@ -145,6 +145,7 @@ class Disaster:
         """Somebody joins by the founding's link, and a submission is in the copy at home when it is acknowledged."""
         secret = self._notes["members"].partition("#join=")[2]
         emil = self._person(self._person("").call("join", secret=secret, name="Emil")["key"])
+        self._ana.run("dcnr people confirm Emil")
         questions = (f"Are we back, number {number}?" for number in count())
         while (reply := submit(emil, next(questions))).get("single_copy"):
             until(lambda: self._rows("dcnr status")[0]["single_copy"] is None)

@@ -29,6 +29,10 @@ class Person:
         with self._request(f"/api/v1/{route}", body) as response:
             return json.load(response)
 
+    def confirm(self, name):
+        """As an organizer, lets in somebody who has joined by a link."""
+        self.call("organize/people/confirm", name=name)
+
     def ask(self, question):
         """Returns the answer to a question, which must have sources in the documents."""
         chat = {"model": "current", "messages": [{"role": "user", "content": question}], "search_documents": True}

@@ -7,13 +7,16 @@ from tests.dashboard.browser import shows
 PHONE = {"width": 390, "height": 844}
 
 
-async def join(tab, link, name):
-    """Joins as a new person, and returns their key."""
+async def join(tab, link, name, confirm=None):
+    """Joins as a new person, and returns their key. ``confirm`` gets the name and lets the person in, who otherwise goes on waiting."""
     await tab.goto(link)
     await shows(tab, "Chess club")
     await tab.get_by_label("Your name").fill(name)
     await press(tab, "Join")
-    await tab.get_by_label("Your message").wait_for()
+    await tab.locator(".who", has_text=name).wait_for(state="attached")
+    if confirm:
+        confirm(name)
+        await tab.get_by_label("Your message").wait_for()
     return re.search(r"dcnr-person-[\w-]+", await tab.evaluate("JSON.stringify(localStorage)"))[0]
 
 

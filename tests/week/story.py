@@ -152,10 +152,11 @@ class Story:
         notes = self._notes
         self._club.start_laptop(notes["own"], self._size.threads, self._size.memory_mib)
         stranger = Person(self._club, "", self._size.patience_s)
+        ana = Person(self._club, notes["founder"].partition("#key=")[2], self._size.patience_s)
         notes["keys"] = {
-            "Ana": notes["founder"].partition("#key=")[2],
+            "Ana": ana.key,
             "Ben": stranger.call("join", secret=notes["members"].partition("#join=")[2], name="Ben")["key"],
-            "Cem": await phone.join(self._tab, notes["members"], "Cem"),
+            "Cem": await phone.join(self._tab, notes["members"], "Cem", ana.confirm),
         }
 
     async def _ask_on_the_phone(self):

@@ -110,6 +110,8 @@ class Month:
         for name in ("Ben", ERASED):
             await press(entry(ana, name), "Confirm")
             await entry(ana, name).get_by_role("button", name="New link").wait_for()
+        for tab in (self.ben, self.cemil):
+            await tab.get_by_label("Your message").wait_for()
 
     async def lost_phone(self):
         ana, lost = self.ana, self.ben
@@ -131,7 +133,7 @@ class Month:
         await press(ana, "Revoke")
         await ana.get_by_label("Remove the unconfirmed ones (1)").check()
         await press(ana.get_by_role("dialog"), "Revoke")
-        await eventually(stranger, stranger.get_by_text("ask Ana for a new one"))
+        await eventually(stranger, stranger.get_by_text("ask an organizer for a new one"))
         await stranger.goto(self.printed["members"])
         await shows(stranger, "This link has been withdrawn")
         await press(ana, "New join link")

@@ -108,9 +108,8 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
     printed, laptop = start(club), club.ana
     ben = join(club, printed, "Ben", lost)
     async with club.browser(set(club.servers)) as tab:
-        await phone.join(tab, printed["members"][lost], "Cem")
+        await phone.join(tab, printed["members"][lost], "Cem", lambda _: laptop.run("dcnr people confirm Ben Cem"))
         await ask(tab, "When do we meet?")
-        laptop.run("dcnr people confirm Ben Cem")
         laptop.run(f"{TRAIN} --name week1 --steps 2")
         laptop.run("dcnr vote open week1")
         await tab.reload()
@@ -167,7 +166,7 @@ async def test_a_server_of_an_idle_community_dies_and_a_volunteer_joins(club):
 
     printed = start(club)
     async with club.browser(set(club.servers)) as tab:
-        await phone.join(tab, printed["members"][DOMAIN], "Cem")
+        await phone.join(tab, printed["members"][DOMAIN], "Cem", person(club, printed["founder"], DOMAIN).confirm)
         await ask(tab, "When do we meet?")
         connect_to_pnode(person(club, printed["founder"], SECOND))
         until(is_idle)

@@ -75,6 +75,7 @@ def lose_route(club, ana):
 def fill_disk(club, ana, secret):
     server, stranger = club.server, Person(club, "", PATIENCE_S)
     ben = Person(club, stranger.call("join", secret=secret, name="Ben")["key"], PATIENCE_S)
+    ana.confirm("Ben")
     stranger.call("join", secret=secret, name="Eve")
     [private] = submit(ana, "Is this private?")["submissions"]
     club.ana.run("dcnr train current --data examples/club.csv --lora --steps 1 --name unneeded")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -20,6 +21,7 @@ from dcnr.answers.search.index import Index, Source, select
 from dcnr.answers.search.query import read_query
 from dcnr.answers.search.stored_encoder import delete_encoders
 from dcnr.answers.search.vectors import delete_caches
+from dcnr.config import LIMITS
 from dcnr.documents.calls import Calls, document_texts, list_documents
 from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Refused, Unavailable
 from dcnr.protocol import messages as m
@@ -29,6 +31,8 @@ Result = TypeVar("Result")
 
 _PATIENCE_S = 2.0
 """Time for which a search waits for an orchestrator, and for an update of the index that has just begun."""
+_STALE_S = LIMITS.people_stale_s
+"""Time after the last word of an orchestrator for which a community's documents are still searched."""
 _POLL_S = 20.0
 """Time after which a gateway without searches learns of new and removed documents."""
 _BATCH_BYTES = 4 << 20
@@ -55,6 +59,8 @@ class Library:
         self._listings = 0
         """Number of requests for the list of documents that have begun."""
         self._listing = asyncio.Lock()
+        self._listed_at = -math.inf
+        """Loop time at which an orchestrator has last said which documents are approved."""
         self._updating: asyncio.Task[None] | None = None
         self._updated_by = 0.0
         """Loop time until which searches wait for the update."""
@@ -135,7 +141,7 @@ class Library:
     async def _search(self, asked: str | Sequence[Mapping[str, Any]], run: Callable[[Search], Result]) -> Result | None:
         messages = [{"role": "user", "content": asked}] if isinstance(asked, str) else asked
         questions = [message["content"] for message in messages if message["role"] == "user"]
-        await self.refresh()
+        await self._confirm()
         query = await self._read(lambda db, _: read_query(db, questions))
         if query is None:
             return None
@@ -158,10 +164,21 @@ class Library:
                         found[id] = with_omissions(replace(source, date=approved[source.document]), self.kept)
             return found
 
-        await self.refresh()
+        await self._confirm()
         return await self._read(look_up) or {}
 
-    async def refresh(self, *, wait: bool = False) -> None:
+    async def _confirm(self) -> None:
+        """Refreshes. Raises :class:`Unavailable` if a community may have withdrawn one of the documents unnoticed."""
+        since = asyncio.get_running_loop().time() - _STALE_S
+        await self.refresh()
+        has_no_community = self._listed_at > -math.inf and not self.community
+        if self._listed_at >= since or has_no_community or not self._approved:
+            return
+        await self.refresh(patience_s=_STALE_S)  # The orchestrator may only be slow.
+        if self._listed_at < since:
+            raise Unavailable("no orchestrator says which documents are still approved: try again later")
+
+    async def refresh(self, *, wait: bool = False, patience_s: float = 0) -> None:
         """Learns which documents are approved, and starts an update of the index if it needs one. ``wait``: until keywords work."""
         loop, seen = asyncio.get_running_loop(), self._listings
         async with self._listing:
@@ -169,7 +186,8 @@ class Library:
             if seen == self._listings:
                 self._listings += 1
                 with suppress(DCNRError, TimeoutError):
-                    await self._list()
+                    await self._list(patience_s or _PATIENCE_S)
+                    self._listed_at = loop.time()
         if not self._complete and not self.indexing:
             self._updating, self._updated_by = asyncio.create_task(self._update()), loop.time() + _PATIENCE_S
         if self._updating and self.indexing:
@@ -197,9 +215,9 @@ class Library:
         if self._embeddings:
             await self._embeddings.aclose()
 
-    async def _list(self) -> None:
+    async def _list(self, patience_s: float) -> None:
         try:
-            async with asyncio.timeout(_PATIENCE_S):  # An empty page, because a long list can take longer.
+            async with asyncio.timeout(patience_s):  # An empty page, because a long list can take longer.
                 request = m.ListDocuments(revision=self._revision, after=_AFTER_ALL)
                 listed = await self._calls.expect(request, m.DocumentList)
             changed = listed.revision != self._revision

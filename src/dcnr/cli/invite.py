@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Sequence
 from json import loads
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -23,15 +22,14 @@ from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, Operator
 from dcnr.errors import Unavailable, UnknownName, UsageError
-from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
-from dcnr.membership.reachability import is_private, join_address
+from dcnr.membership.invite import Invite, invite_addresses, invite_id, is_invite, parse_invite
+from dcnr.membership.reachability import is_private
 from dcnr.platform.shell import quote, quote_powershell
 from dcnr.system.addresses import is_local, parse_listen
 from dcnr.trust.expiry import VALID_DAYS
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.protocol.messages import DomainState
 
 app = typer.Typer(invoke_without_command=True)
 
@@ -96,10 +94,9 @@ def invite(
         if grant is not None:
             grant.propose()
         status = net.status()
-        own = given or _with_domains(created.addresses, status.domains, _server_urls(net))
+        addresses = invite_addresses(created.addresses, status, () if given else _server_urls(net), given)
         warn_of(reachability_warnings(status))
     standbys = [address for standby in status.standbys for address in standby.direct]
-    addresses = tuple(dict.fromkeys((*own, *standbys)))
     issued = Invite(community=created.community, addresses=addresses, join_key=created.join_key)
     text = str(issued)
     if json:
@@ -125,7 +122,7 @@ def invite(
     if copy:
         warn(f"Whoever uses it first can read {CONTENTS}. A machine that has joined already can use it too.")
     if person:
-        warn(f"A machine that joins with it becomes {person}'s once she accepts it under Settings › Lend a computer.")
+        warn(f"A machine that joins with it becomes {person}'s once she accepts it under Menu › Lend a computer.")
     elif not trusted and not copy:
         warn(
             "They join as guests, and only help with public data. A member's page has the command for her own machine."
@@ -154,16 +151,6 @@ def _server_urls(net: Client) -> tuple[str, ...]:
     except Unavailable as error:
         warn(f"warning: if the community has a second server that is off, the invite lacks it: {error}")
         return ()
-
-
-def _with_domains(addresses: Sequence[str], domains: Sequence[DomainState], servers: Sequence[str] = ()) -> list[str]:
-    """Puts the gateways' domain names before an orchestrator's addresses, so that an invite survives a move to another server.
-    ``servers``: the URLs of all servers, also of one that is off."""
-    if not addresses or any(map(is_local, addresses)):
-        return list(addresses)
-    port = addresses[0].rpartition(":")[2]
-    names = *(urlsplit(url).hostname or "" for url in servers), *(domain.name for domain in domains)
-    return [*(join_address(name, int(port)) for name in names), *addresses]
 
 
 def volunteer_lines(invite: str, environment: Path) -> list[str]:

@@ -327,7 +327,7 @@ def propose(
         peer_id = find_subject(peer, infos)
         net.propose_machine(peer_id, person)
     name = Names(infos, ids=True).of(peer_id[:12])
-    say(f"PNode {name} is proposed to {person}, who accepts it under Settings › Lend a computer")
+    say(f"PNode {name} is proposed to {person}, who accepts it under Menu › Lend a computer")
 
 
 @app.command("block")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
+from pathlib import Path
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -23,6 +25,7 @@ from dcnr.gateway import (
     erasure,
     health,
     joining,
+    lending,
     models,
     moderation,
     monitoring,
@@ -34,6 +37,7 @@ from dcnr.gateway import (
 )
 from dcnr.gateway.errors import refuse
 from dcnr.gateway.generation import Gateway
+from dcnr.gateway.installers import Installers
 from dcnr.gateway.middleware import Access, CrossOrigin, RequestGuard
 from dcnr.gateway.personal_keys import PersonalKeys
 from dcnr.gateway.personal_models import People
@@ -70,7 +74,7 @@ def application(
     ]
     if people is not None:
         routes += [*contributions.ROUTES, *ballots.routes(), *joining.routes(), *search.ROUTES]
-        routes += trainings.ROUTES
+        routes += [*trainings.ROUTES, *lending.routes(Installers(Path(sys.prefix)))]
         routes += [*directory.ROUTES, *erasure.ROUTES, *health.ROUTES, *moderation.ROUTES]
         routes += documents.routes(read_document, reader_version) if read_document else ()
     if watched is not None:

@@ -128,7 +128,7 @@ MACHINE_CALLS = frozenset(call for call, access in ACCESS.items() if MEMBER in a
 
 STARTING = "the orchestrator has just started and is still reading its store"
 BECOME_A_MEMBERS = (
-    "A member makes it hers with the command under Settings › Lend a computer on her page, and an operator trusts it with "
+    "A member makes it hers with the command under Menu › Lend a computer on her page, and an operator trusts it with "
     "`dcnr trust issue`"
 )
 """The remedies for a guest's machine that may not read something."""

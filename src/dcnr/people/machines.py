@@ -56,7 +56,7 @@ def arrive(directory: Directory, machine: str, invite: str) -> Entry | None:
     if lending.machine == machine:
         return None
     if not is_open(directory, invite):
-        raise NotAdmitted("this command was used or replaced: get a new one under Settings › Lend a computer")
+        raise NotAdmitted("this command was used or replaced: get a new one under Menu › Lend a computer")
     return _entry(machine, Ownership(person=lending.person, state=OWNED)) | {"invite": invite}
 
 

@@ -19,10 +19,6 @@ OUTDATED = "outdated"
 """The status of a correction whose passage is gone, with none in its place."""
 
 
-def approvals_needed(by_charter: int, *, unconfirmed: bool) -> int:
-    return max(by_charter, 1) if unconfirmed else by_charter
-
-
 @dataclass(slots=True, kw_only=True, eq=False)
 class Submission:
     id: str
@@ -82,7 +78,7 @@ class Submission:
     def approvals_needed(self, by_charter: int) -> int:
         """A new version of a document and a correction with new passages need an approval, whatever the charter says."""
         is_revision = self.lineage not in ("", self.id) or self.references is not None
-        return approvals_needed(by_charter, unconfirmed=self.unconfirmed or is_revision)
+        return max(by_charter, 1) if self.unconfirmed or is_revision else by_charter
 
     def shown_status(self) -> dict[str, Any]:
         """Returns the status for a page. Older pages fail on one that they do not know, so that is the ``detail`` of one that they know."""

@@ -42,8 +42,8 @@ def is_frozen_name(name: str) -> bool:
 
 
 def authored(entry: Entry | None, author: Person) -> Entry | None:
-    """Returns an entry as it is logged for this author. Version 0.4 would approve a submission at once if the charter asks for no
-    review, so an unconfirmed person's gets a kind of entry that it skips."""
+    """Returns an entry as it is logged for this author. A delivery may have submissions of people who are unconfirmed or unknown, which
+    need an approval whatever the charter says."""
     if entry and author.unconfirmed and entry["do"] in ("submit", "document"):
         return entry | {"do": entry["do"] + _UNCONFIRMED}
     return entry

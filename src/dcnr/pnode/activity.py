@@ -92,7 +92,7 @@ def trust(operator: str, person: str) -> str:
         return "untrusted, and a member's: this machine reads what its owner may, and its results are checked"
     return (
         "untrusted, and a guest's: this machine only helps with public models and datasets. If you are a member, your page has the "
-        "command that makes it yours, under Settings › Lend a computer"
+        "command that makes it yours, under Menu › Lend a computer"
     )
 
 

@@ -34,7 +34,7 @@ _ADVICE = f"""
 The model answers while a machine that runs it is plugged in, with its lid open.
 Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
 Your own is trusted for {VALID_DAYS} days. `dcnr status` says when to renew that.
-Your own link has the page "Organize": confirm members there, so that they review and vote.
+Your own link has the page "Organize": let in those who have joined by the link for members there.
 `dcnr status` shows what needs attention."""
 
 
@@ -176,7 +176,9 @@ class Founding(StepRunner):
             say(f"\nYour own link, for nobody else:\n  {own_link}")
         else:
             say(f"\nYou have a personal link already. If it is lost:\n  dcnr people renew {quote(plan.founder)}")
-        say(f"\nThe link for members ({members['uses']} people, {members['days']:g} days). It opens all documents:")
+        say(
+            f"\nThe link for members ({members['uses']} people, {members['days']:g} days). You let in those who join by it:"
+        )
         say(f"  {members['link']}")
         for link in members["other_links"]:
             say(f"The same at the second server, for those who come while this one is off:\n  {link}")

@@ -5,6 +5,7 @@ import chat from "./catalog/chat.js";
 import erasure from "./catalog/erasure.js";
 import failures from "./catalog/failures.js";
 import health from "./catalog/health.js";
+import lending from "./catalog/lending.js";
 import organize from "./catalog/organize.js";
 import page from "./catalog/page.js";
 import submissions from "./catalog/submissions.js";
@@ -19,6 +20,7 @@ export const CATALOG = {
   ...erasure,
   ...failures,
   ...health,
+  ...lending,
   ...organize,
   ...page,
   ...submissions,

@@ -40,6 +40,11 @@ const stored = (prefix) =>
     .map(storage.get)
     .filter((chat) => Array.isArray(chat?.messages));
 
+const CHATS = "dcnr-chat/";
+export const conversationsOf = (me) => stored(`${CHATS}${me.person ?? "gateway"}/`);
+// The number of conversations that others have left in this browser.
+export const othersConversations = (me) => stored(CHATS).length - conversationsOf(me).length;
+
 // A new conversation with the settings of `like`. A `temperature` of null is the model's own.
 const newChat = (like) => ({
   id: `${Date.now()}-${Math.random().toString(36).slice(2)}`,
@@ -52,7 +57,7 @@ const newChat = (like) => ({
 
 // Returns a person's conversations, the newest first, a function that saves one, and one that deletes one.
 function useStored(person) {
-  const prefix = `dcnr-chat/${person}/`;
+  const prefix = `${CHATS}${person}/`;
   const [chats, setChats] = useState(() => stored(prefix));
   useOtherTabs(() => setChats(stored(prefix)));
   function put(id, chat) {

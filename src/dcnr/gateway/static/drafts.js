@@ -17,6 +17,11 @@ export function orNull(access) {
 }
 
 const local = orNull(() => localStorage);
+const PREFIX = "dcnr-";
+// An item that only exists for a moment, to tell the other tabs of a sign-out.
+const SIGNED_OUT = "dcnr-signed-out";
+// Whether this page has deleted its items. It then stores none, or an answer that is still arriving would come back.
+let closed = false;
 
 export const storage = {
   // Why items are not kept, if so.
@@ -29,6 +34,7 @@ export const storage = {
   getText: (name) => overflow.get(name) ?? local?.getItem(name),
   // Without a text, it deletes the item.
   setText(name, text) {
+    if (closed) return;
     overflow.delete(name);
     try {
       if (text) local.setItem(name, text);
@@ -40,6 +46,25 @@ export const storage = {
   get: (name) => orNull(() => JSON.parse(storage.getText(name))),
   set: (name, value) => storage.setText(name, JSON.stringify(value)),
 };
+
+function forget() {
+  for (const name of storage.names(PREFIX)) storage.setText(name);
+  closed = true;
+  for (const name of orNull(() => Object.keys(sessionStorage)) ?? []) {
+    if (name.startsWith(PREFIX)) sessionStorage.removeItem(name);
+  }
+  location.replace(location.pathname);
+}
+
+// Deletes all that the page has stored in this browser, and starts each of its tabs anew.
+export function forgetEverything() {
+  for (const name of storage.names(PREFIX)) storage.setText(name); // This makes room for the next item.
+  storage.set(SIGNED_OUT, true);
+  forget();
+}
+
+addEventListener("storage", ({ key, newValue }) => key === SIGNED_OUT && newValue && forget());
+addEventListener("pageshow", ({ persisted }) => persisted && closed && location.reload());
 
 // Calls `onChange` when another tab has changed the storage.
 export const useOtherTabs = (onChange) =>

@@ -1,6 +1,7 @@
 // The copy of a personal key in an HttpOnly cookie of the page's own gateway. Safari deletes a page's storage after
 // some days without a visit, but keeps that cookie.
 
+import { forgetEverything } from "./drafts.js";
 import { OWN } from "./failover.js";
 import { failure } from "./failures.js";
 import { ask, key } from "./live.js";
@@ -33,7 +34,8 @@ export function keepKey() {
   keeping = request.catch(() => setTimeout(() => (keptKey = ""), RETRY_MS));
 }
 
-// Only the gateway can delete the cookie. Without it nothing changes, or the cookie would sign the person in again.
+// Deletes the key with all conversations and drafts. Only the gateway can delete the cookie. Without it nothing
+// changes, or the cookie would sign the person in again.
 export async function signOut() {
   await keeping;
   keptKey = key.get(); // No poll of the profile may set the cookie again meanwhile.
@@ -42,6 +44,5 @@ export async function signOut() {
     keptKey = "";
     throw failure("not_signed_out", message);
   });
-  key.set("");
-  location.replace(location.pathname);
+  forgetEverything();
 }

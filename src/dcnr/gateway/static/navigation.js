@@ -11,11 +11,15 @@ import { number } from "./words.js";
 const [FRAME, TAB, LETTER, BADGE] = [17, 1, 0.55, 3];
 
 export const reportWaiting = (waiting) => dispatchEvent(new CustomEvent("waiting-reviews", { detail: waiting }));
+// `machines`: a person's own machines, and those that are proposed to her.
+export const reportProposals = ({ machines }) =>
+  dispatchEvent(new CustomEvent("proposals", { detail: machines.filter(({ owner }) => !owner).length }));
 
 // Returns by route what waits there for a person, as a badge's text and its label.
 export function useBadges(me) {
   const [waiting, setWaiting] = useState(0);
   const [voting, setVoting] = useState(false);
+  const [proposals, setProposals] = useState(0);
   const reports = useRef(0);
   const able = Boolean(me) && !me.waits_for && !me.unconfirmed;
   // After a failure, a badge stays as it is until the next poll.
@@ -43,8 +47,12 @@ export function useBadges(me) {
       }),
     [],
   );
+  useEffect(() => addEventListener("proposals", ({ detail }) => setProposals(detail)), []);
+  useEffect(() => void (me?.community && get("api/v1/me/machines", undefined, reportProposals)), [able]);
   return able
     ? {
+        ...(me.newcomers > 0 && { organize: [number(me.newcomers), t("badge.newcomers", { count: me.newcomers })] }),
+        ...(proposals > 0 && { lend: [number(proposals), t("badge.lending")] }),
         ...(waiting > 0 && { review: [number(waiting), t("badge.review", { count: waiting })] }),
         ...(voting && { vote: [t("badge.open"), t("badge.vote_open")] }),
       }
@@ -75,6 +83,7 @@ export function Navigation({ views, current, badges = {} }) {
     setOpen(false);
     nav.current.querySelector("button")?.focus();
   }
+  const first = badges.organize ?? badges.lend ?? badges.review; // The top bar has room for one beside that of a vote.
   const title = views.find(([route]) => route === current)?.[1] ?? t("page.views");
   return html`
     <nav ref=${nav} aria-label=${t("page.views")} class=${room.matches ? "tabs" : "menu"} onKeyDown=${closeOnEscape}>
@@ -82,7 +91,7 @@ export function Navigation({ views, current, badges = {} }) {
         !room.matches &&
         html`
           <span class="badges">
-            ${badges.review && Badge([badges.review[1], badges.review[1]])}
+            ${first && Badge([first[1], first[1]])}
             ${badges.vote && Badge([t("badge.vote"), badges.vote[1]])}
           </span>
           <button

@@ -19,7 +19,8 @@ import { Documents } from "./views/documents.js";
 import { Events } from "./views/events.js";
 import { Examples } from "./views/examples.js";
 import { Help } from "./views/help.js";
-import { confirmedOnly, JoinPage, joinSecret } from "./views/join.js";
+import { JoinPage, joinSecret, Waiting } from "./views/join.js";
+import { Lending } from "./views/lending.js";
 import { Machines } from "./views/machines.js";
 import { Model } from "./views/model.js";
 import { Moderation } from "./views/moderation.js";
@@ -30,6 +31,7 @@ import { Releases } from "./views/releases.js";
 import { Review } from "./views/review.js";
 import { Runs } from "./views/runs.js";
 import { SignIn } from "./views/sign-in.js";
+import { SignOut } from "./views/sign-out.js";
 import { Totals } from "./views/totals.js";
 import { Vote } from "./views/vote.js";
 
@@ -62,15 +64,16 @@ const FOR_PEOPLE = {
   chat: [t("view.chat"), personal(Chat, { anybody: true, wide: true })],
   documents: [t("view.documents"), personal(Documents, { anybody: true })],
   examples: [t("view.examples"), personal(Examples)],
-  review: [t("view.review"), personal(confirmedOnly(Review))],
-  vote: [t("view.vote"), personal(confirmedOnly(Vote), { anybody: true })],
+  review: [t("view.review"), personal(Review)],
+  vote: [t("view.vote"), personal(Vote, { anybody: true })],
   releases: [t("view.releases"), Releases, "minor"],
 };
 
 const OF_A_PERSON = {
   ...FOR_PEOPLE,
+  lend: [t("view.lending"), personal(Lending), "minor"],
   totals: [t("view.totals"), LiveTotals, "minor"],
-  changes: [t("view.changes"), personal(confirmedOnly(Changes)), "minor"],
+  changes: [t("view.changes"), personal(Changes), "minor"],
   devices: [t("view.devices"), personal(Devices), "minor"],
   data: [t("view.data"), personal(OwnData), "minor"],
   help: [t("view.help"), Help, "minor"],
@@ -80,8 +83,13 @@ const OF_AN_ORGANIZER = {
   organize: [t("view.organize"), personal(Organize), "leading"],
   ...OF_A_PERSON,
 };
+const OF_A_NEWCOMER = {
+  waiting: [t("join.title"), personal(Waiting)],
+  devices: OF_A_PERSON.devices,
+  data: OF_A_PERSON.data,
+};
 // The routes of the views that open with a remembered profile while the gateway is off.
-const OFFLINE_ROUTES = ["chat", "devices"];
+const OFFLINE_ROUTES = ["chat", "waiting", "devices"];
 const OF_THE_GATEWAY = {
   "": [t("view.overview"), Overview],
   ...FOR_PEOPLE,
@@ -93,6 +101,13 @@ const OF_THE_GATEWAY = {
   events: [t("view.events"), Events],
   datasets: [t("view.datasets"), Datasets],
 };
+
+function viewsOf(me) {
+  if (me?.unconfirmed) return OF_A_NEWCOMER;
+  const views = me?.organizer ? OF_AN_ORGANIZER : OF_A_PERSON;
+  const { lend, ...withoutLending } = views;
+  return me && !me.community ? withoutLending : views;
+}
 
 // Returns the route in `#/machines/ID`, its view with its subject, the navigation, and its title.
 function useView(views, main, profile) {
@@ -156,11 +171,13 @@ function PersonalPage({ onKey }) {
   const outage = useOutage(profile.keep, profile.reset);
   const remembered = !profile.me && outage && lastProfile.get();
   const me = remembered ? { ...remembered, remembered: true } : profile.me;
-  const views = me?.organizer ? OF_AN_ORGANIZER : OF_A_PERSON;
-  const [route, view, navigation, title] = useView(views, main, remembered ? { me } : profile);
+  const [route, view, navigation, title] = useView(viewsOf(me), main, remembered ? { me } : profile);
   function content() {
     if (route === "help") return view();
-    if (profile.error?.status === 401) return html`<${SignIn} refused onKey=${onKey} />`;
+    if (profile.error?.status === 401)
+      return html`
+        <${SignIn} refused onKey=${onKey} />
+        <div class="join"><${SignOut} me=${lastProfile.get() ?? {}} /></div>`;
     return (profile.me || !outage || (remembered && OFFLINE_ROUTES.includes(route))) && view();
   }
   useEffect(() => void profile.load(), []);

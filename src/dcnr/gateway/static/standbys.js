@@ -3,7 +3,7 @@
 import { openedOffline } from "./app.js";
 import { currentGateway, isOther, OWN, turnTo } from "./failover.js";
 import { failure } from "./failures.js";
-import { ask, gateways, isOutage, key, outages, singleCopies } from "./live.js";
+import { ask, gateways, isOutage, key, lastProfile, outages, singleCopies } from "./live.js";
 import { Banner } from "./parts.js";
 import { abortAfter } from "./signals.js";
 import { rich, t } from "./texts.js";
@@ -23,13 +23,16 @@ function tryOwnGateway() {
   );
 }
 
+// A newcomer has no profile yet, or an unconfirmed one, and is not to wait long after her confirmation.
+const firstPauseMs = () => ((lastProfile.get()?.unconfirmed ?? true) ? TROUBLED_MS : CALM_MS);
+
 // Polls the profile for `onProfile`, and at once after a failed request. Returns the error with which this gateway
 // does not work, or null. `onRefused` is called if the key is no longer valid.
 export function useOutage(onProfile, onRefused) {
   const [outage, setOutage] = useState(openedOffline ? failure("offline") : null);
   useEffect(() => {
     const stop = new AbortController();
-    let timer, polling, troubled, refused;
+    let timer, polling, troubled, waiting, refused;
     async function poll({ failed } = {}) {
       if (polling) return;
       clearTimeout(timer);
@@ -38,6 +41,7 @@ export function useOutage(onProfile, onRefused) {
       try {
         const me = await (await ask("api/v1/me", { signal: abortAfter(PATIENCE_MS) })).json();
         troubled = me.waits_for;
+        waiting = me.unconfirmed;
         onProfile(me);
         setOutage(null);
       } catch (error) {
@@ -47,10 +51,10 @@ export function useOutage(onProfile, onRefused) {
         setOutage(troubled ? error : null);
       }
       polling = false;
-      if (!stop.signal.aborted) timer = setTimeout(whileVisible, troubled ? TROUBLED_MS : CALM_MS);
+      if (!stop.signal.aborted) timer = setTimeout(whileVisible, troubled || waiting ? TROUBLED_MS : CALM_MS);
     }
     const whileVisible = () => document.hidden || poll();
-    timer = setTimeout(whileVisible, openedOffline ? 0 : CALM_MS);
+    timer = setTimeout(whileVisible, openedOffline ? 0 : firstPauseMs());
     outages.addEventListener("outage", () => troubled || poll({ failed: true }), { signal: stop.signal });
     document.addEventListener("visibilitychange", whileVisible, { signal: stop.signal });
     return () => {

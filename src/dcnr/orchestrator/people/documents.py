@@ -12,6 +12,7 @@ from dcnr.documents.calls import READ_DOCUMENTS
 from dcnr.documents.content.editions import FIRST_READER, Succession
 from dcnr.documents.content.passages import DOCUMENT_BYTES, DocumentText, Passage, check_date, check_size
 from dcnr.errors import Refused, Unavailable
+from dcnr.ids import sha256_of
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.older import FindOlder, refuse_beside_older
 from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S, Rebinding
@@ -181,10 +182,12 @@ class StoredDocuments:
         return id
 
     async def list(self, message: m.ListDocuments) -> m.DocumentList:
+        withdrawn = await self._submissions.queued_withdrawals()
         state = await self._submissions.log.fresh()
         charter = self._effects.community.charter if self._effects.community else None
+        revision = state.revision ^ (int(sha256_of(" ".join(sorted(withdrawn)).encode()), 16) if withdrawn else 0)
         listed = m.DocumentList(
-            revision=f"{state.revision:064x}",
+            revision=f"{revision:064x}",
             documents=(),
             more=False,
             trusted_only=charter is not None and charter.trusted_documents,
@@ -197,7 +200,11 @@ class StoredDocuments:
         if message.revision == listed.revision:
             return listed
         later = sorted(
-            (version for version in state.documents.values() if version.number > message.after),
+            (
+                version
+                for version in state.documents.values()
+                if version.number > message.after and version.id not in withdrawn
+            ),
             key=lambda version: version.number,
         )
         documents = tuple(_info(state, version) for version in later[:_PAGE])

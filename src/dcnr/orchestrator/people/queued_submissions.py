@@ -15,7 +15,7 @@ from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people.directory import Person
 from dcnr.people.examples import RatedExample, check_batch
-from dcnr.people.submission import Submission, approvals_needed
+from dcnr.people.submission import Submission
 from dcnr.people.submissions import Submissions
 from dcnr.session.standby import QUEUE, RETRACT, SUBMIT, queue_key
 
@@ -82,8 +82,7 @@ class QueuedSubmissions(StoredSubmissions):
             await effects.write(queue_key(SUBMIT, id), json_bytes(entry | {"id": id, "example": by_id[id].to_json()}))
 
         await concurrently(effects, keep, new)
-        by_charter = 0 if effects.community is None else effects.community.charter.approvals
-        approvals = approvals_needed(by_charter, unconfirmed=author.unconfirmed)
+        approvals = 0 if effects.community is None else effects.community.charter.approvals
         return {"submissions": list(by_id), "new": len(new), "approvals": approvals, "waiting": True}
 
     async def withdraw(self, person: str, ids: Sequence[str] | None) -> dict[str, Any]:
@@ -115,6 +114,10 @@ class QueuedSubmissions(StoredSubmissions):
         return stored | {one.id: replace(one, number=number) for number, one in numbered}
 
     async def text(self, id: str) -> bytes | None:
+        if (
+            await self._effects.read(queue_key(RETRACT, id)) is not None
+        ):  # The mirror has the text until the store is back.
+            return None
         with suppress(ValueError, TypeError, KeyError):
             return json_bytes(json.loads(await self._effects.read(queue_key(SUBMIT, id)) or b"")["example"])
         return await super().text(id)

@@ -191,7 +191,7 @@ class People:
                 await self.directory.commit(lambda directory: directory.consent(person, named))
                 return self._profile(person)
             case m.OpenQuestions(key=key, opened=opened):
-                person = await self._person(key)
+                person = await self._confirmed(key)
                 await self.directory.commit(lambda directory: directory.open_questions(person, opened))
                 return self._profile(person)
             case m.SubmitExamples(key=key, examples=examples):

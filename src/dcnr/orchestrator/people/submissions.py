@@ -36,7 +36,7 @@ from dcnr.people.log import (
     text_keys,
     tombstone_key,
 )
-from dcnr.people.submission import PENDING, REJECTED, REMOVED, Submission, approvals_needed
+from dcnr.people.submission import PENDING, REJECTED, REMOVED, Submission
 from dcnr.people.submissions import DATASET, Submissions, authored
 from dcnr.protocol import messages as m
 from dcnr.training.dataset import manifest_key
@@ -97,6 +97,10 @@ class StoredSubmissions:
         return RatedExample.from_bytes(data).with_references(submission.references).to_bytes()
 
     async def stored_text(self, id: str) -> bytes | None:
+        if (
+            id in self.log.state.withdrawn
+        ):  # A crash may have kept the text from being deleted, and a mirror deletes it later.
+            return None
         data = await self._effects.read(self._text_key(id))
         return data if data is not None and sha256_of(data) == id.removeprefix(DOCUMENT) else None
 
@@ -117,8 +121,7 @@ class StoredSubmissions:
         await self.log.commit(
             lambda state: authored(state.submit(author.id, trains, self._effects.unix_s(), corrects, kinds), author)
         )
-        approvals = approvals_needed(state.approvals, unconfirmed=author.unconfirmed)
-        return {"submissions": list(trains), "new": len(new), "approvals": approvals}
+        return {"submissions": list(trains), "new": len(new), "approvals": state.approvals}
 
     def _with_signed_setting(self, example: RatedExample) -> RatedExample:
         """Empties the name and the instructions of a setting unless a version of the charter has them, because an author could invent them."""
@@ -130,8 +133,7 @@ class StoredSubmissions:
 
     def count(self, author: Person, examples: int) -> None:
         """Applies a person's rate limit to a number of new examples. A document counts by its size. Raises :class:`NoCapacity`."""
-        # The unconfirmed people of a link share one limit, because they may all be the same stranger.
-        if not self._rates.take(author.link if author.unconfirmed else author.id, self._effects.now, examples):
+        if not self._rates.take(author.id, self._effects.now, examples):
             per_day = self._effects.limits.person_examples_per_day
             raise NoCapacity(
                 f"a person can submit {per_day:,} examples a day: try again later", reason_code="daily_quota"

@@ -23,14 +23,25 @@ export default {
   "people.newcomers": { en: "Newcomers", de: "Neue Mitglieder" },
   "people.newcomers_help": {
     en:
-      "Anybody with a join link can type any name. Ask the person before you confirm: confirmed members review and " +
-      "vote.",
+      "Anybody with a join link can type any name. Ask the person before you confirm: members read all documents, " +
+      "review and vote.",
     de:
-      "Wer einen Beitrittslink hat, kann jeden Namen eingeben. Frag die Person, bevor du sie bestätigst: Bestätigte " +
-      "Mitglieder prüfen und stimmen ab.",
+      "Wer einen Beitrittslink hat, kann jeden Namen eingeben. Frag die Person, bevor du sie bestätigst: Mitglieder " +
+      "lesen alle Dokumente, prüfen und stimmen ab.",
   },
   "people.joined": { en: "{time}, by link {link}", de: "{time}, über Link {link}" },
   "people.confirm": { en: "Confirm", de: "Bestätigen" },
+  "people.confirm_several": { en: "Confirm several", de: "Mehrere bestätigen" },
+  "people.confirm_chosen": { en: "Confirm {count}", de: "{count} bestätigen" },
+  "people.untick": {
+    en: "Untick everybody whom you do not know.",
+    de: "Nimm den Haken bei allen heraus, die du nicht kennst.",
+  },
+  "people.locked_out": { en: "Needs a new link", de: "Braucht einen neuen Link" },
+  "people.need_links": {
+    en: { one: "{count} member needs a new link.", other: "{count} members need a new link." },
+    de: { one: "{count} Mitglied braucht einen neuen Link.", other: "{count} Mitglieder brauchen einen neuen Link." },
+  },
   "people.members": {
     en: { one: "{count} confirmed member", other: "{count} confirmed members" },
     de: { one: "{count} bestätigtes Mitglied", other: "{count} bestätigte Mitglieder" },
@@ -64,8 +75,12 @@ export default {
   "people.remove": { en: "Remove", de: "Entfernen" },
   "people.remove_title": { en: "Remove {name}?", de: "{name} entfernen?" },
   "people.remove_help": {
-    en: "The link stops working. The name and the submissions stay until the person is erased.",
-    de: "Der Link gilt dann nicht mehr. Name und Beiträge bleiben, bis die Daten der Person gelöscht werden.",
+    en:
+      "The link stops working, and the person's computers can read nothing more. The name and the submissions stay " +
+      "until the person is erased.",
+    de:
+      "Der Link gilt dann nicht mehr, und die Rechner der Person können nichts mehr lesen. Name und Beiträge " +
+      "bleiben, bis die Daten der Person gelöscht werden.",
   },
 
   "links.title": { en: "Join links", de: "Beitrittslinks" },
@@ -73,8 +88,8 @@ export default {
   "links.new": { en: "New join link", de: "Neuer Beitrittslink" },
   "links.create": { en: "Make link", de: "Link erstellen" },
   "links.warning": {
-    en: "Whoever gets the link can join, chat, and read all documents.",
-    de: "Wer den Link bekommt, kann beitreten, chatten und alle Dokumente lesen.",
+    en: "Whoever gets the link can ask to join, and reads nothing until an organizer confirms that.",
+    de: "Wer den Link bekommt, kann beitreten, liest aber nichts, bis das Orga-Team das bestätigt.",
   },
   "links.uses": { en: "People who can join (1 to {most})", de: "So viele können beitreten (1 bis {most})" },
   "links.days": { en: "Days for which it is valid (1 to {most})", de: "So viele Tage gilt er (1 bis {most})" },

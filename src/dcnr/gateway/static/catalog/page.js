@@ -43,6 +43,7 @@ export default {
   },
 
   "badge.review": { en: "{count} to review", de: "{count} zu prüfen" },
+  "badge.newcomers": { en: "{count} to let in", de: "{count} zu bestätigen" },
   "badge.open": { en: "open", de: "läuft" },
   "badge.vote": { en: "vote", de: "abstimmen" },
   "badge.vote_open": { en: "a vote is open", de: "eine Abstimmung läuft" },
@@ -80,17 +81,28 @@ export default {
   "sign_in.key": { en: "Link or key", de: "Link oder Schlüssel" },
   "sign_in.submit": { en: "Continue", de: "Weiter" },
   "sign_out.submit": { en: "Sign out", de: "Abmelden" },
+  "sign_out.title": { en: "Sign out?", de: "Abmelden?" },
   "sign_out.help": {
-    en:
-      "After signing out, this browser no longer knows you. It keeps your conversations for your return, so delete " +
-      "them first on a shared device.",
-    de:
-      "Nach dem Abmelden erkennt dich dieser Browser nicht mehr. Deine Chats behält er für deine Rückkehr. Lösche " +
-      "sie also vorher, wenn andere das Gerät nutzen.",
+    en: "Signing out deletes your key, your conversations and your drafts from this browser.",
+    de: "Das Abmelden löscht deinen Schlüssel, deine Chats und deine Entwürfe aus diesem Browser.",
   },
-  "sign_out.confirm": {
-    en: "Sign out? You will need your personal link to come back.",
-    de: "Abmelden? Zum Zurückkommen brauchst du deinen persönlichen Link.",
+  "sign_out.return": {
+    en: "To come back, you need your personal link, which you find under Devices.",
+    de: "Zum Zurückkommen brauchst du deinen persönlichen Link. Du findest ihn unter „Geräte“.",
+  },
+  "sign_out.export": {
+    en: { one: "Export my conversation first", other: "Export my {count} conversations first" },
+    de: { one: "Vorher meinen Chat exportieren", other: "Vorher meine {count} Chats exportieren" },
+  },
+  "sign_out.others": {
+    en: {
+      one: "A conversation that somebody else has left in this browser is deleted too.",
+      other: "{count} conversations that others have left in this browser are deleted too.",
+    },
+    de: {
+      one: "Auch ein Chat, den jemand anderes in diesem Browser hinterlassen hat, wird gelöscht.",
+      other: "Auch {count} Chats, die andere in diesem Browser hinterlassen haben, werden gelöscht.",
+    },
   },
 
   "view.chat": { en: "Chat", de: "Chat" },
@@ -126,11 +138,11 @@ export default {
   "join.title": { en: "Welcome", de: "Willkommen" },
   "join.help": {
     en:
-      "Choose the name by which the community knows you. You can chat right away, and need no password: this " +
+      "Choose the name by which the community knows you. An organizer then lets you in. You need no password: this " +
       "browser remembers you.",
     de:
-      "Wähle den Namen, unter dem dich die Community kennt. Du kannst sofort chatten und brauchst kein Passwort: " +
-      "Dieser Browser erkennt dich wieder.",
+      "Wähle den Namen, unter dem dich die Community kennt. Das Orga-Team lässt dich dann herein. Du brauchst kein " +
+      "Passwort: Dieser Browser erkennt dich wieder.",
   },
   "join.name": { en: "Your name", de: "Dein Name" },
   "join.submit": { en: "Join", de: "Beitreten" },
@@ -141,12 +153,14 @@ export default {
   "join.sign_in": { en: "I have a personal link", de: "Ich habe einen persönlichen Link" },
   "join.waiting": { en: "Waiting for confirmation", de: "Bestätigung steht noch aus" },
   "join.unconfirmed": {
-    en:
-      "You can review and vote once you are confirmed. Tell {organizers} under which name you joined. You can " +
-      "already chat and submit examples and documents.",
+    en: "The organizers see that you are here. Tell one of them that you have joined as <b>{name}</b>.",
+    de: "Das Orga-Team sieht, dass du da bist. Sag dort Bescheid, dass du als <b>{name}</b> beigetreten bist.",
+  },
+  "join.goes_on": {
+    en: "This page goes on by itself once you are confirmed. You can also close it, and open the same link later.",
     de:
-      "Prüfen und abstimmen kannst du, sobald du bestätigt bist. Wende dich dafür mit deinem Namen an {organizers}." +
-      " Du kannst schon jetzt chatten sowie Beispiele und Dokumente einreichen.",
+      "Sobald du bestätigt bist, geht es hier von selbst weiter. Du kannst die Seite auch schließen und denselben " +
+      "Link später wieder öffnen.",
   },
 
   "devices.title": { en: "Your link", de: "Dein Link" },
@@ -208,12 +222,11 @@ export default {
   "help.decide": { en: "Review and vote", de: "Prüfen und abstimmen" },
   "help.decide_text": {
     en:
-      "Once an organizer has confirmed you, you <b>review</b> what others have submitted. In a <b>vote</b>, you pick " +
-      "the better of two answers, and so decide on a new version. The menu shows when something waits.",
+      "You <b>review</b> what others have submitted. In a <b>vote</b>, you pick the better of two answers, and so " +
+      "decide on a new version. The menu shows when something waits.",
     de:
-      "Sobald das Orga-Team dich bestätigt hat, <b>prüfst</b> du, was andere einreichen. Bei einer <b>Abstimmung</b> " +
-      "wählst du die bessere von zwei Antworten und entscheidest so über eine neue Version. Das Menü zeigt, wenn " +
-      "etwas wartet.",
+      "Du <b>prüfst</b>, was andere einreichen. Bei einer <b>Abstimmung</b> wählst du die bessere von zwei " +
+      "Antworten und entscheidest so über eine neue Version. Das Menü zeigt, wenn etwas wartet.",
   },
   "help.link": { en: "Keep your link", de: "Deinen Link aufbewahren" },
   "help.link_text": {

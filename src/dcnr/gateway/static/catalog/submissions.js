@@ -248,18 +248,7 @@ export default {
   "withdraw.all": { en: "Withdraw all", de: "Alle zurückziehen" },
   "withdraw.one": { en: "Withdraw", de: "Zurückziehen" },
 
-  "profile.confirm_sign_out": {
-    en:
-      "To come back, you need your personal link: copy it under Devices first. " +
-      "Conversations stay in this browser unless you delete them first. " +
-      "Sign out?",
-    de:
-      "Um wiederzukommen, brauchst du deinen persönlichen Link: Kopiere ihn vorher unter „Geräte“. " +
-      "Chats bleiben in diesem Browser, wenn du sie nicht " +
-      "vorher löschst. Abmelden?",
-  },
   "profile.title": { en: "You: {name}", de: "Du: {name}" },
-  "profile.sign_out": { en: "Sign out", de: "Abmelden" },
   "profile.consent": {
     en:
       "Name me and my machines on the pages of releases and in their model cards. Cards that were already exported " +

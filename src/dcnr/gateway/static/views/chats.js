@@ -10,7 +10,7 @@ import { html, useState } from "../vendor/htm-preact.js";
 const titleOf = (chat) => chat.title || chat.messages[0]?.content.slice(0, 80) || t("chat.new");
 const folded = (text) => text.normalize("NFKC").toLowerCase();
 
-function download(chats) {
+export function download(chats) {
   const href = URL.createObjectURL(new Blob([exported(chats)], { type: "application/json" }));
   Object.assign(document.createElement("a"), { href, download: "conversations.json" }).click();
 }

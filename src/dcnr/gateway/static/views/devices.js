@@ -2,12 +2,12 @@
 
 import { storage } from "../drafts.js";
 import { Failure } from "../failures.js";
-import { signOut } from "../key-cookie.js";
 import { ask, useAction } from "../live.js";
 import { Card } from "../parts.js";
 import { linkAddress, SecretLink } from "../secret-link.js";
 import { t } from "../texts.js";
 import { html, useState } from "../vendor/htm-preact.js";
+import { SignOut } from "./sign-out.js";
 
 // The storage has this item from joining until the person has seen the link, or has declined.
 const OFFER = "dcnr-link-offer";
@@ -44,17 +44,9 @@ function OwnLink({ me }) {
     <//>`;
 }
 
-function SignOut() {
-  const [leave, { busy, error }] = useAction(async () => confirm(t("sign_out.confirm")) && signOut());
-  return html`
-    <${Card}>
-      <p class="muted">${t("sign_out.help")}</p>
-      <button class="quiet start" disabled=${busy} onClick=${leave}>${t("sign_out.submit")}</button>
-      <${Failure} error=${error} />
-    <//>`;
-}
-
-export const Devices = ({ me }) => html`<${OwnLink} me=${me} /><${SignOut} />`;
+export const Devices = ({ me }) => html`
+  <${OwnLink} me=${me} />
+  <${Card}><p class="muted">${t("sign_out.help")}</p><${SignOut} me=${me} /><//>`;
 
 export function LinkOffer() {
   const [open, setOpen] = useState(storage.get(OFFER));

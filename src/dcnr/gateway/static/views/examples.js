@@ -2,7 +2,6 @@
 
 import { useDraft } from "../drafts.js";
 import { Details, Failure } from "../failures.js";
-import { signOut } from "../key-cookie.js";
 import { ask, key, send, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { Sharing, thanks } from "../sharing.js";
@@ -12,6 +11,7 @@ import { Corrections, checkSize, keptBy, Submission, usePages } from "../submiss
 import { t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
 import { bytes, number } from "../words.js";
+import { SignOut } from "./sign-out.js";
 
 // Returns the `examples` that the gateway reads from a file, and its `notes` about them. Nothing is stored.
 async function preview(me, file) {
@@ -156,17 +156,16 @@ function Profile({ me }) {
       setNamed(me.named);
     }
   });
-  const [leave, leaving] = useAction(async () => confirm(t("profile.confirm_sign_out")) && signOut());
   return html`
     <${Card}
       title=${t("profile.title", { name: me.name })}
-      aside=${key.get() && html`<button class="quiet" onClick=${leave}>${t("profile.sign_out")}</button>`}
+      aside=${key.get() && html`<${SignOut} me=${me} />`}
     >
       <label class="check">
         <input type="checkbox" checked=${named} disabled=${Boolean(me.waits_for)} onChange=${agree} />
         ${t("profile.consent")}
       </label>
-      <${Waits} me=${me} what=${t("waits.consent")} /><${Failure} error=${error || leaving.error} />
+      <${Waits} me=${me} what=${t("waits.consent")} /><${Failure} error=${error} />
     <//>`;
 }
 

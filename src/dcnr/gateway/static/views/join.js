@@ -1,4 +1,4 @@
-// The page of a join link, and the notice for people whom nobody has confirmed yet.
+// The page of a join link, and that of people whom nobody has confirmed yet.
 
 import { CommunityHeader } from "../app.js";
 import { storage } from "../drafts.js";
@@ -7,10 +7,9 @@ import { ask, key, linkTarget, useAction } from "../live.js";
 import { Card, Empty } from "../parts.js";
 import { newNonce } from "../secret-link.js";
 import { abortAfter } from "../signals.js";
-import { t } from "../texts.js";
+import { rich, t } from "../texts.js";
 import { html, useEffect, useState } from "../vendor/htm-preact.js";
-import { offerLink } from "./devices.js";
-import { organizerNames } from "./sign-in.js";
+import { LinkOffer, offerLink } from "./devices.js";
 
 const NONCE = "dcnr-join-nonce";
 const NAME_CHARACTERS = 60;
@@ -83,14 +82,11 @@ export function JoinPage({ secret, onKey }) {
     </main>`;
 }
 
-// Shows a view to confirmed people, and a notice to the others. The page polls the profile, so it goes on by itself.
-export const confirmedOnly =
-  (View) =>
-  ({ me }) =>
-    me.unconfirmed
-      ? html`
-        <${Card}>
-          <h1>${t("join.waiting")}</h1>
-          <p>${t("join.unconfirmed", { organizers: organizerNames() })}</p>
-        <//>`
-      : html`<${View} me=${me} />`;
+// The page polls the profile, so it goes on by itself when the person is confirmed.
+export const Waiting = ({ me }) => html`
+  <${Card} name="join">
+    <h1>${t("join.waiting")}</h1>
+    <p>${rich("join.unconfirmed", { name: html`<bdi>${me.name}</bdi>` })}</p>
+    <p class="muted">${t("join.goes_on")}</p>
+  <//>
+  <div class="join"><${LinkOffer} /></div>`;

@@ -6,6 +6,7 @@ import { locale, t } from "../../texts.js";
 import { html } from "../../vendor/htm-preact.js";
 import { bytes, dayAndTime } from "../../words.js";
 import { Cleanup } from "./cleanup.js";
+import { Guests } from "./guests.js";
 import { organize, useLoaded } from "./parts.js";
 
 const MACHINES_AT_ONCE = 8;
@@ -121,12 +122,15 @@ function Machines({ machines, in_bucket }) {
     <//>`;
 }
 
-function View() {
+function View({ me }) {
   const [answer, reload] = useLoaded(() => organize("health"));
   return html`
     <div class="column">
       <${Asked} answer=${answer}>
-        ${(health) => html`<${Findings} ...${health} /><${Summary} ...${health} /><${Machines} ...${health} />`}
+        ${(health) => html`
+          <${Findings} ...${health} /><${Summary} ...${health} />
+          ${me.community && html`<${Guests} />`}
+          <${Machines} ...${health} />`}
       <//>
     </div>
     <${Cleanup} onFreed=${reload} />`;

@@ -22,15 +22,43 @@ const Person = ({ person, note, children }) => html`
     <div class="row">${children}</div>
   </li>`;
 
+// Confirms those of `people` who stay ticked. Whoever joins while it is open is not among them.
+function Several({ people, onConfirmed, onClose }) {
+  const [chosen, setChosen] = useState(people);
+  const toggle = (person) => setChosen(people.filter((one) => chosen.includes(one) !== (one === person)));
+  async function confirm() {
+    await organize("people/confirm", { people: chosen.map(({ person, name }) => ({ person, name })) });
+    await onConfirmed();
+  }
+  const choice = (person) => html`
+    <label class="check">
+      <input type="checkbox" checked=${chosen.includes(person)} onChange=${() => toggle(person)} />
+      <bdi>${person.name}</bdi>
+    </label>`;
+  return html`
+    <${Confirm}
+      title=${t("people.confirm_several")}
+      action=${t("people.confirm_chosen", { count: chosen.length })}
+      disabled=${!chosen.length}
+      onConfirm=${confirm}
+      onClose=${onClose}
+    >
+      <p>${t("people.untick")}</p>
+      ${people.map(choice)}
+    <//>`;
+}
+
 function Newcomers({ people, onRemove, reload }) {
   const [confirm, { busy, error }] = useAction(async (person) => {
     await change("confirm", person);
     await reload();
   });
   const [shown, more] = useSome(people, PEOPLE_AT_ONCE);
+  const [several, setSeveral] = useState(null);
   if (!people.length) return null;
+  const all = html`<button onClick=${() => setSeveral(people)}>${t("people.confirm_several")}</button>`;
   return html`
-    <${Card} title=${t("people.newcomers")}>
+    <${Card} title=${t("people.newcomers")} aside=${people.length > 1 && all}>
       <p class="muted">${t("people.newcomers_help")}</p>
       <${Failure} error=${error} />
       <ul>
@@ -47,12 +75,17 @@ function Newcomers({ people, onRemove, reload }) {
         )}
       </ul>
       ${more}
+      ${several && html`<${Several} people=${several} onConfirmed=${reload} onClose=${() => setSeveral(null)} />`}
     <//>`;
 }
+
+const noteOf = ({ locked_out, organizer }) =>
+  locked_out ? t("people.locked_out") : organizer && t("people.organizer");
 
 function Members({ people, onRenew, onRemove }) {
   const [wanted, setWanted] = useState("");
   const found = people.filter(({ name }) => name.toLowerCase().includes(wanted.trim().toLowerCase()));
+  found.sort((first, second) => second.locked_out - first.locked_out);
   const [shown, more] = useSome(found, PEOPLE_AT_ONCE);
   const actions = (person) => html`
     <button class="quiet" onClick=${() => onRenew(person)}>${t("people.renew")}</button>
@@ -67,7 +100,7 @@ function Members({ people, onRenew, onRemove }) {
       <ul>
         ${shown.map(
           (person) => html`
-            <${Person} key=${person.person} person=${person} note=${person.organizer && t("people.organizer")}>
+            <${Person} key=${person.person} person=${person} note=${noteOf(person)}>
               ${!person.organizer && actions(person)}
             <//>`,
         )}
@@ -142,8 +175,12 @@ function View({ me }) {
 }
 
 async function attention() {
-  const count = (await organize("people")).people.filter(isNewcomer).length;
-  return count ? [{ text: t("people.waiting", { count }) }] : [];
+  const { people } = await organize("people");
+  const counts = {
+    "people.waiting": people.filter(isNewcomer).length,
+    "people.need_links": people.filter(({ locked_out }) => locked_out).length,
+  };
+  return Object.entries(counts).flatMap(([key, count]) => (count ? [{ text: t(key, { count }), urgent: true }] : []));
 }
 
 export default { route: "people", title: t("people.title"), help: t("people.help"), View, attention };
