@@ -405,3 +405,9 @@ def owner_dies_before_a_failure_is_logged(plan: Scenario) -> Scenario:
         fault("orchestrator", "step", 1, delay_us=7 * SECOND_US, duration_us=2 * SECOND_US),
     )
     return contributing(plan, *faults, pnodes=2, not_finite=True, compute_us=QUICK_US)
+
+
+def questions_beside_a_guest(plan: Scenario) -> Scenario:
+    """The only trusted PNode has a queue, and a replica is killed."""
+    killed = fault("answering", "token", 5, duration_us=20 * SECOND_US)
+    return a_guest_and_a_member(plan, killed, questions=30)

@@ -753,4 +753,12 @@ PLANTED = (
         "Readers",
         occasion=o.a_contributor_is_removed,
     ),
+    _bug(
+        "a member's PNode gets the questions of other people",
+        "dcnr.client.replicas",
+        "may_read(reader, privacy) for",
+        "reader.person or may_read(reader, privacy) for",
+        "Questions",
+        occasion=o.questions_beside_a_guest,
+    ),
 )  # fmt: skip

@@ -246,13 +246,13 @@ class ReplicaTracker:
 
     def announce(self, privacy: Privacy) -> None:
         """Tells the orchestrator of a request, so that it loads the model on machines that may read it. That lasts for ``serving_ttl_s``."""
-        has_room = any(not replica.audited and not replica.waiting for replica in self.ready)
-        if has_room or privacy.audience is not Audience.TRUSTED:  # Most people then need no announcement of their own.
-            privacy = Privacy(audience=privacy.audience)
-        now = asyncio.get_running_loop().time()
-        before = self._privacies()
+        wanted = [Privacy(audience=privacy.audience)]
+        # Her own machines, which need no auditor, only matter while no trusted replica has room.
+        if privacy.person and all(replica.audited or replica.waiting for replica in self.ready):
+            wanted.append(replace(privacy, audience=Audience.TRUSTED))
+        now, before = asyncio.get_running_loop().time(), self._privacies()
         self._announced = {known: until for known, until in self._announced.items() if until > now}
-        self._announced[privacy] = now + self._client.limits.serving_ttl_s
+        self._announced |= dict.fromkeys(wanted, now + self._client.limits.serving_ttl_s)
         if self.in_use and self._privacies() != before:
             self._subscribe_again()
 

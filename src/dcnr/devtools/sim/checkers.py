@@ -16,6 +16,7 @@ from dcnr.devtools.sim.compute import Oracle
 from dcnr.devtools.sim.liveness import LivenessChecker
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.prompt_reports import ReportChecker
+from dcnr.devtools.sim.questions import QuestionsChecker
 from dcnr.devtools.sim.readers import ReadersChecker
 from dcnr.devtools.sim.store import Store
 from dcnr.devtools.sim.timeline import Timeline
@@ -68,6 +69,7 @@ class WorldChecker:
         """Names of the quarantined PNodes, each with the newest training step that had begun by then, to measure how soon liars are caught."""
         self.certified: set[PeerId] = set()
         """The trusted PNodes."""
+        self.questions = QuestionsChecker(world, liveness, self.certified)
         self.corrections = 0
         """Number of rollbacks caused by results that were wrong or could not be audited."""
         self.recomputed = 0
@@ -178,6 +180,7 @@ class WorldChecker:
     def event(self, process: Process, event: Event) -> None:
         self._reports.event(process, event)
         self.readers.event(process, event)
+        self.questions.event(process, event)
         if not isinstance(event, Received):
             if isinstance(event, Shutdown) and process.role == "pnode":
                 self._liveness.on_shutdown(process)

@@ -289,6 +289,7 @@ class Faults:
         def answered(reply: object, last: bool) -> None:
             if isinstance(reply, PersonList):
                 self._world.checker.readers.removed(pnode, orchestrator)
+                self._world.checker.questions.removed(pnode)
 
         self._world.request(orchestrator, ChangePerson(action="remove", name=owner_of(pnode)), answered)
         self._ends_in(NOTICED_US)

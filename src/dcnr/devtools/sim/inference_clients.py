@@ -9,6 +9,7 @@ from contextlib import aclosing
 from types import SimpleNamespace
 from typing import Any
 
+from dcnr.completions.request import CompletionParams
 from dcnr.devtools.sim.community import verify
 from dcnr.devtools.sim.loop import VirtualLoop
 from dcnr.devtools.sim.process import Process
@@ -16,9 +17,10 @@ from dcnr.devtools.sim.releases import SERVED
 from dcnr.devtools.sim.replicas import VOCABULARY, next_token
 from dcnr.devtools.sim.violation import Violation
 from dcnr.devtools.sim.world import World
-from dcnr.errors import DCNRError, Unreachable
+from dcnr.errors import DCNRError, Unavailable, Unreachable
 from dcnr.machine import RequestGone
 from dcnr.protocol import messages as m
+from dcnr.trust.readers import TRUSTED_DATA, Audience
 
 _ARRIVALS_US = 5_000_000
 """Time within which all simulated inference requests arrive, and the longest wait before each switch of the current release."""
@@ -64,6 +66,8 @@ class _Connection:
     async def answer(self, addresses: Sequence[str], request: m.Ask) -> AsyncGenerator[m.Answered]:
         process = next(process for process in self._world.processes if process.address in addresses)
         await _travel(self._world, process)
+        if process.machine is not None:
+            self._world.checker.questions.asked(process, request)
         async with aclosing(self._world.servings.answer(process, request)) as chunks:
             async for chunk in chunks:
                 yield chunk
@@ -126,24 +130,44 @@ class InferenceClients:
                     await asyncio.sleep(1.0)
 
     async def _ask(self, inference: Any, number: int, draw: random.Random) -> None:
-        """Send one request and check the invariant Answers: its response is complete, and has the tokens of an undisturbed replica."""
+        """Send one request. In a community it is a person's or nobody's, and is repeated while it fails and a trusted PNode runs."""
         await asyncio.sleep(draw.uniform(0, _ARRIVALS_US / 1e6))
         seed, length = draw.getrandbits(16), draw.randint(1, 20)
-        text = [draw.randrange(VOCABULARY) for _ in range(draw.randint(1, 6))]
-        start, finish = len(text), ""
-        try:
-            async with aclosing(inference.stream(tuple(text), max_tokens=length, seed=seed)) as chunks:
-                async for chunk in chunks:
-                    finish = chunk.finish
-                    for token in chunk.tokens:
-                        model = self._world.servings.names[chunk.fingerprint.partition("-")[0]]
-                        if token != next_token(model, text, seed):
-                            raise Violation("Answers", f"token {len(text) - start + 1} of answer {number} is wrong")
-                        text.append(token)
-                        self._tokens += 1
-                        self._on_token(self._tokens)
-        except DCNRError as error:
-            raise Violation("Answers", f"question {number} is not answered: {type(error).__name__}: {error}") from error
-        if len(text) - start != length or not finish:
-            raise Violation("Answers", f"answer {number} ends after {len(text) - start} of {length} tokens")
-        del self.open[number]
+        prompt = tuple(draw.randrange(VOCABULARY) for _ in range(draw.randint(1, 6)))
+        checker, privacy = self._world.checker, TRUSTED_DATA
+        if checker.certified:
+            person = draw.choice(("", "without a machine", *checker.questions.owners.values()))
+            drawn = m.Privacy(audience=draw.choice((Audience.TRUSTED, *Audience)), person=person)
+            privacy = checker.questions.privacies.setdefault(seed, drawn)
+        params = CompletionParams(prompt=prompt, max_tokens=length, sampling=m.Sampling(), seed=seed, privacy=privacy)
+        while number in self.open:
+            try:
+                await self._answer(inference, number, params)
+                del self.open[number]
+            except DCNRError as error:
+                if not (checker.certified and isinstance(error, Unavailable)):
+                    failure = f"question {number} is not answered: {type(error).__name__}: {error}"
+                    raise Violation("Answers", failure) from error
+                if checker.certified.isdisjoint(process.peer for process in self._world.live_processes()):
+                    del self.open[number]
+                await asyncio.sleep(1.0)
+
+    async def _answer(self, inference: Any, number: int, params: CompletionParams) -> None:
+        """Check the invariant Answers: a response is complete, and has the tokens of an undisturbed replica."""
+        assert params.seed is not None
+        servings, checker, text, finish = self._world.servings, self._world.checker, list(params.prompt), ""
+        own = {peer for peer, owner in checker.questions.owners.items() if owner == params.privacy.person}
+        async with aclosing(inference.generate(params)) as chunks:
+            async for chunk in chunks:
+                finish = chunk.finish
+                for token in chunk.tokens:
+                    if token != next_token(servings.names[chunk.fingerprint.partition("-")[0]], text, params.seed):
+                        place = len(text) - len(params.prompt) + 1
+                        raise Violation("Answers", f"token {place} of answer {number} is wrong")
+                    text.append(token)
+                    if checker.certified:
+                        servings.check_shown(chunk, params.seed, text, checker.certified, own)
+                    self._tokens += 1
+                    self._on_token(self._tokens)
+        if (count := len(text) - len(params.prompt)) != params.max_tokens or not finish:
+            raise Violation("Answers", f"answer {number} ends after {count} of {params.max_tokens} tokens")

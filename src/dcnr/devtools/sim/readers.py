@@ -15,7 +15,7 @@ from dcnr.protocol import messages as m
 
 _GRANTS = m.Tickets | m.Contribute | m.OpenMicrobatch | m.Work | m.Guard
 """The commands that give a PNode a part in a session, with the tokens for its examples and states."""
-_KNOWN_US = 15_000_000
+KNOWN_US = 15_000_000
 """Time without a fault after which all processes know of a removal, and no transfer from before it is in flight."""
 
 
@@ -58,5 +58,5 @@ class ReadersChecker:
             raise Violation("Readers", f"{pnode.name}, a guest's, gets {what}")
         if pnode.peer in self._removed:
             since_us = max(self._removed[pnode.peer][0], self._liveness.disturbed_until_us)
-            if self._world.now_us > since_us + _KNOWN_US:
+            if self._world.now_us > since_us + KNOWN_US:
                 raise Violation("Readers", f"{pnode.name} gets {what} long after its owner was removed")

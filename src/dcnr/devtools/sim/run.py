@@ -294,6 +294,7 @@ class ScenarioWorld(World):
         untrusted = [*older, *pnodes[:-count]]
         guests = untrusted[: plan.guests]
         owners = {pnode.peer: owner_of(pnode) for pnode in untrusted[plan.guests :]}
+        self.checker.questions.owners.update(owners)
         objects = community.members(pnode.peer for pnode in (*pnodes, *older))
         objects |= community.certificates(trusted) | community.owners(owners)
         if plan.public:
@@ -339,7 +340,7 @@ def _run(plan: Scenario, seed: int, machines: Machines, trace: bool) -> SeedResu
     for number, each in enumerate(oracles if released else (), 1):
         world.store.objects.update(releases.stored(f"release {number}", network, each, number, manifest.tokenizer))
     # A modified scenario may have left no PNode that can serve inference requests.
-    questions = 0 if plan.community or plan.memory_share else plan.questions
+    questions = 0 if plan.liars or plan.memory_share else plan.questions
     if questions:
         earlier_releases = len(oracles) if released else 0
         world.store.objects.update(releases.served(1 + earlier_releases))

@@ -502,9 +502,10 @@ def on_a_bucket(seed: int, plan: Scenario) -> Scenario:
 
 
 def _inference_requests(seed: int, plan: Scenario) -> Scenario:
-    """Add inference requests in every sixth seed with enough memory, and up to three kills of a replica that is serving one."""
+    """Add inference requests in every sixth seed with enough memory, and in two of three communities. Up to three kills strike a replica
+    that is serving one."""
     draw = random.Random(f"questions {seed}")
-    if plan.community or plan.memory_share or draw.random() >= 1 / 6:
+    if plan.memory_share or draw.random() >= (2 / 3 if plan.community else 1 / 6):
         return plan
     struck = (
         replace(_fault(draw, plan.recipe.steps), kind="answering", trigger="token", when=draw.randint(1, 60))
