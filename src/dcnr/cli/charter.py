@@ -25,6 +25,7 @@ from dcnr.cli.show.standbys import FOUNDER_ADVICE
 from dcnr.errors import DCNRError, Refused, Unavailable, UsageError
 from dcnr.ids import is_sha256
 from dcnr.platform.durable import replace_durably
+from dcnr.privacy import Audience
 from dcnr.roles.state import state_folder
 from dcnr.system.addresses import parse_names
 
@@ -154,7 +155,7 @@ def new(
         "Roles": "add_governor remove_governor threshold add_orchestrator remove_orchestrator add_producer remove_producer "
         "add_operator remove_operator add_standby remove_standby standby_hours",
         "What may run": "add_model remove_model any_model add_dataset remove_dataset any_dataset limit",
-        "Community": "name open closed expires end_test approvals vote trusted_documents instructions",
+        "Community": "name open closed expires end_test approvals vote questions trusted_documents instructions",
     }
 )
 def propose(
@@ -212,6 +213,10 @@ def propose(
     ] = False,
     approvals: ApprovalsOption = None,
     vote: VoteOption = None,
+    questions: Annotated[
+        Audience | None,
+        typer.Option(help="In an open community: the machines that may read people's questions. At first: trusted."),
+    ] = None,
     trusted_documents: Annotated[
         bool | None, typer.Option(help="Whether passages of documents are only sent to trusted PNodes. At first: no.")
     ] = None,
@@ -251,6 +256,7 @@ def propose(
         "test": False if end_test else None,
         "approvals": approvals,
         "vote": vote,
+        "questions": questions or (Audience.TRUSTED if closed else None),
         "trusted_documents": trusted_documents,
         "instructions": instructions and "\n".join(instructions.strip().splitlines()),
         "standby_hours": standby_hours,

@@ -40,7 +40,7 @@ def explain(
     """Explain a VNode, a PNode, a step or a served model.
 
     For a VNode: why it is on its PNode. For a PNode: what it hosts, why, and its memory budget. For a step: where it was computed, and how long it took.
-    For a model: whether it fits into memory, and while it is served, whether it is split for speed, and the comparison with a whole replica.
+    For a model: whether it fits into memory, which machines may not read its requests, and while it is served, whether it is split for speed, and the comparison with a whole replica.
     """
     from dcnr.membership.names import Names, name_of
     from dcnr.planning.explanations import explain_in_session, explain_model

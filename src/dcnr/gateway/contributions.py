@@ -97,9 +97,11 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
     people = people_of(request)
     if not people.library.count:
         await people.library.refresh()
-    serving = allowed_model(model.with_privacy(gateway.privacy(fields)), people.library, ()).serving
+    privacy = gateway.privacy(fields)
+    serving = allowed_model(model.with_privacy(privacy), people.library, ()).serving
     return {
         "name": serving.name,
+        "audience": privacy.audience,
         "ready": serving.replicas > 0,
         "progress": serving.progress,
         "reason": serving.reason,

@@ -53,6 +53,8 @@ def explain_model(net: Client, name: str) -> dict[str, Any] | None:
         explanation |= {"least_memory": fit.least_bytes, "does_not_fit": obstacle}
         if not obstacle and any(node.colour == "green" for node in nodes):
             explanation["fits"] = True
+    if fit.left_out:
+        explanation["left_out"] = ". ".join(fit.left_out)
     if comparison is None:
         return explanation
     if devices := _devices(nodes, comparison.names):

@@ -114,6 +114,8 @@ class Fit(Message):
     """Why the model only fits on untrusted PNodes that no trusted one could audit."""
     turns: str = ""
     """Why the work does not fit beside ``current``."""
+    left_out: tuple[str, ...] = ()
+    """For each kind of connected PNodes that may not read a model's weights or all its requests: which they are, and why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from dcnr.errors import ProtocolError, Unavailable, UsageError
+from dcnr.privacy import Audience
 from dcnr.trust.charter import NAME_BYTES, Charter, Charters, Version, has_later_fields, read_charter
 
 LISTS = {
@@ -104,6 +105,10 @@ def check_usable(charter: Charter) -> None:
     """Raises :class:`UsageError` if peers would refuse a charter, or if nobody could change it again."""
     if not charter.orchestrators:
         raise UsageError("a community needs an orchestrator: without one, nobody could use or change it")
+    if charter.questions is not Audience.TRUSTED and not charter.open:
+        raise UsageError(
+            "only the charter of an open community can widen who reads people's questions. In others, each person opens her own"
+        )
     if charter.threshold > len(charter.keys):
         raise UsageError(
             f"{charter.threshold} governors must sign new versions, and there would be {len(charter.keys)}: choose a lower --threshold"

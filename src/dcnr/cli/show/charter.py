@@ -17,13 +17,18 @@ if TYPE_CHECKING:
     from dcnr.trust.charter import Charter
 
 WIDTH = 15
+_QUESTIONS = {
+    "trusted": "on trusted PNodes and the asker's own, unless she opens hers",
+    "members": "on trusted PNodes and those of all members",
+    "public": "on any PNode",
+}
 
 _READ_EVERYTHING = "keys", "orchestrators", "producers", "standbys"
 """The lists of a charter whose holders, with their gateways, copies and backups, have all documents, submissions and questions."""
 
 
 def charter_values(charter: Charter) -> dict[str, Any]:
-    optional = "approvals", "vote", "trusted_documents", "instructions"
+    optional = "approvals", "vote", "questions", "trusted_documents", "instructions"
     return {**{name: getattr(charter, name) for name in optional}, **json.loads(charter.to_bytes())}
 
 
@@ -62,6 +67,7 @@ def _settings(charter: Charter) -> dict[str, str]:
         "gateway keys": "needed on loopback too" if charter.gateway_keys else "not needed on loopback",
         "approvals": f"{charter.approvals} for each submitted example",
         "promotion": "after winning a vote" if charter.vote else "without a vote",
+        "questions": _QUESTIONS[charter.questions],
         "documents": "only on trusted PNodes" if charter.trusted_documents else "on any PNode",
         "instructions": repr(charter.instructions) if charter.instructions else "none",
         "standby limit": f"{charter.standby_hours} h after its last complete copy",

@@ -107,6 +107,7 @@ class InferenceClients:
             open_calls=lambda address: _Connection(world, processes[address]),
             open_data=lambda address: _Connection(world, processes[address]),
             community="",
+            as_machine=False,
             verify=verify,
         )
         draw = random.Random(f"users {world.random.random()}")

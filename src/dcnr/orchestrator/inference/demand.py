@@ -7,12 +7,17 @@ from collections.abc import Iterable
 from dcnr.errors import Refused
 from dcnr.ids import PeerId
 from dcnr.membership.callers import BECOME_A_MEMBERS
+from dcnr.model.types import fewer
 from dcnr.orchestrator.community.rules import believes_client, reads
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import LEFT_OUT
-from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read
+from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read, questions_privacy
+
+_OF_A_MEMBER = "a member's, which only gets her own questions, those that people have opened, and prompts with `--audience members`"
+_OF_A_GUEST = "a guest's, which gets no questions of people, and only prompts with `--audience public`"
 
 
 def check_asker(reader: Reader | None, source: ModelSource) -> None:
@@ -51,3 +56,18 @@ def left_out(effects: Effects, privacy: Privacy) -> dict[PeerId, str]:
         for peer, node in effects.nodes.items()
         if not reads(effects, node, privacy)
     }
+
+
+def who_is_left_out(effects: Effects, weights: Privacy) -> tuple[str, ...]:
+    """Tells which connected PNodes do not get all requests for a model with weights of this privacy, and why."""
+    if effects.community is None:
+        return ()
+    questions, groups = questions_privacy(effects.community.charter, "", opened=False), dict[str, list[str]]()
+    for peer, node in sorted(effects.nodes.items()):
+        if not node.usable:
+            continue
+        if not reads(effects, node, weights):
+            groups.setdefault(f"{UNREADABLE_WEIGHTS}, and so left out", []).append(peer[:12])
+        elif not reads(effects, node, questions):
+            groups.setdefault(_OF_A_MEMBER if node.person else _OF_A_GUEST, []).append(peer[:12])
+    return tuple(f"{', '.join(fewer(peers))}: {why}" for why, peers in groups.items())

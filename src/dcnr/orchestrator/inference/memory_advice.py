@@ -11,6 +11,7 @@ from dcnr.model.memory_budget import Demand, Priority, budget, memory_option, ne
 from dcnr.model.shared_base import adapter_bytes
 from dcnr.orchestrator.community.rules import trusts
 from dcnr.orchestrator.effects import Effects
+from dcnr.orchestrator.inference.demand import who_is_left_out
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica_placement import unfit
 from dcnr.orchestrator.inference.splitting import fewest_stages
@@ -30,7 +31,7 @@ def demand_of(weights: ModelVersion) -> Demand:
 def model_fit(weights: ModelVersion, current: ModelVersion | None) -> m.Fit:
     """Whether the connected PNodes can serve a model, audit it, and hold it beside ``current``."""
     effects, demand = weights.effects, replace(demand_of(weights), priority=Priority.REQUESTED)
-    fit = m.Fit(least_bytes=demand.least_bytes)
+    fit = m.Fit(least_bytes=demand.least_bytes, left_out=who_is_left_out(effects, weights.source.privacy))
     able = [
         node for node in _connected(effects) if node.leaving or not unfit(weights.need, effects, node, trusted=False)
     ]

@@ -321,9 +321,39 @@ export default {
     en: "Rating answers needs a personal key.",
     de: "Zum Bewerten von Antworten brauchst du einen persönlichen Schlüssel.",
   },
-  "welcome.privacy": {
-    en: "Volunteers' machines compute the answers, and can read your messages.",
-    de: "Rechner von Freiwilligen berechnen die Antworten und können deine Nachrichten lesen.",
+  "readers.network": {
+    en: "The machines of this network compute the answers, and can read your messages.",
+    de: "Die Rechner dieses Netzwerks berechnen die Antworten und können deine Nachrichten lesen.",
+  },
+  "readers.trusted": {
+    en: "Only the community's trusted machines, and your own, can read your messages.",
+    de: "Nur die vertrauenswürdigen Rechner der Community und deine eigenen können deine Nachrichten lesen.",
+  },
+  "readers.members": {
+    en: "The machines of other members may compute the answers, and can read your messages.",
+    de: "Rechner anderer Mitglieder dürfen die Antworten berechnen und können deine Nachrichten lesen.",
+  },
+  "readers.public": {
+    en: "In this open community, anybody's machine may compute the answers, and can read your messages.",
+    de: "In dieser offenen Community darf jeder Rechner die Antworten berechnen und kann deine Nachrichten lesen.",
+  },
+  "readers.help": {
+    en: "Only trusted machines and your own can read your messages, unless the chat says otherwise above its field.",
+    de:
+      "Nur vertrauenswürdige Rechner und deine eigenen können deine Nachrichten lesen, außer der Chat sagt über " +
+      "dem Eingabefeld etwas anderes.",
+  },
+  "readers.open": {
+    en: "Let other members' machines answer me too",
+    de: "Auch Rechner anderer Mitglieder dürfen mir antworten",
+  },
+  "readers.open_help": {
+    en:
+      "This helps when the trusted machines are busy, or too small for the model. Their owners could read your " +
+      "messages. It applies to all your chats, and to your API key.",
+    de:
+      "Das hilft, wenn die vertrauenswürdigen Rechner ausgelastet oder für das Modell zu klein sind. Wem sie " +
+      "gehören, könnte deine Nachrichten lesen. Es gilt für alle deine Chats und deinen API-Schlüssel.",
   },
   "welcome.help": { en: "How it works", de: "So funktioniert es" },
 };

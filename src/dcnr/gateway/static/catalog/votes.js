@@ -95,11 +95,11 @@ export default {
   "vote.help": {
     en:
       "One answer is the current model's and one the candidate's, in random order. You may still recognize the " +
-      "current model by its style: judge only the answers. Volunteers' machines can read your question.",
+      "current model by its style: judge only the answers. Only trusted machines get your question.",
     de:
       "Eine Antwort stammt vom aktuellen Modell und eine vom Kandidaten, in zufälliger Reihenfolge. Auch wenn du " +
-      "das aktuelle Modell am Stil erkennst: Beurteile nur die Antworten. Rechner von Freiwilligen können deine " +
-      "Frage lesen.",
+      "das aktuelle Modell am Stil erkennst: Beurteile nur die Antworten. Nur vertrauenswürdige Rechner " +
+      "erhalten deine Frage.",
   },
   "vote.none": { en: "There has been no vote yet.", de: "Es gab noch keine Abstimmung." },
 

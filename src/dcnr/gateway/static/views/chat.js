@@ -12,6 +12,7 @@ import { t } from "../texts.js";
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact.js";
 import { Chats } from "./chats.js";
 import { Composer } from "./messages.js";
+import { isWidened, OpenQuestions, readersText } from "./readers.js";
 import { Serving, useServing } from "./serving.js";
 import { Settings, Switches } from "./settings.js";
 import { Transcript } from "./transcript.js";
@@ -95,11 +96,12 @@ function Thread({ me, conversations, answering, serving, library, following, onR
         onRedo=${redo}
         onRate=${onRate}
       >
-        <${Welcome} me=${me} busy=${Boolean(writing)} onAsk=${submit} />
+        <${Welcome} me=${me} serving=${serving} busy=${Boolean(writing)} onAsk=${submit} />
       <//>
       <div role="status">
         ${!me.remembered && html`<${Serving} serving=${serving} waiting=${writing && !writing.content} />`}
         <${Failure} error=${storage.error()} />
+        ${isWidened(me, serving) && html`<p class="muted note">${readersText(me, serving)}</p>`}
       </div>
       <${Switches} chat=${chat} change=${change} documents=${hasDocuments} thinking=${serving.thinking_switch}>
         <button aria-expanded=${String(Boolean(children))} onClick=${onSettings}>
@@ -128,7 +130,8 @@ export function Chat({ me, state }) {
   const library = useLibrary(!me.remembered);
   const answering = useAnswering(conversations, !me.remembered);
   const { writing } = answering;
-  const serving = useServing(chat.model, Boolean(writing && !writing.content && !writing.reasoning));
+  const [opened, setOpened] = useState(me.opened_questions);
+  const serving = useServing(chat.model, Boolean(writing && !writing.content && !writing.reasoning), opened);
   const [panel, setPanel] = useState(""); // The one that is open: "list", "settings" or none.
   const [rated, setRated] = useState(null);
   const following = useRef(true);
@@ -149,7 +152,13 @@ export function Chat({ me, state }) {
         onRate=${setRated}
         onSettings=${() => toggle("settings")}
       >
-        ${panel === "settings" && html`<${Settings} ...${{ chat, change, models }} release=${serving.name} />`}
+        ${
+          panel === "settings" &&
+          html`
+            <${Settings} ...${{ chat, change, models }} release=${serving.name}>
+              <${OpenQuestions} me=${me} onChange=${() => setOpened(me.opened_questions)} />
+            <//>`
+        }
       <//>
       ${
         rated &&

@@ -43,5 +43,5 @@ export const Help = () => html`
       <${Control} chosen>${t("devices.show")}<//>
     <//>
     <${Topic} title=${t("help.phone")} text=${html`${t("help.phone_text")} ${t("chats.safari")}`} />
-    <${Topic} title=${t("help.privacy")} text=${html`${t("welcome.privacy")} ${t("help.privacy_text")}`} />
+    <${Topic} title=${t("help.privacy")} text=${html`${t("readers.help")} ${t("help.privacy_text")}`} />
   </div>`;

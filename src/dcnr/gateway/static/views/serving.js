@@ -8,8 +8,9 @@ import { html, useEffect, useState } from "../vendor/htm-preact.js";
 
 const POLL_MS = 2000;
 
-// Asks whether a model is ready: until it is, and all the time while `waiting` for an answer.
-export function useServing(model, waiting) {
+// Asks whether a model is ready: until it is, and all the time while `waiting` for an answer. That depends on
+// whether the person has `opened` her questions.
+export function useServing(model, waiting, opened) {
   const [serving, setServing] = useState({});
   useEffect(() => {
     const stop = new AbortController();
@@ -28,7 +29,7 @@ export function useServing(model, waiting) {
       stop.abort();
       clearTimeout(timer);
     };
-  }, [model, waiting]);
+  }, [model, waiting, opened]);
   return serving;
 }
 

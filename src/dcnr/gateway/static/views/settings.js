@@ -2,7 +2,7 @@
 import { t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 
-export const Settings = ({ chat, models, release, change }) => html`
+export const Settings = ({ chat, models, release, change, children }) => html`
   <div class="settings">
     ${release && html`<p class="muted note">${t("settings.release", { name: release.split("/").at(-1) })}</p>`}
     ${
@@ -36,6 +36,7 @@ export const Settings = ({ chat, models, release, change }) => html`
       chat.temperature !== null &&
       html`<button class="quiet" onClick=${() => change({ temperature: null })}>${t("settings.reset")}</button>`
     }
+    ${children}
   </div>`;
 
 // The switches above the message field. `documents` and `thinking` say which ones are offered.

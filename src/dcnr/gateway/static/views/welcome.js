@@ -4,9 +4,10 @@ import { key, useAsked } from "../live.js";
 import { t } from "../texts.js";
 import { html } from "../vendor/htm-preact.js";
 import { LinkOffer } from "./devices.js";
+import { isWidened, readersText } from "./readers.js";
 
 // `onAsk` gets a suggested question that the person has chosen.
-export function Welcome({ me, busy, onAsk }) {
+export function Welcome({ me, serving, busy, onAsk }) {
   const { data, error } = useAsked("api/v1/suggestions");
   const { questions = [], topics = [] } = data ?? {};
   const suggestion = (question) => html`
@@ -21,7 +22,7 @@ export function Welcome({ me, busy, onAsk }) {
         html`<p>${t("welcome.examples")}</p><ul class="suggestions">${questions.map(suggestion)}</ul>`
       }
       <p class="muted note">
-        ${t("welcome.privacy")}${" "}
+        ${!isWidened(me, serving) && readersText(me, serving)}${" "}
         ${key.isPersonal() && html`<a href="#/help">${t("welcome.help")}</a>`}${me.nobody && t("welcome.nobody")}
       </p>
       <${LinkOffer} />

@@ -1712,16 +1712,18 @@ class CheckFit(_message.Message):
     def __init__(self, model: _Optional[str] = ..., session: _Optional[str] = ...) -> None: ...
 
 class Fit(_message.Message):
-    __slots__ = ("least_bytes", "refusal", "unaudited", "turns")
+    __slots__ = ("least_bytes", "refusal", "unaudited", "turns", "left_out")
     LEAST_BYTES_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     UNAUDITED_FIELD_NUMBER: _ClassVar[int]
     TURNS_FIELD_NUMBER: _ClassVar[int]
+    LEFT_OUT_FIELD_NUMBER: _ClassVar[int]
     least_bytes: int
     refusal: str
     unaudited: str
     turns: str
-    def __init__(self, least_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., unaudited: _Optional[str] = ..., turns: _Optional[str] = ...) -> None: ...
+    left_out: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, least_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., unaudited: _Optional[str] = ..., turns: _Optional[str] = ..., left_out: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DrainNode(_message.Message):
     __slots__ = ("peer", "on")
