@@ -64,6 +64,7 @@ class Weights:
         spec = family.read(family.fields(SIZES | config))
         network = analyse(build(spec, "tiny", len(PROMPT)).definition())
         self.definition, self.tokenizer, self.generation = network.definition, byte_tokenizer().to_json(), {}
+        self.origin = {}
         draw = np.random.default_rng(0)
 
         def drawn(parameter):

@@ -16,11 +16,12 @@ from dcnr.huggingface.gguf import reader as gguf_reader
 from dcnr.huggingface.recognition import described
 from dcnr.model.analysis import analyse
 from dcnr.model.tensor_types import is_quantized, without_tensor_types
+from dcnr.training.release_metadata import is_trained
 from tests import llama_cpp
 from tests.huggingface.gguf_files import exported, rewritten, run
 from tests.huggingface.logits import logits
 from tests.huggingface.objects import object_of, tensors_of
-from tests.huggingface.test_gguf import FULL, LINEAR, LLAMA3, LOCAL, PROMPT, YARN
+from tests.huggingface.test_gguf import FULL, LINEAR, LLAMA3, LOCAL, PROMPT, YARN, Weights
 
 WIDE = {"hidden_size": 256, "intermediate_size": 256, "head_dim": 64}
 """Sizes at which ``llama-quantize`` uses its K-quants."""
@@ -155,6 +156,12 @@ def test_the_origin_names_the_file_its_variant_and_its_base(llama, tmp_path):
     assert (model.origin, model.licence) == (named | {"digest": model.origin["digest"]}, "own")
     with pytest.raises(UsageError, match=r"expected 1 to 256 \(llama.context_length\)"):
         dcnr.pretrained(llama, context=257)
+
+
+def test_an_export_of_trained_weights_is_known_as_one(tmp_path):
+    weights = Weights()
+    weights.origin = {"session": "s"}
+    assert is_trained(dcnr.pretrained(weights.save(tmp_path)).origin)
 
 
 NAN_SCALE = np.frombuffer((bytes(34 * 127) + b"\0\x7e" + bytes(32)) * 7, np.uint8).reshape(448, -1)

@@ -14,13 +14,13 @@ import pytest
 
 from dcnr.config import LIMITS, Limits
 from dcnr.ids import Epoch, Instance, LogIndex, SessionId, Sha256, shared
-from dcnr.machine import Discard, Evict, HomeScanned, LinkUp, MemoryOffered, ScanHome, Settle
+from dcnr.machine import Discard, Evict, HomeScanned, LinkDown, LinkUp, MemoryOffered, ScanHome, Settle
 from dcnr.platform.durable import replacing
 from dcnr.pnode.activity import sentence
 from dcnr.protocol import messages as m
 from dcnr.system.home import HomeFolder
 from dcnr.system.home_cleanup import clear
-from tests.pnode.lab import BOOT, OTHER, SESSION, Lab, tickets
+from tests.pnode.lab import ADDRESS, BOOT, ORCHESTRATOR, OTHER, SESSION, Lab, tickets
 
 WEIGHTS, SHARD = Sha256("1" * 64), Sha256("2" * 64)
 OWN, GUARDED, RETAINED = SessionId("a" * 32), SessionId("b" * 32), SessionId(f"audit-{32 * str(0)}-17")
@@ -57,6 +57,22 @@ def test_what_is_in_use_is_neither_reported_nor_deleted() -> None:
     lab.deliver(m.Withdraw(session=SESSION, epoch=Epoch(1), before=Instance(3)))
     assert scan(lab, files) == [m.Inventory(sessions=(SESSION,), objects=(SHARD,))]
     assert purged(lab) == {shared(SESSION)}
+
+
+def test_an_excluded_pnode_ends_its_work_and_deletes_everything() -> None:
+    lab = Lab().link()
+    lab.accept()
+    files = HomeScanned(sessions={SESSION: 0.0}, weights=(WEIGHTS,), shards=(SHARD,))
+    reason = "peer a was excluded from community b: its producers and governors can admit it again"
+    lab.do(LinkDown(peer=ORCHESTRATOR, reason="closed"), LinkDown(peer=OTHER, reason=reason))
+    scan(lab, files)
+    assert not purged(lab), "another PNode cannot exclude it"
+    lab.do(LinkDown(peer="", reason=reason, address=ADDRESS))
+    scan(lab, files)
+    assert (purged(lab), lab.take(Evict)) == ({SESSION}, [Evict(objects=(WEIGHTS, SHARD))])
+    assert not lab.machine.activity().hosted
+    scan(lab.link(), files)
+    assert not lab.take(Evict), "it was admitted again"
 
 
 def test_files_of_an_audit_that_is_over_need_no_orchestrator() -> None:
