@@ -10,6 +10,7 @@ from dcnr.client.inference import Answers
 from dcnr.completions.request import CompletionParams
 from dcnr.orchestrator.inference.replica_placement import _gpu_speedup
 from dcnr.protocol import messages as m
+from dcnr.trust.readers import PUBLIC_DATA
 from tests.client.test_inference import PROMPT, QUICK, Network, replica
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.transport.community import community
@@ -65,7 +66,7 @@ def test_a_gpu_that_has_the_only_copy_of_one_model_promises_nothing_for_another(
 def test_an_untrusted_pnode_gets_no_permission_and_its_claims_reach_no_client():
     bench = Bench(community=community())
     stranger = bench.join("stranger", serving_gpu=CARD)
-    bench.follow()
+    bench.follow(privacies=(PUBLIC_DATA,))
     bench.report(stranger, gpu=SERVING)
     assert [message.gpu for message in bench.asked[stranger].values()] == [False]
     assert [told.gpu for told in bench.told[1].replicas] == [None]

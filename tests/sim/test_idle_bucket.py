@@ -104,7 +104,9 @@ class Club:
         def connect(address: str) -> _Connection:
             return _Connection(self.world, by_address[address])
 
-        toolkit = SimpleNamespace(open_calls=connect, open_data=connect, community="", verify=community.verify)
+        toolkit = SimpleNamespace(
+            open_calls=connect, open_data=connect, community="", verify=community.verify, as_machine=False
+        )
         return self.machines.client(",".join(by_address), toolkit, LIMITS)
 
     def train(self, number: int) -> TrainingClient:

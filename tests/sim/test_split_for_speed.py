@@ -94,7 +94,9 @@ class Club(Stage):
 
         async def work() -> None:
             link = Connection(self.world, self.orchestrator)
-            toolkit = SimpleNamespace(open_calls=lambda _: link, open_data=lambda _: link, community="")
+            toolkit = SimpleNamespace(
+                open_calls=lambda _: link, open_data=lambda _: link, community="", as_machine=False
+            )
             async with Requests(ORCHESTRATOR, toolkit, LIMITS) as client, client.answers("current") as answers:
                 async for chunk in answers.stream(PROMPT, max_tokens=tokens, seed=7):
                     chunks.append(chunk)

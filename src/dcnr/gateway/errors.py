@@ -70,8 +70,6 @@ def described(error: DCNRError) -> tuple[int, dict[str, Any]]:
     reason_code = "" if error.reason_code in INTERNAL_CODES else error.reason_code
     if reason_code == "message_too_long":
         code = "context_length_exceeded"
-    elif reason_code == "check_not_found":
-        code = reason_code
     message = str(error)
     if (
         isinstance(error, StoreUnavailable) and not reason_code

@@ -3,7 +3,7 @@
 Its invariants:
 
 - *Honest*: no honest PNode is distrusted or quarantined, and no two honest neighbors contradict each other.
-- *Validated*: no token is shown before a trusted auditor has sampled it.
+- *Validated*: no token is shown before a trusted auditor has sampled it, unless all its untrusted stages are the asker's own.
 - *Serves*: after the faults, the client gets several right responses in a row.
 """
 
@@ -20,6 +20,7 @@ from typing import Any
 from unittest.mock import patch
 
 from dcnr.client.requests import Requests
+from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
 from dcnr.devtools.sim import community, replicas
 from dcnr.devtools.sim.inference_clients import _Connection
@@ -39,6 +40,7 @@ from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.protocol import messages as m
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import Recipe
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.responses import ResponseReceipt
 from dcnr.trust.stages import REFUSED, UNUSABLE
 from tests.scenarios.stage import ORCHESTRATOR, Stage
@@ -61,6 +63,8 @@ LIMITS = Limits(
 FAULTS_S, FAULT_S, END_S = 10.0, 8.0, 900.0
 """The time within which faults begin, their longest duration, and the time by which a run must be over."""
 RIGHT_IN_A_ROW = 3
+ASKERS = replace(PUBLIC_DATA, person="ana")
+"""The privacy of the requests."""
 
 
 class Run(Stage):
@@ -86,6 +90,10 @@ class Run(Stage):
         self._prefix = [draw.randrange(VOCABULARY) for _ in range(6)]
         self._hosts: dict[str, list[PeerId]] = {}
         self._trusted = {pnode.peer for pnode in self.pnodes[:trusted]}
+        untrusted = [pnode.peer for pnode in self.pnodes[trusted:]]
+        self._own = set(untrusted[: draw.choice([0, 0, 1, stages - 1, len(untrusted)])])
+        """The asker's own machines."""
+        self.world.store.objects |= community.owners(dict.fromkeys(sorted(self._own), ASKERS.person))
         self._done = False
         self.counts = Counter[str]()
         self.world.servings.new_stage = self._new_stage
@@ -167,7 +175,9 @@ class Run(Stage):
             return _Connection(self.world, self.orchestrator)
 
         draw = self._draw
-        toolkit: Any = SimpleNamespace(open_calls=connect, open_data=connect, community="", verify=community.verify)
+        toolkit: Any = SimpleNamespace(
+            open_calls=connect, open_data=connect, community="", verify=community.verify, as_machine=False
+        )
         async with (
             Requests(ORCHESTRATOR, toolkit, LIMITS) as client,
             client.answers("words", audience="public") as answers,
@@ -184,12 +194,15 @@ class Run(Stage):
         await self._virtual_delay(after_s)
         draw = self._draw
         text, seed = [*self._prefix[: draw.randint(0, 6)], draw.randrange(VOCABULARY)], draw.getrandbits(8)
+        params = CompletionParams(
+            prompt=tuple(text), max_tokens=draw.randint(1, 5), sampling=m.Sampling(), seed=seed, privacy=ASKERS
+        )
         try:
-            async with aclosing(answers.stream(tuple(text), max_tokens=draw.randint(1, 5), seed=seed)) as chunks:
+            async with aclosing(answers.generate(params)) as chunks:
                 async for chunk in chunks:
                     for token in chunk.tokens:
                         text.append(token)
-                        self.world.servings.check_shown(chunk, seed, text, self._trusted)
+                        self.world.servings.check_shown(chunk, seed, text, self._trusted, self._own)
         except DCNRError as error:
             self._note(f"a request fails: {error}")
             self.counts["failed requests"] += 1

@@ -106,7 +106,9 @@ class Run:
             return _Connection(self.world, self.world.orchestrator)
 
         plan, processes = self.plan, self.world.processes
-        toolkit: Any = SimpleNamespace(open_calls=connect, open_data=connect, community="", verify=community.verify)
+        toolkit: Any = SimpleNamespace(
+            open_calls=connect, open_data=connect, community="", verify=community.verify, as_machine=False
+        )
         await self._virtual_delay(LIMITS.red_after_s)
         async with (
             Requests(ORCHESTRATOR, toolkit, LIMITS) as client,

@@ -147,10 +147,6 @@ export default {
     en: "The answer could not be confirmed by a second machine. Ask again.",
     de: "Die Antwort konnte nicht von einem zweiten Rechner bestätigt werden. Frag noch einmal.",
   },
-  "failure.check_not_found": {
-    en: "It is no longer known whether this answer was checked. Ask again if it matters.",
-    de: "Ob diese Antwort geprüft wurde, ist nicht mehr bekannt. Frag noch einmal, wenn es wichtig ist.",
-  },
   "failure.model_changed": {
     en: "The model has just been replaced. Ask again.",
     de: "Das Modell wurde gerade ausgetauscht. Frag noch einmal.",
