@@ -35,7 +35,7 @@ async def answers(endpoint, *headers):
         return 200
 
     address = f"127.0.0.1:{endpoint.listener.getsockname()[1]}"
-    async with endpoint.serving(collect):
+    async with endpoint.serving(collect, community=False):
         return [await asyncio.to_thread(status, sent) for sent in headers]
 
 

@@ -10,10 +10,12 @@ import json
 import os
 import re
 import signal
+import ssl
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from functools import cache
 
 import dcnr
 from dcnr.cli.connection import find_network
@@ -67,10 +69,21 @@ class Gateway:
 
     def __init__(self, name, at, user):
         self.name, self.host, self._user = name, at.host.ipv4, user.host
+        self._trust = cache(self._fetch_trust)
+
+    def _fetch_trust(self, timeout_s):
+        """Trusts the certificate that the plain port's error has, as a program's user would."""
+        with closing(http.client.HTTPConnection(self.host, HTTP, timeout=timeout_s)) as plain:
+            with self._user.entered():
+                plain.connect()
+            plain.request("GET", "/v1/models")
+            error = json.load(plain.getresponse())["error"]
+        assert error["url"] == f"https://{self.host}:{HTTP}/v1/models"
+        return ssl.create_default_context(cadata=error["certificate"])
 
     def request(self, key, path, timeout_s=120, **body):
         """Returns the status and the reply. Raises ``OSError`` or ``HTTPException``."""
-        connection = http.client.HTTPConnection(self.host, HTTP, timeout=timeout_s)
+        connection = http.client.HTTPSConnection(self.host, HTTP, timeout=timeout_s, context=self._trust(timeout_s))
         headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {key}"} if key else {})
         try:
             with self._user.entered():

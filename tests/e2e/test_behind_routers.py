@@ -184,7 +184,7 @@ def test_invites_and_links_follow_a_new_address_and_a_router_that_starts_late(
     inside.run("ip", "route", "replace", "default", "via", "192.168.7.1")
     start_upnp(router, tmp_path)
     until(lambda: f"@{moved}:{PORT},{NAMED}:{PORT}#" in command("invite", "--json", *network)["invite"], 3.0)
-    assert command("people", "link", "--json", *network)["link"].startswith(f"http://{moved}:8000/")
+    assert command("people", "link", "--json", *network)["link"].startswith(f"https://{moved}:8000/")
 
 
 def test_ipv6_works_like_ipv4(internet: Internet, tmp_path: Path) -> None:

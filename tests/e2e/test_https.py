@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 from typer.testing import CliRunner
 
-from dcnr.cli.gateway import Exposure
+from dcnr.cli.gateway import Exposure, offers
 from dcnr.cli.main import app
 from dcnr.errors import UsageError
 from dcnr.runtime.supervisor import LocalNetwork
@@ -54,17 +54,20 @@ def test_a_personal_link_names_the_public_address_and_its_key_works_over_https(f
 
 
 @pytest.mark.parametrize(
-    ("listen", "url", "tls", "warned"),
+    ("listen", "url", "tls", "community", "warned"),
     [
-        ("127.0.0.1:1", "", False, False),
-        ("127.0.0.1:1", PUBLIC, False, False),
-        ("127.0.0.1:1", "http://chat.example.org", False, True),
-        ("0.0.0.0:1", "", False, True),
-        ("0.0.0.0:1", "", True, False),
+        ("127.0.0.1:1", "", False, False, False),
+        ("127.0.0.1:1", PUBLIC, False, False, False),
+        ("127.0.0.1:1", "http://chat.example.org", False, True, True),
+        ("192.168.1.5:1", "", False, False, True),
+        ("192.168.1.5:1", "", False, True, False),
+        ("192.168.1.5:1", "", True, False, False),
     ],
 )
-def test_plain_http_beyond_loopback_gets_a_warning(files, capsys, listen, url, tls, warned):
-    Exposure.of(listen, url, *(files if tls else (None, None)))
+def test_plain_http_beyond_loopback_gets_a_warning(files, capsys, tmp_path, listen, url, tls, community, warned):
+    if community:
+        (tmp_path / "https").mkdir()
+    offers(Exposure.of(listen, url, *(files if tls else (None, None))).url_of_child(listen, tmp_path))
     assert ("plain HTTP" in capsys.readouterr().err) == warned
 
 

@@ -178,11 +178,12 @@ async def correct(tab, answer):
 
 async def lose_the_founder_while_browsing(club):
     """Ana's open page leads her to the public standby. Then she visits the one in her own LAN."""
-    async with browser({club.founder.host.ipv4, club.north.host.ipv4}, club.guest.launcher) as first:
+    hosts = {club.founder.host.ipv4, club.north.host.ipv4}
+    async with browser(hosts, club.guest.launcher, ignore_https_errors=True) as first:
         await visit(first, club.people["Ana"]["link"], "Chat")
         await ask(first, QUESTION)
         club.kill_founder()
-        at_north = f"http://{club.north.host.ipv4}:8000"
+        at_north = f"https://{club.north.host.ipv4}:8000"
         async with first.expect_response(f"{at_north}/api/v1/me"):
             pass  # The page turns to the standby by itself.
         await first.route(f"{at_north}/**", lambda route: route.abort())  # As if it were too old for CORS.
@@ -194,7 +195,7 @@ async def lose_the_founder_while_browsing(club):
         tab.set_default_timeout(PATIENCE_MS)
         await tab.get_by_role("link", name="Chat").click()  # The offer has brought her key here.
         await correct(tab, "On Mondays.")
-        await visit(tab, f"http://{club.south.host.ipv4}:8000/#key={club.ana}", "Chat")
+        await visit(tab, f"https://{club.south.host.ipv4}:8000/#key={club.ana}", "Chat")
         await correct(tab, "On Fridays.")
 
 

@@ -46,7 +46,7 @@ def test_standbys_cite_documents_without_the_founder_and_delete_removed_ones(clu
     for index in list(club.south.state.rglob("index.sqlite")):
         shutil.rmtree(index.parent)
     club.start_standby("south")
-    club.commands["south"].shows("http://")
+    club.commands["south"].shows("https://")
     for gateway in club.at_standbys:
         until(lambda: gateway.ask(club.ana)[0] == 200)  # noqa: B023
         assert sources(gateway, club.ana) == [cited]

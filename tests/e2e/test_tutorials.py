@@ -19,6 +19,7 @@ from dcnr.cli.default_model import DEFAULT
 from dcnr.planning.recommended import FOR_COMMUNITIES
 from tests import hub_server, small_qwen3
 from tests.e2e.asking import ask_every_replica, wait_for_a_step, wait_for_routes
+from tests.e2e.club import Gateway
 from tests.e2e.machines import Machine
 from tests.e2e.namespaces import Internet, require_namespaces
 from tests.e2e.pages import Page
@@ -169,7 +170,9 @@ def test_the_readme_and_teach_a_chat_model(world):
         laptop.hide_service_manager()
         init = readme.start(laptop, "dcnr init")
         init.type("lan\nChess club\n" + "\n" * 5)
-        assert f"http://{laptop.host.ipv4}:8000/#join=" in init.finish().output
+        assert f"https://{laptop.host.ipv4}:8000/#join=" in init.finish().output
+        founders_key = re.search(r"#key=(\S+)", init.output)[1]
+        assert Gateway("laptop", laptop, desk).request(founders_key, "/api/v1/me")[1]["organizer"]
         join(readme.take(desk, "dcnr join"), init, desk=desk)
         assert "desk" in laptop.call(wait_for_routes, 2)
         assert readme.run(laptop, "import dcnr").output.startswith("1 ")

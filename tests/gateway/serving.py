@@ -193,14 +193,15 @@ async def served(
     calls: Any = None,
     tls: Any = None,
     port: int = 0,
+    own: Any = None,
     **limits: Any,
 ) -> AsyncIterator[str]:
     """The address of a gateway in this process. ``calls``: the orchestrator for people."""
     changed = replace(Limits(), **limits)
     home = TemporaryDirectory(ignore_cleanup_errors=True)
     people = calls and People(calls, read_upload, changed, Library(calls, Path(home.name)))
-    app = application(Network(model), access, changed, watched, people, read_document=reader.read_upload)
-    server = server_of(app, changed, tls)
+    app = application(Network(model), access, changed, watched, people, read_document=reader.read_upload, own=own)
+    server = server_of(app, changed, tls, own)
     done = asyncio.Event()
     server.main_loop = done.wait  # uvicorn's own polls for the end.
     with home, socket.create_server(("127.0.0.1", port), backlog=1024) as listener:

@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 
 from dcnr.gateway.middleware import Access
-from dcnr.gateway.siblings import siblings_in
+from dcnr.gateway.siblings import siblings_in, without_homes
 from dcnr.membership.identity import peer_of
 from dcnr.people.directory import Directory
 from dcnr.protocol import messages as m
@@ -70,6 +70,12 @@ def test_a_server_that_the_charter_no_longer_names_is_left_out():
 def test_only_a_plain_https_address_of_a_standby_gets_into_an_https_page(standby, named):
     siblings = siblings_in(m.PersonList(people=(), url=FIRST, standby_urls=(standby,)))
     assert siblings == ({FIRST: FIRST, standby: "https://standby.example.org:8443"} if named else {})
+
+
+def test_the_visitors_of_a_domain_do_not_learn_the_address_of_a_standby_in_a_home():
+    home, server = "https://203.0.113.7:8000", "https://192.168.1.5:8000"
+    assert list(without_homes(dict.fromkeys((FIRST, home, SECOND), ""))) == [FIRST, SECOND]
+    assert list(without_homes(dict.fromkeys((server, home), ""))) == [server, home]
 
 
 async def test_the_page_and_its_cached_copy_may_reach_the_gateways_of_the_community_and_no_others():

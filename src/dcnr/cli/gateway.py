@@ -127,7 +127,7 @@ class Exposure:
         domain: Domain | None = None,
         accept_terms: bool = False,
     ) -> Exposure:
-        """Checks the options, asks for consent to an authority's terms, and warns of plain HTTP beyond loopback. Raises :class:`DCNRError`."""
+        """Checks the options, and asks for consent to an authority's terms. Raises :class:`DCNRError`."""
         from dcnr.roles.web import tls_context
 
         if key is not None and certificate is None:
@@ -141,9 +141,7 @@ class Exposure:
             require_ports()
             record_consent(domain, accept_terms)
             return Exposure(listen=everywhere(HTTPS_PORT), public_url=own_url, tls=None, domain=domain)
-        exposure = Exposure(listen=listen, public_url=url, tls=tls_context(certificate, key) if certificate else None)
-        warn_of_plain_http(url if url.startswith("http:") and not is_local_url(url) else exposure.url(listen))
-        return exposure
+        return Exposure(listen=listen, public_url=url, tls=tls_context(certificate, key) if certificate else None)
 
     @property
     def needs_keys(self) -> bool:
@@ -151,6 +149,9 @@ class Exposure:
         return not is_local(self.listen) or bool(self.public_url and not is_local_url(self.public_url))
 
     def url(self, address: str) -> str:
+        """Names the gateway at ``address`` before its start; without a scheme if that depends on whether its network is a community."""
+        if not (self.domain or self.tls or is_local(address)):
+            return address
         return self.public_url if self.domain else f"{'https' if self.tls else 'http'}://{address}"
 
     def managed_certificate(self) -> ManagedCertificate | None:
@@ -160,11 +161,19 @@ class Exposure:
 
         return ManagedCertificate(self.domain, warn)
 
-    def offers(self, address: str) -> str:
+    def url_of_child(self, address: str, home: Path) -> str:
+        """Returns the URL of a gateway that another process runs at ``address``, with the folder ``home``."""
+        from dcnr.roles.https.lan import LanHttps
         from dcnr.roles.web import reachable_url
 
         url = self.public_url or reachable_url("https" if self.tls else "http", address)
-        return f"the dashboard is at {url}/ and the OpenAI-compatible API at {url}/v1"
+        return url if self.tls or is_local(address) else LanHttps(home).secured(url, address)
+
+
+def offers(url: str) -> str:
+    """Returns the sentence about a gateway that has started, and warns of plain HTTP beyond loopback."""
+    warn_of_plain_http(url)
+    return f"the dashboard is at {url}/ and the OpenAI-compatible API at {url}/v1"
 
 
 def parse_origins(text: str) -> tuple[str, ...]:
@@ -299,6 +308,6 @@ def gateway(
         public_url=exposure.public_url,
         tls=exposure.tls,
         certificate=exposure.managed_certificate(),
-        ready=lambda address: say(f"{exposure.offers(address)} (Ctrl-C ends it)"),
+        ready=lambda url: say(f"{offers(url)} (Ctrl-C ends it)"),
         forecast_training=forecast,
     )

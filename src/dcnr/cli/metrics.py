@@ -57,8 +57,8 @@ def open_metrics(text: str | None, home: Path, key_file: Path | None = None) -> 
     with listening(listen) as listener:
         url = f"http://{address_of(listen, listener)}/metrics"
         keys = open_keys(url, key_file or _default_keys(listen, home))
-        warn(f"metrics are at {url}")
-        return MetricsEndpoint(listener=listener.dup(), keys=keys)
+        warn(f"metrics are at {url}{_https_note(listen)}")
+        return MetricsEndpoint(listener=listener.dup(), keys=keys, home=None if is_local(listen) else home)
 
 
 def metrics_of_children(text: str | None, home: Path, count: int) -> list[tuple[str, ...]]:
@@ -76,9 +76,14 @@ def metrics_of_children(text: str | None, home: Path, count: int) -> list[tuple[
         )
     key_file = _default_keys(listen, home)
     open_keys("the metrics", key_file)
-    warn(f"metrics are at http://{host}:{ports[0]}/metrics, with one port for each process up to {ports[-1]}")
+    first = f"http://{host}:{ports[0]}/metrics"
+    warn(f"metrics are at {first}, with one port for each process up to {ports[-1]}{_https_note(listen)}")
     shared = () if key_file is None else ("--metrics-key-file", str(key_file))
     return [("--metrics", f"{host}:{each}", *shared) for each in ports]
+
+
+def _https_note(listen: str) -> str:
+    return "" if is_local(listen) else " (in a community, other machines use https://)"
 
 
 def _default_keys(listen: str, home: Path) -> Path | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from typing import Annotated
+from urllib.parse import urlsplit
 
 import typer
 
@@ -31,6 +32,7 @@ from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.standby import block
 from dcnr.errors import NotInThisVersion, UsageError
 from dcnr.gateway.links import JOIN, join_links, personal_links
+from dcnr.membership.reachability import is_private
 from dcnr.people.directory import PEOPLE_MOST, key_sha256, no_key
 from dcnr.people.joining import DAYS, DAYS_MOST, USES, link_id
 
@@ -87,11 +89,15 @@ def _print_key(name: str, url: str, network: str | None, json: bool, *, renew: b
 
 
 def _warn_of_address(url: str) -> None:
+    from dcnr.roles.web import plain_url
+
     if not url:
         warn(
             "No gateway has announced its address: start one with `dcnr up --http` or `dcnr gateway --public-url URL`."
         )
     warn_of_plain_http(url or _DEFAULT_URL)
+    if url.startswith("https:") and is_private(urlsplit(url).netloc):
+        warn(f"Browsers warn of this address at first. Send this along, which has pictures:  {plain_url(url)}")
 
 
 @app.command("list")

@@ -19,6 +19,7 @@ from dcnr.cli.gateway import (
     ServePrecisionOption,
     check_precision,
     open_keys,
+    warn_of_plain_http,
 )
 from dcnr.cli.gpu import GpuOption, await_gpu
 from dcnr.cli.hub import from_source, with_hub
@@ -76,7 +77,7 @@ def serve(
     from dcnr.planning.community_training import forecast
     from dcnr.roles.client import connect
     from dcnr.roles.gateway import run_gateway
-    from dcnr.roles.web import listening, reachable_url
+    from dcnr.roles.web import listening
 
     is_folder = bool(name) and any(Path(name, file).is_file() for file in ("config.json", "adapter_config.json"))
     if not (is_folder or is_published(name)) and (name.startswith((".", "/", "~")) or name.lower().endswith(".gguf")):
@@ -97,8 +98,9 @@ def serve(
             )
         warn(f"loading {target} on the network at {address}")
 
-        def ready(at: str) -> None:
-            say(f"serving {target} at {reachable_url('http', at)}/v1 (Ctrl-C ends it)")
+        def ready(url: str) -> None:
+            warn_of_plain_http(url)
+            say(f"serving {target} at {url}/v1 (Ctrl-C ends it)")
             if has_own_gpu:
                 threading.Thread(target=await_gpu, args=(address,), name="gpu status", daemon=True).start()
 

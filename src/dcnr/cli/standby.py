@@ -30,6 +30,7 @@ from dcnr.cli.gateway import (
     PublicUrlOption,
     TlsCertOption,
     TlsKeyOption,
+    offers,
     open_keys,
     parse_origins,
 )
@@ -132,7 +133,7 @@ def standby(
         public_url=exposure.public_url,
         tls=exposure.tls,
         certificate=exposure.managed_certificate(),
-        ready=lambda address: tell(exposure.offers(address)),
+        ready=lambda url: tell(offers(url)),
         forecast_training=forecast,
     )
     options = StandbyOptions(

@@ -26,6 +26,7 @@ from dcnr.cli.gateway import (
     PublicUrlOption,
     TlsCertOption,
     TlsKeyOption,
+    offers,
     open_keys,
     parse_origins,
 )
@@ -237,7 +238,7 @@ def up(
     if detach:
         detach_network(context)
         if exposure is not None:
-            say(exposure.offers(exposure.listen))
+            say(offers(exposure.url_of_child(exposure.listen, folder / "gateway")))
             if key_file is None:
                 community_keys.tell_reported(exposure.url(exposure.listen))
         return
@@ -252,7 +253,7 @@ def up(
         elif charter is not None:
             say(f"PNodes of this machine can join it at {listen}:  dcnr invite")
         if exposure is not None:
-            say(exposure.offers(net.gateways[0].address))
+            say(offers(exposure.url_of_child(net.gateways[0].address, folder / "gateway")))
             if key_file is None:
                 community_keys.tell_reported(exposure.url(net.gateways[0].address))
         say("try:  dcnr nodes   |   dcnr train FILE --data PATH --steps N   |   dcnr chat   |   Ctrl-C stops all")

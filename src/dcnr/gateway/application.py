@@ -29,6 +29,7 @@ from dcnr.gateway import (
     models,
     moderation,
     monitoring,
+    plain_port,
     responses_api,
     search,
     tokenization,
@@ -58,11 +59,13 @@ def application(
     url: str = "",
     reader_version: int = 0,
     shared_models: Callable[[], frozenset[str]] = frozenset,
+    own: plain_port.OwnCertificate | None = None,
 ) -> Starlette:
     """Builds the gateway's application: the API, with ``watched`` the dashboard, and with ``people`` their endpoints.
 
     ``default_model``: the model for requests that name none; '' = ``current``. ``url``: the address in links; '' = the public URL.
     ``reader_version``: the version of the readers that ``read_document`` uses. ``shared_models``: as in :class:`Gateway`.
+    ``own``: the HTTPS that the gateway provides by itself.
     """
     routes = [
         *monitoring.ROUTES,
@@ -80,7 +83,9 @@ def application(
     if watched is not None:
         files = StaticFiles("index.html")
         routes += [*dashboard.routes(watched, limits), *dashboard.details(watched)]
-        routes += [*files.asset_routes(), *web_app.routes(files, people)]
+        routes += [*files.asset_routes(), *web_app.routes(files, people, own)]
+    if own is not None:
+        routes.append(plain_port.file_route(own))
     keys = people.keys if people else None
     app, metrics = guarded_app(routes, access, limits, keys)
     app.add_middleware(CrossOrigin, access=access, keys=keys)

@@ -1,9 +1,15 @@
-"""Deadlines and a bound for idle HTTP connections. uvicorn only has a deadline for silence after a response, which any byte cancels."""
+"""Deadlines and a bound for idle HTTP connections. uvicorn only has a deadline for silence after a response, which any byte cancels.
+
+Also TLS and plain HTTP at one port, which the first byte of a connection tells apart.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
+from asyncio.sslproto import SSLProtocol
+from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
@@ -15,10 +21,13 @@ from dcnr.config import Limits
 from dcnr.errors import NoCapacity
 from dcnr.gateway.errors import body, refusal
 
+_TLS_HANDSHAKE = b"\x16"
+"""The first byte of a TLS connection. No HTTP request begins with it."""
 
-def bounded_protocol(limits: Limits) -> type[H11Protocol]:
+
+def bounded_protocol(limits: Limits, tls_at: Callable[[str], ssl.SSLContext | None] | None = None) -> type[H11Protocol]:
     """The HTTP protocol class for one server. It closes connections whose next request is late, and the oldest if too many are idle.
-    Each gets a status first, because its request may be under way."""
+    Each gets a status first, because its request may be under way. ``tls_at`` returns the context for a client that begins TLS at a local address."""
     crowded = _last_response(refusal(NoCapacity("too many connections are open: try again later")))
     late_body = body(f"no request has arrived within {limits.http_headers_s:g} s", "invalid_request_error")
     late = _last_response(JSONResponse(late_body, HTTPStatus.REQUEST_TIMEOUT))
@@ -27,6 +36,7 @@ def bounded_protocol(limits: Limits) -> type[H11Protocol]:
     class BoundedProtocol(H11Protocol):
         _timer: asyncio.TimerHandle | None = None
         _socket: socket.socket | None = None
+        _has_received = False
 
         def __init__(self, *arguments: Any, **keywords: Any) -> None:
             super().__init__(*arguments, **keywords)
@@ -46,6 +56,10 @@ def bounded_protocol(limits: Limits) -> type[H11Protocol]:
             self._await_request()
 
         def data_received(self, data: bytes) -> None:
+            is_first, self._has_received = not self._has_received, True
+            if tls_at and is_first and data.startswith(_TLS_HANDSHAKE):
+                self._start_tls(tls_at(self.transport.get_extra_info("sockname")[0]), data)
+                return
             super().data_received(data)
             if self._busy:
                 idle.pop(self, None)
@@ -55,6 +69,27 @@ def bounded_protocol(limits: Limits) -> type[H11Protocol]:
             idle.pop(self, None)
             if self._timer is not None:
                 self._timer.cancel()
+
+        def _start_tls(self, context: ssl.SSLContext | None, hello: bytes) -> None:
+            """Puts TLS below this protocol, which then gets ``connection_made`` again. ``loop.start_tls`` would lose ``hello``."""
+            if context is None:
+                self.transport.close()
+                return
+            handshake = self.loop.create_future()
+            handshake.add_done_callback(self._end_if_failed)
+            tls = SSLProtocol(self.loop, self, context, handshake, server_side=True)
+            self.transport.set_protocol(tls)
+            tls.connection_made(self.transport)
+            while hello:
+                buffer = tls.get_buffer(len(hello))
+                size = min(len(buffer), len(hello))
+                buffer[:size], hello = hello[:size], hello[size:]
+                tls.buffer_updated(size)
+
+        def _end_if_failed(self, handshake: asyncio.Future[None]) -> None:
+            """TLS only reports the end of a connection whose handshake has succeeded. A browser fails it before each warning."""
+            if handshake.exception() or self.scheme != "https":
+                self.connection_lost(ConnectionAbortedError())
 
         @property
         def _busy(self) -> bool:

@@ -12,17 +12,20 @@ from starlette.responses import JSONResponse, Response
 
 from dcnr.errors import Refused
 from dcnr.gateway.contributions import key_of
-from dcnr.gateway.routes import ANYONE, Route
 from dcnr.people.directory import KEY_PREFIX
 
+PATH = "/api/v1/cookie/key"
 _LIFETIME_S = 400 * 24 * 3600
 """The most that browsers allow. Each visit renews it."""
 _PERSONAL_KEY = re.compile(rf"{KEY_PREFIX}[\w-]+", re.ASCII)
 _UNCACHED = {"Cache-Control": "no-store"}
 
 
-async def _key_cookie(request: Request) -> Response:
-    """PUT stores the request's personal key, POST returns the stored one, and DELETE deletes it. Browsers send ``Origin`` with all three."""
+async def respond(request: Request, *, was_plain: bool) -> Response:
+    """PUT stores the request's personal key, POST returns the stored one, and DELETE deletes it. Browsers send ``Origin`` with all three.
+
+    ``was_plain``: this port has served the page over plain HTTP, whose cookie is read and then deleted.
+    """
     origin = request.headers.get("origin", "")
     if not (request.state.own_origin and origin.startswith(("http://", "https://"))):
         raise Refused(
@@ -32,8 +35,9 @@ async def _key_cookie(request: Request) -> Response:
     # Behind a proxy, only the origin tells the scheme and the port. Cookies ignore ports, and a host may have several gateways.
     secure, port = origin.startswith("https://"), re.search(r":(\d{1,5})$", origin)
     name = f"{'__Secure-' if secure else ''}dcnr-key{port[1] if port else ''}"
+    former = name.removeprefix("__Secure-") if was_plain else name
     if request.method == "POST":
-        stored = request.cookies.get(name, "")
+        stored = request.cookies.get(name) or request.cookies.get(former, "")
         return JSONResponse({"key": stored if _PERSONAL_KEY.fullmatch(stored) else ""}, headers=_UNCACHED)
     key = key_of(request) if request.method == "PUT" else ""
     if request.method == "PUT" and not key:
@@ -43,7 +47,6 @@ async def _key_cookie(request: Request) -> Response:
     response.set_cookie(
         name, key, _LIFETIME_S if key else 0, path=None, secure=secure, httponly=True, samesite="strict"
     )
+    if former != name:
+        response.set_cookie(former, "", 0, path=None, httponly=True, samesite="strict")
     return response
-
-
-ROUTE = Route("/api/v1/cookie/key", _key_cookie, ANYONE, methods=["PUT", "POST", "DELETE"])

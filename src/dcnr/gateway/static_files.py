@@ -36,11 +36,14 @@ class StaticFiles:
     def __init__(self, index: str) -> None:
         paths = (path for path in sorted(STATIC.rglob("*")) if path.suffix in _TYPES and path.suffix != ".html")
         self.assets = {path.relative_to(STATIC).as_posix(): path.read_bytes() for path in paths}
-        page = (STATIC / index).read_bytes()
-        self.version = _digest(b"".join((page, *self.assets.values())))
+        self.version = _digest(b"".join(((STATIC / index).read_bytes(), *self.assets.values())))
         self.folder = f"static/{self.version}"
-        self.page = page.replace(b'="static/', f'="{self.folder}/'.encode())
+        self.page = self.read_page(index)
         self.headers = _HEADERS | {"DCNR-Pages-Version": self.version}
+
+    def read_page(self, name: str) -> bytes:
+        """Returns an HTML file that loads this version's assets."""
+        return (STATIC / name).read_bytes().replace(b'="static/', f'="{self.folder}/'.encode())
 
     def routes(self) -> Iterator[Route]:
         yield file_route("/", self.page, self.headers)

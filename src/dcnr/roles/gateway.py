@@ -45,7 +45,7 @@ class GatewayOptions:
     gateway's URL. ``hosts``: further host names that clients may use if ``listen`` is a loopback address. ``origins``: web origins that may
     call the API. ``precision``: of the weights, as in ``Client.answers``. ``public_url``: the address in personal links. ``tls``: serve
     HTTPS with this certificate. ``model``: the default model, which is kept loaded; '' = ``current``. ``ready`` is called
-    with the address, unless this is a child of `dcnr up`."""
+    with the gateway's URL, unless this is a child of `dcnr up`."""
 
     network: str
     listen: str
@@ -65,7 +65,12 @@ class GatewayOptions:
     forecast_training: Callable[[Requests, str, int, float], Awaitable[dict[str, Any]]] | None = None
     """Predicts the training of a release on so many examples of a mean length; ``None`` = organizers see no expected time."""
     warn: Callable[[str], None] = logger.warning
-    ready: Callable[[str], None] = lambda address: None
+    ready: Callable[[str], None] = lambda url: None
+
+    @property
+    def needs_own_certificate(self) -> bool:
+        """Whether other machines reach the gateway, and it has no certificate. In a community, it then issues its own."""
+        return not (is_local(self.listen) or self.tls or self.certificate)
 
     def renewing(self) -> AbstractAsyncContextManager[None]:
         """The block in which :func:`serve_gateway` must run, so that ``certificate`` exists and stays valid."""
@@ -108,6 +113,7 @@ async def serve_gateway(
     from dcnr.gateway.middleware import Access
     from dcnr.gateway.personal_models import People
     from dcnr.roles.forgetting import search_folder
+    from dcnr.roles.https.lan import LanHttps
     from dcnr.roles.text_models import TextModels
 
     address = address_of(options.listen, listener)
@@ -116,17 +122,20 @@ async def serve_gateway(
     names = (*options.hosts, *filter(None, [urlsplit(public_url).hostname]))
     allowed = frozenset(name.lower() for name in names) if is_local(options.listen) else None
     access = Access(keys=options.keys, hosts=allowed, origins=frozenset(options.origins), public_url=public_url)
+    lan = LanHttps(options.home, public_url, options.hosts) if options.needs_own_certificate else None
 
     def present_url() -> str:
-        return public_url or reachable_url("https" if tls else "http", address)
+        plain = public_url or reachable_url("https" if tls else "http", address)
+        return lan.secured(plain, address) if lan else plain
 
-    url = present_url()
     async with (
         client,
+        lan.following(client) if lan else nullcontext(),
         ChatTemplates() as templates,
         TextModels(client, templates, options.precision, options.warn) as models,
-        DashboardFeed(client, access.public_url) as watch,
+        DashboardFeed(client, public_url and present_url()) as watch,
     ):
+        url = present_url()
         library = Library(client, search_folder(options.home, as_machine=client.as_machine), options.network)
         limits = within_descriptors(client.limits)
         forecast = None if options.forecast_training is None else partial(options.forecast_training, client)
@@ -148,8 +157,9 @@ async def serve_gateway(
             reader_version=READER_VERSION,
             url=url,
             shared_models=lambda: served if local.access is LocalAccess.NO_COMMUNITY else frozenset(),
+            own=lan,
         )
-        server = server_of(app, tls=tls)
+        server = server_of(app, tls=tls, own=lan)
 
         def end(number: int) -> None:
             watch.end()  # Dashboards would stay connected for ever.
@@ -164,7 +174,8 @@ async def serve_gateway(
         announced = asyncio.create_task(_announce(client, url, announcing, options))
 
         async def follow_url() -> None:
-            """Keeps links valid when the machine gets another address, or its first one after this process has started."""
+            """Keeps links valid when the machine gets another address, or its first one after this process has started, and
+            when the network turns out to be a community."""
             await announced
             while True:
                 await asyncio.sleep(client.limits.reach_look_s)
@@ -192,7 +203,7 @@ async def serve_gateway(
         if signals and supervised():  # Connections wait until the server accepts them.
             report_ready(address, address)
         else:
-            options.ready(address)
+            options.ready(url)
         try:
             await server.serve(sockets=[listener])
         finally:

@@ -129,7 +129,7 @@ class OrchestratorWiring:
 
         metrics = OrchestratorMetrics(self.machine, self._sink, store, mirror, standbys, single_copy)
         self._sink = metrics.counters
-        self._metrics_server = endpoint.serving(metrics.collect)
+        self._metrics_server = endpoint.serving(metrics.collect, community=self._security is not None)
 
     async def run_machine(
         self,

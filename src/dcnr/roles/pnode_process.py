@@ -455,7 +455,7 @@ class PNodeProcess:
             from dcnr.roles.metrics.pnode import PNodeMetrics
 
             metrics = PNodeMetrics(activity=machine.activity, pace=self.pace, space=self.folder.space)
-            yield options.metrics.serve(metrics.collect)
+            yield options.metrics.serve(metrics.collect, community=self.security is not None)
         if self.liar is not None:
             yield _exit_on(Refused, self.liar.watch(lambda: machine.activity().orchestrators))
 

@@ -26,6 +26,7 @@ from dcnr.protocol import messages as m
 from dcnr.roles.gateway import GatewayOptions
 from dcnr.roles.joining import read_exclusions
 from dcnr.roles.orchestrator_wiring import OrchestratorWiring
+from dcnr.roles.web import with_https
 from dcnr.runtime.forwarding_store import ForwardingStore
 from dcnr.runtime.ports import EventSink, Store
 from dcnr.store.mirror import markers
@@ -290,12 +291,11 @@ class StandbyProcess:
             state = replace(state, domains=(gateway.certificate.state,))
         host, _, port = self._http.rpartition(":")
         # Without a direct address, no URL is derived: one in this standby's LAN would lead people elsewhere to another machine.
-        if gateway.public_url or not state.direct:
-            return replace(state, url=gateway.public_url)
-        if is_local(self._http) and not is_local(self.hub.listen):
-            return state
-        where = join_address(host_of(state.direct[0]), int(port)) if host in ("0.0.0.0", "[::]") else self._http
-        return replace(state, url=f"{'https' if gateway.tls else 'http'}://{where}")
+        url = gateway.public_url
+        if not url and state.direct and (is_local(self.hub.listen) or not is_local(self._http)):
+            where = join_address(host_of(state.direct[0]), int(port)) if host in ("0.0.0.0", "[::]") else self._http
+            url = f"{'https' if gateway.tls else 'http'}://{where}"
+        return replace(state, url=with_https(url, self._http) if gateway.needs_own_certificate else url)
 
     def reader(self, remote: RemoteStore, lane: str) -> Store:
         return Downloads(remote, self._disk, lane)

@@ -13,6 +13,7 @@ from collections.abc import Generator, Iterator
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import AddressInUse, Unavailable, UsageError
@@ -25,10 +26,13 @@ if TYPE_CHECKING:
     import uvicorn
     from starlette.applications import Starlette
 
+    from dcnr.gateway.plain_port import OwnCertificate
+
 logger = logging.getLogger(__name__)
 
 _VIRTUAL = ip_network("172.16.0.0/12")
 """The range from which Docker and WSL take the addresses of their adapters."""
+_HTTP_PORT = 80
 _BACKLOG = 2048
 """Connections that may wait in the kernel, where they need no descriptor. It is uvicorn's default."""
 _ACCEPT_BATCHES = 8
@@ -76,6 +80,19 @@ def reachable_url(scheme: str, address: str) -> str:
         )
         host = beyond[0] if beyond else "127.0.0.1"
     return f"{scheme}://{join_address(host, port)}"
+
+
+def with_https(url: str, address: str) -> str:
+    """Returns a URL with HTTPS in place of HTTP, if it has the port of the listener at ``address``. Another port may be a proxy's."""
+    parts, port = urlsplit(url), int(address.rpartition(":")[2])
+    if parts.scheme != "http" or (parts.port or _HTTP_PORT) != port:
+        return url
+    return parts._replace(scheme="https", netloc=join_address(parts.hostname or "", port)).geturl()
+
+
+def plain_url(url: str) -> str:
+    """Returns the URL at which a gateway with its own certificate explains the browser's warning."""
+    return urlsplit(url)._replace(scheme="http").geturl()
 
 
 def address_of(listen: str, listener: socket.socket) -> str:
@@ -126,11 +143,15 @@ def _load_certificate(certificate: Path, key: Path | None) -> ssl.SSLContext:
     return context
 
 
-def server_of(app: Starlette, limits: Limits = LIMITS, tls: ssl.SSLContext | None = None) -> uvicorn.Server:
-    """The web server for an application. It leaves signals to the caller."""
+def server_of(
+    app: Starlette, limits: Limits = LIMITS, tls: ssl.SSLContext | None = None, own: OwnCertificate | None = None
+) -> uvicorn.Server:
+    """The web server for an application. It leaves signals to the caller. With ``tls``, it only takes HTTPS. With ``own``, it takes
+    both protocols at one port, and leads other machines to HTTPS."""
     import uvicorn
 
     from dcnr.gateway.connections import bounded_protocol
+    from dcnr.gateway.plain_port import PlainPort
 
     limits = within_descriptors(limits)
     asyncio.sslproto.SSLProtocol.max_size = _TLS_BUFFER_BYTES
@@ -149,8 +170,8 @@ def server_of(app: Starlette, limits: Limits = LIMITS, tls: ssl.SSLContext | Non
 
     server = Server(
         uvicorn.Config(
-            app,
-            http=bounded_protocol(limits),
+            app if own is None else PlainPort(app, own),
+            http=bounded_protocol(limits, None if own is None else own.context_at),
             # asyncio accepts a whole backlog at once, before any bound applies. `startup` lengthens the kernel's queue again.
             backlog=max(1, limits.http_idle_connections // _ACCEPT_BATCHES) if os.name == "posix" else _BACKLOG,
             ws="none",

@@ -29,6 +29,7 @@ from dcnr.roles.backup import Verified
 from dcnr.roles.joining import known_charters
 from dcnr.roles.state import client_key, joined_home
 from dcnr.roles.succession import gateway_urls
+from dcnr.roles.web import plain_url
 from dcnr.runtime.keys import copy_key
 from dcnr.store.backup.copying import unpack
 from dcnr.store.mirror.continuing import lineage_of
@@ -185,7 +186,7 @@ async def answers_in(backup: Verified, given: dict[str, str]) -> dict[str, str]:
     place, answers = urlsplit(url), {"name": name, "url": url, "people": "lan"}
     if place.scheme == "https" and not place.port and has_domain(f"{place.hostname}:443"):
         answers |= {"people": "internet", "domain": str(place.hostname)}
-    elif place.scheme == "http" and place.port:
+    elif place.port:
         answers["http_port"] = str(place.port)
     return answers | given
 
@@ -194,8 +195,10 @@ def print_advice(record: Record, url: str, api_keys: Path) -> None:
     """Says what a restore has left to do. ``url``: the address of the pages on this server."""
     charters, old_url = read_files([charter_file()]).charters, record.answers["url"]
     say(f"\n{charters.current.name} is restored, with its pages at {url}.")
-    if url == old_url:
+    if old_url in (url, plain_url(url)):
         say("Members' links and conversations, invites, PNodes and standbys go on by themselves.")
+        if record.answers["people"].lower() == "lan":
+            say("This server has a new certificate, of which browsers warn again.")
     else:
         say(f"Links lead to {old_url or 'another address'}, so members replace that part of theirs.")
         say("Their conversations stay there. PNodes and standbys that cannot find this server need a new invite.")

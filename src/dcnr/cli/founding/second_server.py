@@ -27,7 +27,7 @@ _LAN_PORT = 8000
 
 def url_of(name: str, *, lan: bool) -> str:
     """Returns the address of a second server's gateway."""
-    return f"http://{name}:{_LAN_PORT}" if lan else f"https://{name}"
+    return f"https://{name}:{_LAN_PORT}" if lan else f"https://{name}"
 
 
 def command(store: str, name: str, lan: bool, acme_directory: str) -> str:

@@ -42,7 +42,7 @@ class Services(StepRunner):
             if not answers.get("http_port") or ("gateway" in missing and not is_free(int(answers["http_port"]))):
                 answers["http_port"] = str(free_http_port())
             listen = f"0.0.0.0:{answers['http_port']}"
-            url = reachable_url("http", listen)
+            url = reachable_url("https", listen)
             public = ("--public-url", url) if bucket else ()
             self._install("gateway", "--network", ORCHESTRATOR, "--listen", listen, *public)
         if "join" in missing:  # Its home has its options.

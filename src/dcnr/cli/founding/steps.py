@@ -26,7 +26,7 @@ from dcnr.membership.invite import invite_id, parse_invite
 from dcnr.platform import allocator
 from dcnr.platform.shell import quote
 from dcnr.roles import governor_key
-from dcnr.roles.web import reachable_url
+from dcnr.roles.web import plain_url, reachable_url
 from dcnr.system.charter_drafts import read_files
 from dcnr.trust.expiry import VALID_DAYS
 
@@ -69,7 +69,7 @@ class Founding(StepRunner):
         super().__init__(record, root, system=plan.system)
         self._plan = plan
         self._http = f"0.0.0.0:{plan.http_port}"
-        self._url = f"https://{plan.domain}" if plan.domain else reachable_url("http", self._http)
+        self._url = f"https://{plan.domain}" if plan.domain else reachable_url("https", self._http)
 
     def run(self) -> None:
         plan = self._plan
@@ -182,6 +182,8 @@ class Founding(StepRunner):
         say(f"  {members['link']}")
         for link in members["other_links"]:
             say(f"The same at the second server, for those who come while this one is off:\n  {link}")
+        if not plan.domain:
+            say(f"Browsers warn of these links at first. Send this along, which has pictures:  {plain_url(self._url)}")
         if plan.store:
             say("\nOn the second server, set the same AWS_ variables, and type:")
             say(f"  {second_server.command(plan.store, plan.second_server, not plan.domain, plan.acme_directory)}")

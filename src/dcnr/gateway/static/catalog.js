@@ -1,6 +1,7 @@
 // Every text that a member can see, in each language. `{name}` is a placeholder. A text with plural forms chooses one
 // by the value `count`. `failure.REASON` explains an error with that reason, and says what to do or whom to ask.
 
+import certificate from "./catalog/certificate.js";
 import chat from "./catalog/chat.js";
 import erasure from "./catalog/erasure.js";
 import failures from "./catalog/failures.js";
@@ -16,6 +17,7 @@ import votes from "./catalog/votes.js";
 export const LANGUAGES = ["en", "de"];
 
 export const CATALOG = {
+  ...certificate,
   ...chat,
   ...erasure,
   ...failures,

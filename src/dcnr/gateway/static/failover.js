@@ -15,7 +15,7 @@ export const isOther = (url) =>
   url.origin + url.pathname !== location.origin + location.pathname && (!isLoopback(url) || isLoopback(location));
 
 // The page's gateway has named these, and its content security policy allows no others.
-const siblings = (document.documentElement.dataset.gateways?.split(" ") ?? [])
+export const siblings = (document.documentElement.dataset.gateways?.split(" ") ?? [])
   .map((text) => new URL(`${text}/`))
   .filter((url) => isOther(url) && (url.protocol === "https:" || location.protocol === "http:"))
   .map((url) => url.href);
@@ -30,7 +30,7 @@ export function turnTo(gateway) {
   current = gateway;
 }
 
-async function ping(gateway) {
+export async function ping(gateway) {
   const response = await fetch(`${gateway}healthz`, { cache: "no-store", signal: abortAfter(PING_MS) });
   if (!response.ok) throw failure("unavailable");
   return gateway;

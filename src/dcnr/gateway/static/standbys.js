@@ -1,5 +1,6 @@
 // What a page says when no gateway answers it, a standby waits for the community's store, or a write has no copy.
 
+import { hasOwnCertificate, UnacceptedGateways } from "./accepting.js";
 import { openedOffline } from "./app.js";
 import { currentGateway, isOther, OWN, turnTo } from "./failover.js";
 import { failure } from "./failures.js";
@@ -81,12 +82,13 @@ const gatewayLink = (url, at) => html`
   ${url.protocol === "http:" && location.protocol === "https:" && ` ${t("outage.not_encrypted")}`}`;
 
 export function Outage({ error }) {
-  if (!error) return null;
+  if (!error) return html`<${UnacceptedGateways} />`;
   const title = error.status === 503 ? t("outage.unavailable") : t("outage.silent");
   const links = others().map(gatewayLink);
   return html`
     <${Banner} tone="bad" title=${title} details=${error.message}>
       ${links.length > 0 ? rich("outage.continue", { links }) : t("outage.wait")}
+      ${hasOwnCertificate && links.length > 0 && ` ${t("certificate.outage")}`}
     <//>`;
 }
 

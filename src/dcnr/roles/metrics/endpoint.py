@@ -7,7 +7,8 @@ import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from pathlib import Path
 from types import SimpleNamespace
 
 from prometheus_client import Metric, ProcessCollector, generate_latest
@@ -19,7 +20,9 @@ from starlette.responses import Response
 from dcnr.config import LIMITS
 from dcnr.gateway.application import guarded_app
 from dcnr.gateway.middleware import Access
+from dcnr.gateway.plain_port import file_route
 from dcnr.gateway.routes import SCRAPERS, Route
+from dcnr.roles.https.lan import LanHttps
 from dcnr.roles.web import server_of
 
 
@@ -29,14 +32,19 @@ class MetricsEndpoint:
 
     listener: socket.socket
     keys: tuple[str, ...] = field(repr=False)
+    home: Path | None = None
+    """The folder for the certificates with which it serves other machines in a community; ``None`` = only this machine reaches it."""
 
     def duplicate(self) -> MetricsEndpoint:
         """Returns this endpoint with a duplicate of its socket. Serving closes the socket at the end, so an endpoint serves only once."""
-        return MetricsEndpoint(listener=self.listener.dup(), keys=self.keys)
+        return replace(self, listener=self.listener.dup())
 
     @asynccontextmanager
-    async def serving(self, collect: Callable[[], Awaitable[Iterable[Metric]]]) -> AsyncIterator[None]:
-        """Serves the metrics that ``collect`` returns, and the standard ones of this process, during the block."""
+    async def serving(
+        self, collect: Callable[[], Awaitable[Iterable[Metric]]], *, community: bool
+    ) -> AsyncIterator[None]:
+        """Serves the metrics that ``collect`` returns, and the standard ones of this process, during the block. In a ``community``,
+        other machines need HTTPS."""
         process = ProcessCollector(registry=None)
 
         async def scrape(request: Request) -> Response:
@@ -44,7 +52,9 @@ class MetricsEndpoint:
             return Response(generate_latest(SimpleNamespace(collect=lambda: families)), media_type=CONTENT_TYPE_LATEST)
 
         access = Access(keys=self.keys, hosts=None if self.keys else frozenset())
-        server = server_of(guarded_app([Route("/metrics", scrape, SCRAPERS)], access, LIMITS)[0])
+        own = LanHttps(self.home, community=True) if community and self.home else None
+        routes = [Route("/metrics", scrape, SCRAPERS), *([file_route(own)] if own else [])]
+        server = server_of(guarded_app(routes, access, LIMITS)[0], own=own)
         serving = asyncio.create_task(server.serve(sockets=[self.listener]))
         try:
             yield
@@ -52,9 +62,9 @@ class MetricsEndpoint:
             server.should_exit = True
             await serving
 
-    async def serve(self, collect: Callable[[], Awaitable[Iterable[Metric]]]) -> None:
+    async def serve(self, collect: Callable[[], Awaitable[Iterable[Metric]]], *, community: bool) -> None:
         """Serves as :meth:`serving` does, until the task is canceled."""
-        async with self.serving(collect):
+        async with self.serving(collect, community=community):
             await asyncio.Event().wait()
 
 

@@ -1,5 +1,6 @@
 // The organizers' list of join links, and the dialogs that make, show and revoke one.
 
+import { WarningNote } from "../../accepting.js";
 import { Card, Empty, useSome } from "../../parts.js";
 import { linkAddress, newNonce, SecretLink } from "../../secret-link.js";
 import { t } from "../../texts.js";
@@ -19,6 +20,7 @@ export function NewLink({ title, reply: { links, qr_code }, onClose, children })
     <${Dialog} title=${title} buttons=${close} onClose=${onClose}>
       <p>${children}</p>
       <${SecretLink} link=${first} label=${t("links.link")} qrCode=${qr_code} qrLabel=${t("links.qr_code")} />
+      <${WarningNote} link=${first} />
       ${spare.map((link, at) => html`<${SecretLink} link=${link} label=${t("links.spare", { number: at + 1 })} />`)}
     <//>`;
 }
