@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from dcnr.ids import DatasetId, SessionId
@@ -14,7 +15,11 @@ from dcnr.session.log import Base
 from dcnr.session.record import Record
 from dcnr.session.release import Release
 from dcnr.training.recipe import Recipe
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Privacy
+from dcnr.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Privacy
+
+
+def _private() -> Privacy:
+    return TRUSTED_DATA
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,8 +37,8 @@ class ModelSource:
     served: Network = field(compare=False)
     released: CheckpointManifest | None = field(default=None, compare=False)
     """The weights of a release, as a checkpoint of step 0."""
-    fixed_privacy: Privacy = field(default=COMMUNITY_DATA, compare=False)
-    """The privacy of weights that no session trains."""
+    fixed_privacy: Callable[[], Privacy] = field(default=_private, compare=False)
+    """Returns the privacy of weights that no session trains, which a new charter may change."""
 
     @staticmethod
     def of_session(owner: Owner) -> ModelSource:
@@ -47,7 +52,9 @@ class ModelSource:
         )
 
     @staticmethod
-    def fixed(written: Network, release: Release | None = None, privacy: Privacy = COMMUNITY_DATA) -> ModelSource:
+    def fixed(
+        written: Network, release: Release | None = None, privacy: Callable[[], Privacy] = _private
+    ) -> ModelSource:
         """The weights of a release with this ``privacy``, or else the model's initial ones. The protocol describes every model by a
         record, so they get one."""
         run = written if release is None else rewritten(written, release.rewrites)
@@ -77,13 +84,13 @@ class ModelSource:
             network=record.computed(written),
             served=record.computed(written, for_serving(record.rewrites)),
             released=None if release is None else release.manifest,
-            fixed_privacy=PUBLIC_DATA if release is None else privacy,
+            fixed_privacy=(lambda: PUBLIC_DATA) if release is None else privacy,
         )
 
     @property
     def privacy(self) -> Privacy:
         """The privacy of the weights."""
-        return self.fixed_privacy if self.session is None else self.session.privacy
+        return self.fixed_privacy() if self.session is None else self.session.privacy
 
     @property
     def checkpoints(self) -> tuple[Base, ...]:

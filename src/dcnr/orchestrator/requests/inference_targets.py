@@ -127,5 +127,5 @@ class InferenceTargets:
     def _fixed_source(self, network: Network, release: Release | None = None) -> ModelSource:
         key = (network.id, "" if release is None else release.id)
         if key not in self._fixed:
-            self._fixed[key] = ModelSource.fixed(network, release, self._releases.privacy(key[1]))
+            self._fixed[key] = ModelSource.fixed(network, release, partial(self._releases.privacy, key[1]))
         return self._fixed[key]
