@@ -18,6 +18,8 @@ from dcnr.orchestrator.audit.auditors import AuditorQuery, Auditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
 from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
+from dcnr.trust.readers import PUBLIC_DATA
+from dcnr.trust.standing import Standing
 from dcnr.trust.verdict import AuditorOutcome
 from tests.orchestrator.test_trouble import new_effects
 
@@ -32,6 +34,7 @@ def node(operator: str = "", numeric_class: str = "one", *, reserved: bool = Fal
         quarantine="",
         paused=False,
         operator=operator,
+        person="",
         capabilities=SimpleNamespace(numeric_class=numeric_class, memory_bytes=memory_bytes),
         reserved={"a session": 1} if reserved else {},
         pulse=SimpleNamespace(shift=lambda gap_s, now: None),
@@ -62,6 +65,7 @@ class Office:
         wanted = AuditorQuery(
             session=SessionId(session),
             network=MODEL,
+            privacy=PUBLIC_DATA,
             numeric_class="one",
             draw=Draw(interval=Sha256("interval"), secret="", next=""),
             excluded=[PeerId(peer) for peer in excluded],
@@ -195,7 +199,12 @@ def test_after_a_complaint_or_a_delay_a_trusted_pnode_decides(said: Any, *, deci
 
     auditors = SimpleNamespace(is_proven=lambda peer: True, is_trusted=lambda peer: False, ask=ask)
     context: Any = SimpleNamespace(
-        auditors=auditors, id="s", microbatches=None, network=MODEL, log=SimpleNamespace(state=SessionState())
+        auditors=auditors,
+        access=SimpleNamespace(standing=Standing(privacy=PUBLIC_DATA)),
+        id="s",
+        microbatches=None,
+        network=MODEL,
+        log=SimpleNamespace(state=SessionState()),
     )
     spot = SimpleNamespace(peer="audited", numeric_class="one")
     audit: Any = SimpleNamespace(

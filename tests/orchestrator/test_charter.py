@@ -33,7 +33,13 @@ CHARTER = replace(WITHOUT_OPERATORS, operators=(GOVERNOR.key.hex(),))
 
 class Community(Stage):
     def __init__(
-        self, charter: Charter = CHARTER, *, steps: int = 30, client_at_s: float = 0.1, compute_s: float = 0.005
+        self,
+        charter: Charter = CHARTER,
+        *,
+        steps: int = 30,
+        client_at_s: float = 0.1,
+        compute_s: float = 0.005,
+        certified: int = 2,
     ) -> None:
         self.charter = charter
         self.clock_s = 1e9
@@ -46,7 +52,7 @@ class Community(Stage):
             compute_s=compute_s,
         )
         self.world.store.objects[charter_key(1)] = seal(charter.to_bytes(), GOVERNOR)
-        for number, pnode in enumerate(self.pnodes, 1):
+        for number, pnode in enumerate(self.pnodes[:certified], 1):
             trust = OperatorCertificate(
                 community=id_of(charter.to_bytes()), subject=pnode.peer, serial=1, until_unix_s=NUMBER_MOST
             )

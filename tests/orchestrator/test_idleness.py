@@ -46,10 +46,12 @@ def test_a_pnode_that_is_not_used_is_told_why(changes: dict, full: bool, reason:
     assert full or status.idle == idle, "of its disk, a PNode knows better itself"
 
 
-@pytest.mark.parametrize(("bits", "reason"), [(8, "the leader is untrusted"), (0, "it has no --gradient-bits")])
-def test_a_leader_is_told_why_its_members_are_idle(bits: int, reason: str) -> None:
-    stage = Stage(pnodes=1, recipe=replace(RECIPE, gradient_bits=bits), compute_s=0.05, certified=0)
-    stage.run_until("orchestrator tells: step_done step=1")
+@pytest.mark.parametrize(
+    ("bits", "certified", "reason"), [(8, 0, "the leader is untrusted"), (0, 1, "it has no --gradient-bits")]
+)
+def test_a_leader_is_told_why_its_members_are_idle(bits: int, certified: int, reason: str) -> None:
+    stage = Stage(pnodes=1, recipe=replace(RECIPE, gradient_bits=bits), compute_s=0.05, certified=certified)
+    stage.run_until("orchestrator tells: step_done step=1" if certified else "orchestrator tells: waiting")
     (status,) = stage.ask(m.GetStatus(peer=stage.pnodes[0].peer), for_s=0.1)
     assert reason in status.group_idle
 

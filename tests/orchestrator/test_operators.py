@@ -47,7 +47,7 @@ class Trusting(Community):
     """Two PNodes, of which the second one has joined by :data:`INVITE`, and two orchestrators."""
 
     def __init__(self) -> None:
-        super().__init__(FIRST, client_at_s=1000.0)
+        super().__init__(FIRST, client_at_s=1000.0, certified=0)
         objects = self.world.store.objects
         objects[invite_key(INVITE)] = b"{}"
         for pnode, invite in zip(self.pnodes, ("", INVITE), strict=True):

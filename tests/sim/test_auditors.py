@@ -36,6 +36,8 @@ def calm(plan: Scenario, pnodes: int) -> Scenario:
     return replace(
         plan,
         community=True,
+        trusted=1,
+        auditors_only=True,
         faults=(),
         breaks_us=(),
         not_finite=False,
@@ -54,10 +56,10 @@ def on_six_pnodes(plan: Scenario) -> Scenario:
 
 
 def quick(plan: Scenario) -> Scenario:
-    """Two intervals of a second each on three PNodes, of which the last one misbehaves in the way of the test."""
+    """Two intervals of a second each on three untrusted PNodes, of which the last one misbehaves in the way of the test."""
     recipe = replace(plan.recipe, steps=20, batch_size=4, microbatches=4, checkpoint_every=10, eval_top_k=0, columns=())
     return replace(
-        calm(plan, 3),
+        calm(plan, 4),
         definition=mlp(4, [4, 4], 4).definition(),
         context=0,
         recipe=recipe,
@@ -71,12 +73,12 @@ def quick(plan: Scenario) -> Scenario:
 
 
 def test_no_audit_is_lost_because_the_only_auditor_is_busy(results: Counter[str]) -> None:
-    """Two sessions on two PNodes, each of which can only be audited by the other one."""
+    """Two sessions on two untrusted PNodes, whose audits wait for each other."""
 
     def two(plan: Scenario) -> Scenario:
         recipe = replace(plan.recipe, steps=10, checkpoint_every=2)
         return replace(
-            calm(plan, 2), recipe=recipe, second=replace(recipe, seed=recipe.seed + 1), separate_owners=False
+            calm(plan, 3), recipe=recipe, second=replace(recipe, seed=recipe.seed + 1), separate_owners=False
         )
 
     assert run_seed(1, change=two).violation == ""
@@ -135,7 +137,7 @@ def test_a_pnode_that_hands_over_its_tensors_slowly_counts_as_one_that_does_not(
     assert 1 <= outcome.stats["corrections"] <= DOUBTS_MOST
 
 
-def test_a_pnode_that_withholds_its_data_from_its_only_auditor_earns_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pnode_that_withholds_its_data_from_its_auditors_earns_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     settle: Any = Auditors.settle
     earned: Counter[PeerId] = Counter()
 
@@ -147,7 +149,7 @@ def test_a_pnode_that_withholds_its_data_from_its_only_auditor_earns_nothing(mon
     def two(plan: Scenario) -> Scenario:
         recipe = replace(plan.recipe, steps=10, checkpoint_every=2)
         limits = replace(plan.limits, rebalance_every_s=1e9)  # A host of the whole model has nothing to withhold.
-        return replace(calm(plan, 2), recipe=recipe, limits=limits, second=None, liars=((1, WITHHELD),))
+        return replace(calm(plan, 3), recipe=recipe, limits=limits, second=None, liars=((1, WITHHELD),))
 
     monkeypatch.setattr(Auditors, "settle", settled)
     assert run_seed(1, change=two).violation == ""
@@ -187,7 +189,7 @@ def test_the_word_of_strangers_takes_no_credit_from_the_only_trusted_pnode(
     def two(plan: Scenario) -> Scenario:
         recipe = replace(plan.recipe, steps=10, checkpoint_every=2)
         liars = tuple((number, BOASTING) for number in range(strangers))
-        return replace(calm(plan, 1 + strangers), recipe=recipe, second=None, liars=liars, trusted=1)
+        return replace(calm(plan, 1 + strangers), recipe=recipe, second=None, liars=liars, auditors_only=False)
 
     monkeypatch.setattr(Network, "send", lie)
     monkeypatch.setattr(Auditors, "settle", settled)

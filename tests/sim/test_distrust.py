@@ -45,7 +45,7 @@ def test_a_restart_between_the_verdict_and_the_rollback_does_not_keep_the_liar(e
     monkeypatch.setattr(StoredLedger, "_synchronize", synchronize_late)
 
     def change(plan):
-        restart = occasions.fault("orchestrator", "step", 8)
+        restart = occasions.fault("orchestrator", "step", 5, delay_us=5 * occasions.SECOND_US)
         plan = occasions.calm(plan, restart, pnodes=2, community=True, trusted=1, scatter=True, liars=((0, "scaled"),))
         return replace(plan, recipe=replace(plan.recipe, steps=20, checkpoint_every=4, delay=0))
 

@@ -38,13 +38,12 @@ def no_suspicion(monkeypatch):
 
 
 def pipeline(*liars, idle=1, **limits):
-    """Two untrusted hosts. The ``idle`` trusted PNodes join after the placement."""
+    """Two untrusted hosts, and ``idle`` trusted PNodes."""
 
     def change(plan):
         recipe = replace(plan.recipe, steps=STEPS, batch_size=4, microbatches=2, checkpoint_every=2, delay=0)
         return occasions.calm(
             plan,
-            *(occasions.fault("join", "step", 1, first=2 + number) for number in range(idle)),
             pnodes=2 + idle,
             definition=mlp(4, [4, 4], 4).definition(),
             context=0,
@@ -52,6 +51,7 @@ def pipeline(*liars, idle=1, **limits):
             limits=replace(plan.limits, rebalance_every_s=occasions.NEVER_S, **limits),
             community=True,
             trusted=idle,
+            auditors_only=True,
             scatter=True,
             liars=tuple(enumerate(liars)),
         )

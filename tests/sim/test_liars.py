@@ -15,17 +15,15 @@ from dcnr.devtools.sim.checkers import WorldChecker
 from dcnr.devtools.sim.misbehaving import MisbehavingExecutor
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.devtools.sim.worker import Executor, KernelError
-from dcnr.ids import AUDIT, SessionId
+from dcnr.ids import AUDIT
 from dcnr.machine import Effect, Event, Instant, Received, Send
-from dcnr.orchestrator.effects import Effects
-from dcnr.pnode.audit.misbehaving import KINDS, Lie, Misbehaviour
+from dcnr.pnode.audit.misbehaving import KINDS
 from dcnr.pnode.audit.misbehavior_names import BOASTING, INFERENCE_KINDS
 from dcnr.pnode.audit.receipts import Receipts
 from dcnr.pnode.hosting.assignment import Sign
 from dcnr.pnode.pnode import PNodeMachine
 from dcnr.pnode.tasks import Forward, Task
 from dcnr.protocol import messages as m
-from dcnr.trust.verdict import OBSTACLES, UNAUDITED, UNTRUSTED
 
 pytestmark = pytest.mark.trial
 
@@ -87,42 +85,6 @@ def test_a_pnode_that_always_fails_cannot_end_a_session(monkeypatch: pytest.Monk
     outcome = run_seed(48, change=lying("zero", 48))
     assert (outcome.violation, outcome.stats["ended"]) == ("", "finished")
     assert failed, "the liar took part"
-
-
-def test_without_a_trusted_pnode_nobody_is_accused_and_the_reason_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    emit, reasons = Effects.emit, list[str]()
-
-    def heard(effects: Effects, kind: str, session: SessionId, data: Any) -> None:
-        if kind == "audited" and data["result"] == UNAUDITED:
-            reasons.append(data["reason"])
-        emit(effects, kind, session, data)
-
-    monkeypatch.setattr(Effects, "emit", heard)
-    outcome = run_seed(48, change=lambda plan: replace(lying("scaled", 48)(plan), trusted=0))
-    assert not outcome.stats["quarantined"]
-    assert OBSTACLES[UNTRUSTED] in reasons
-
-
-def test_a_session_that_needs_the_memory_of_a_liar_waits_until_its_quarantine_ends(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """One of two PNodes stores a wrong state once, and both are needed."""
-    lie, lies = Misbehaviour.lie, list[Task]()
-
-    def once(misbehaviour: Misbehaviour, task: Task) -> Lie | None:
-        found = None if lies else lie(misbehaviour, task)
-        lies.extend([task] if found else [])
-        return found
-
-    def full(plan: Scenario) -> Scenario:
-        plan = replace(lying("corrupt", 15)(plan), pnodes=2, liars=((0, "corrupt"),), trusted=1)
-        return replace(plan, memory_share=1.0, scatter=False, limits=replace(plan.limits, quarantine_first_s=20.0))
-
-    monkeypatch.setattr(Misbehaviour, "lie", once)
-    outcome = run_seed(15, change=full)
-    assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)
-    assert outcome.stats["quarantined"]
-    assert outcome.stats["waited"]
 
 
 def test_a_wrong_state_is_found_although_it_is_stored_before_its_receipt_arrives(

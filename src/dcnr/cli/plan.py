@@ -29,7 +29,7 @@ from dcnr.cli.show.output import Verbose, print_json
 from dcnr.cli.show.plan import print_pipeline, print_session
 from dcnr.cli.show.progress import progress_bar
 from dcnr.client.train_options import TrainOptions
-from dcnr.errors import UsageError
+from dcnr.errors import NoCapacity, UsageError
 from dcnr.model.lora import implied_lora
 from dcnr.training.options import DATA, FINE_TUNING, LENGTH, OPTIMIZER, PARALLELISM
 from dcnr.training.recipe import DELAY_FROM_SCRATCH, HOME_LINKS, NOT_REPEATABLE
@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     "weight_gradients",
     "exact",
     "redundancy",
+    "public",
 )
 def plan(
     model: Annotated[
@@ -99,7 +100,8 @@ def plan(
     """
     from dcnr.client.base_precision import check_orchestrator, with_base_precision
     from dcnr.membership.names import Names
-    from dcnr.planning.candidates import read_pnodes, unfit_reason, usable
+    from dcnr.planning.audience import left_out, planned_standing
+    from dcnr.planning.candidates import read_pnodes, readers, unfit_reason, usable
     from dcnr.planning.forecast import data_parallel_forecast
     from dcnr.planning.home_links import NEEDLESS, has_slow_links, home_links_forecast
     from dcnr.planning.inputs import planned_data, planned_model, planned_recipe
@@ -123,7 +125,7 @@ def plan(
     # Report mistakes in options before a missing network.
     replace(chosen, steps=1, epochs=None, redundancy=redundancy).recipe()
     candidates = None if pnodes is None else read_pnodes(pnodes)
-    names, status, infos = Names(), None, []
+    names, status, infos, barred = Names(), None, [], ""
     with ExitStack() as opened:
 
         @cache
@@ -142,6 +144,12 @@ def plan(
             candidates, names = tuple(usable(infos)), Names(infos, ids=Verbose.on)
         with progress_bar() as progress:
             measured = planned_data(source, chosen, connect, progress)
+        if any(info.untrusted for info in infos):
+            standing = planned_standing(connect(), source, measured, public=chosen.public)
+            barred, infos = left_out(infos, standing), readers(infos, standing.privacy)
+            if not infos:
+                raise NoCapacity(f"no PNode may take part in the session: {barred}")
+            candidates = tuple(usable(infos))
     recipe = replace(planned_recipe(chosen, measured), redundancy=redundancy)
     if status is not None:
         check_orchestrator(status, recipe)
@@ -159,6 +167,8 @@ def plan(
     remarks = {"inference": f"with {weights} {inference_fit(serving, candidates, '')}"} if serving else {}
     if recipe.lora is not None:
         remarks = {"base precision": why or recipe.base_precision} | remarks
+    if barred:
+        more["left_out"] = remarks["readers"] = barred
     if mixed := NOT_REPEATABLE if recipe.mixed else mixed_advice(planned.mixed_speedup):
         remarks["exactness"] = mixed
     if recipe.suffers_from_delay and source.release is None:

@@ -37,7 +37,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         now = net.status(people=True)
         problems: dict[str, str] = {}
         with suppress(Unavailable):  # Its start is slow, and it does not know its sessions yet.
-            problems = {s.session: s.reason for s in net.sessions() if s.reason and s.state not in ENDED_STATES}
+            ongoing = (info for info in net.sessions() if info.state not in ENDED_STATES)
+            problems = {info.session: problem for info in ongoing if (problem := info.reason or info.left_out)}
         nodes = net.nodes()
         servers = len(_charter(net).orchestrators) if is_alone_on_bucket(now) else 1
         is_governor = now.keeps_governor_key and own_key() in _charter(net).keys

@@ -174,7 +174,7 @@ def train(
     from dcnr.huggingface.sources import is_published
     from dcnr.model.node_type import PRECISIONS
     from dcnr.people.submissions import DATASET
-    from dcnr.planning.remarks import idle_remark, links_remark, mixed_remark
+    from dcnr.planning.remarks import idle_remark, left_out_remark, links_remark, mixed_remark
     from dcnr.roles.client import check_reading
     from dcnr.session.record import check_name
 
@@ -241,7 +241,7 @@ def train(
         info = run.info()
         mixed = NOT_REPEATABLE if options.get("exact") == MIXED else mixed_remark(net, info)
         links = links_remark(net, info, TrainOptions(model, data, **options))
-        for remark in filter(None, (idle_remark(net, info), mixed, links)):
+        for remark in filter(None, (left_out_remark(info), idle_remark(net, info), mixed, links)):
             warn(remark)
         if turns := net.memory_fit(session=run.id).turns:
             warn(f"warning: {turns}")

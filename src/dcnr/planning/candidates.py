@@ -18,6 +18,7 @@ from dcnr.model.invisible import cleaned
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Candidate, candidate
 from dcnr.protocol.messages import NodeInfo, ServingGpu
 from dcnr.system.sizes import duration, parse_size
+from dcnr.trust.readers import Privacy, Reader, may_read
 
 PNODES_KEYS = ("name", "memory", "gflops", "threads", "numeric_class", "link", "gpu_gflops", "gpu_memory")
 USABLE = ("green", "yellow")
@@ -122,6 +123,11 @@ def usable(nodes: Iterable[NodeInfo], int8_base: NetworkId | None = None) -> lis
     fit = [replace(info, memory_free_bytes=room(info)) for info in nodes if not unfit_reason(info)]
     near = _in_main_lan(fit)
     return [as_candidate(info if info.descriptor.peer in near else _on_home_link(info)) for info in fit]
+
+
+def readers(nodes: Iterable[NodeInfo], privacy: Privacy) -> list[NodeInfo]:
+    """Returns the PNodes that may read data of this privacy."""
+    return [info for info in nodes if may_read(Reader(trusted=not info.untrusted, person=info.person), privacy)]
 
 
 def idle_candidates(nodes: Iterable[NodeInfo]) -> list[Candidate]:

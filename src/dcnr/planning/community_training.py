@@ -13,15 +13,16 @@ from dcnr.model.analysis import analyse
 from dcnr.model.graph import Definition
 from dcnr.model.lora import INT8, LoRA, implied_lora
 from dcnr.orchestrator.placement.problem import Candidate
-from dcnr.planning.candidates import idle_candidates
+from dcnr.planning.candidates import idle_candidates, readers
 from dcnr.session.release import Release
+from dcnr.trust.readers import COMMUNITY_DATA
 
 
 async def forecast(client: Requests, release: str, examples: int, mean_characters: float) -> dict[str, Any]:
     """Returns the expected seconds as ``expected_s`` (``None`` = they are unknown), and whether the PNodes lack the memory. ``home_links``
     has the fields of :class:`~dcnr.planning.home_links.HomeLinksForecast`; ``None`` = that choice is not offered."""
     # All memory counts, because a session takes turns with the models that are served.
-    idle = idle_candidates(await client.nodes())
+    idle = idle_candidates(readers(await client.nodes(), COMMUNITY_DATA))
     unknown = {"expected_s": None, "lacks_memory": False, "home_links": None}
     if not examples or not idle:
         return unknown

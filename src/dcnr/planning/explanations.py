@@ -18,9 +18,9 @@ from dcnr.model.types import nearest
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Problem
 from dcnr.orchestrator.placement.search import solve
-from dcnr.planning.candidates import as_candidate, unfit_reason
+from dcnr.planning.candidates import as_candidate, readers, unfit_reason
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
-from dcnr.planning.remarks import idle_remark, session_models
+from dcnr.planning.remarks import idle_remark, privacy_of, session_models
 from dcnr.protocol.messages import EventRecord, NodeInfo, SessionInfo
 from dcnr.session.events import StepDone
 from dcnr.session.log import PLACING, Entry, Spot
@@ -36,6 +36,8 @@ def explain_in_session(net: Client, session: str | None, subject: str) -> dict[s
     else:
         raise UnknownName("there is no session yet: create one with `dcnr train`")
     found = _explain_step(net, chosen, int(subject)) if subject.isdecimal() else _explain_vnode(net, chosen, subject)
+    if chosen.left_out:
+        found["readers"] = chosen.left_out
     return found | {"idle": idle_remark(net, chosen)} if found.get("data_parallel") else found
 
 
@@ -218,7 +220,7 @@ def explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
     contributed = {one.session for one in info.contributions}
     return {
         "why": "; ".join(f"session {session[:8]}: {reason}" for session, reason in sorted(why.items()))
-        or ("" if info.vnodes or info.contributions else _too_slow(net, info, sessions) or _idle(info, sessions)),
+        or ("" if info.vnodes or info.contributions else _why_unused(net, info, sessions)),
         "microbatches": "; ".join(f"session {one.session[:8]}: {one.state}" for one in info.contributions),
         "idle": "; ".join(filter(None, (idle_remark(net, run) for run in sessions if run.session in contributed))),
         "lost": "; ".join(lost),
@@ -226,6 +228,12 @@ def explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:
         "stages": [stage for each in expected for stage in each.get("stages", ())],
         "links": [link for each in expected for link in each.get("links", ())],
     }
+
+
+def _why_unused(net: Client, info: NodeInfo, sessions: Sequence[SessionInfo]) -> str:
+    if not any(readers([info], privacy_of(run)) for run in sessions if run.audience) and info.untrusted and info.idle:
+        return info.idle
+    return _too_slow(net, info, sessions) or _idle(info, sessions)
 
 
 def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> str:
@@ -245,7 +253,7 @@ def _too_slow(net: Client, info: NodeInfo, sessions: Iterable[SessionInfo]) -> s
         # The memory of its hosts is not free, because the session itself uses it.
         offers = [
             replace(node, memory_free_bytes=node.capabilities.memory_bytes) if node.descriptor.peer in hosts else node
-            for node in nodes
+            for node in readers(nodes, privacy_of(run))
         ]
         problem = placement_problem(
             *session_models(net, run), Record.from_bytes(run.record).recipe, map(as_candidate, offers)

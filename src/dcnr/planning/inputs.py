@@ -21,7 +21,7 @@ from dcnr.model.io.yaml_file import load_analysed
 from dcnr.model.metrics import predicts_tokens
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
-from dcnr.people.submissions import DATASET
+from dcnr.people.submissions import DATASET, is_frozen_name
 from dcnr.roles.model_sources import outside_network
 from dcnr.session.release import Release, tokenizer_of
 from dcnr.training.chat import default_held_out
@@ -59,6 +59,8 @@ class PlannedData:
     manifest: Manifest | None = None
     stored: bool = False
     """Whether the network's store has the dataset already."""
+    is_submitted: bool = False
+    """Whether the dataset is made of the community's submissions."""
 
 
 def planned_model(name: str, connect: Callable[[], Client], *, offline: bool) -> PlannedModel:
@@ -151,7 +153,7 @@ def planned_data(
         )
         manifest = Manifest.from_bytes(prepared.manifest)
     size = DataSize.of(manifest, length if manifest.kind == "text" else 0)
-    return PlannedData(size=size, manifest=manifest, stored=stored)
+    return PlannedData(size=size, manifest=manifest, stored=stored, is_submitted=is_frozen_name(manifest.name))
 
 
 def approved_data(examples: int, mean_characters: float) -> PlannedData:
@@ -160,7 +162,7 @@ def approved_data(examples: int, mean_characters: float) -> PlannedData:
         raise InvalidData("no example is approved yet: leave out --data to plan with assumed examples")
     held, tokens = default_held_out(examples), _TEMPLATE_TOKENS + mean_characters / _CHARACTERS_PER_TOKEN
     size = DataSize(train=examples - held, validation=held, mean_tokens=tokens, chat=True, longest=round(tokens))
-    return PlannedData(size=size)
+    return PlannedData(size=size, is_submitted=True)
 
 
 def planned_recipe(options: TrainOptions, data: PlannedData) -> Recipe:

@@ -13,8 +13,9 @@ from dcnr.model.rewrite import rewritten
 from dcnr.orchestrator.placement.data_parallel import mixed_speedup, step_estimator
 from dcnr.orchestrator.placement.numeric_classes import are_alike
 from dcnr.orchestrator.placement.occupancy import idle_cores
+from dcnr.orchestrator.placement.problem import Candidate
 from dcnr.orchestrator.placement.search import solve
-from dcnr.planning.candidates import idle_candidates
+from dcnr.planning.candidates import idle_candidates, readers
 from dcnr.planning.forecast import pipeline_forecast, placement_problem
 from dcnr.planning.home_links import NEEDLESS, count_too_old, has_slow_links, home_links_forecast, older_pnodes
 from dcnr.planning.inputs import PlannedData, PlannedModel
@@ -25,6 +26,7 @@ from dcnr.training.dataset import Manifest
 from dcnr.training.defaults import DataSize
 from dcnr.training.hyperparameters import Hyperparameters
 from dcnr.training.recipe import HOME_LINKS
+from dcnr.trust.readers import Audience, Privacy
 
 
 def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
@@ -33,12 +35,27 @@ def session_models(net: Client, info: SessionInfo) -> tuple[Network, Network]:
     return written, rewritten(written, Record.from_bytes(info.record).rewrites)
 
 
+def privacy_of(info: SessionInfo) -> Privacy:
+    """Returns the privacy of an unfinished session."""
+    return Privacy(audience=Audience(info.audience or Audience.PUBLIC))
+
+
+def _candidates(net: Client, info: SessionInfo) -> list[Candidate]:
+    """Returns the connected PNodes that may read a session, with all their memory."""
+    return idle_candidates(readers(net.nodes(), privacy_of(info)))
+
+
+def left_out_remark(info: SessionInfo) -> str:
+    """Says which PNodes may not read a session; '' = all may."""
+    return info.left_out and f"session {info.session[:8]}: {info.left_out}"
+
+
 def idle_remark(net: Client, info: SessionInfo) -> str:
     """Says that a data-parallel session has too few microbatches for the cores of the connected PNodes, and the remedy; '' = it has not."""
     recipe = Record.from_bytes(info.record).recipe
     if not recipe.gradient_bits or recipe.redundancy > 1:
         return ""
-    candidates = idle_candidates(net.nodes())
+    candidates = _candidates(net, info)
     if recipe.microbatches >= sum(one.threads for one in candidates):
         return ""
     problem = placement_problem(*session_models(net, info), recipe, candidates)
@@ -48,7 +65,7 @@ def idle_remark(net: Client, info: SessionInfo) -> str:
 
 def mixed_remark(net: Client, info: SessionInfo) -> str:
     """Says how much faster a session would be with ``--exact mixed``; '' = not clearly."""
-    recipe, candidates = Record.from_bytes(info.record).recipe, idle_candidates(net.nodes())
+    recipe, candidates = Record.from_bytes(info.record).recipe, _candidates(net, info)
     if recipe.mixed or recipe.redundancy > 1 or are_alike(candidates):
         return ""
     problem = placement_problem(*session_models(net, info), recipe, candidates)
@@ -71,7 +88,7 @@ def links_remark(net: Client, info: SessionInfo, asked: Hyperparameters) -> str:
     """Says how much faster a new session would be with ``--links home``, or which PNodes that option leaves out, or that it is
     needless; '' = nothing applies.
     ``asked``: the options that the user has given."""
-    record, candidates = Record.from_bytes(info.record), idle_candidates(net.nodes())
+    record, candidates = Record.from_bytes(info.record), _candidates(net, info)
     recipe, session = record.recipe, f"session {info.session[:8]}"
     if recipe.needs_home_links:
         if too_old := count_too_old(candidates):

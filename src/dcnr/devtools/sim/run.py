@@ -153,14 +153,15 @@ def _memoized(solve: Any) -> Any:
     return solved
 
 
-def _scattered(solve: Any, draw: random.Random, problem: Problem) -> Any:
+def _scattered(solve: Any, draw: random.Random, spares_trusted: bool, problem: Problem) -> Any:
     """Replace the search's pipeline placement by a random one, to check that no placement influences a bit. Other results pass unchanged."""
     answer = solve(problem)
     if isinstance(answer, str) or answer.data_parallel:
         return answer
     network = problem.network
     classes = {c.numeric_class for c in problem.candidates if c.peer in set(answer.spots.values())}
-    peers = [c.peer for c in problem.candidates if c.numeric_class in classes]
+    hosts = [c for c in problem.candidates if c.numeric_class in classes]
+    peers = [c.peer for c in hosts if not (spares_trusted and c.trusted)] or [c.peer for c in hosts]
     if len(classes) > 1 or problem.only is not None:
         return answer
     spots = {}
@@ -217,7 +218,9 @@ class ScenarioWorld(World):
             plan,
             seed=seed,
             oracles=oracles,
-            planner=partial(_scattered, solve, random.Random(f"placements {seed}")) if plan.scatter else solve,
+            planner=partial(_scattered, solve, random.Random(f"placements {seed}"), plan.auditors_only)
+            if plan.scatter
+            else solve,
             columns=columns(plan.context),
             not_finite=not_finite,
             patience_us=2 * slowest_us(plan, oracles[0].network) + 8_000_000 if checks_delays else 0,

@@ -81,6 +81,8 @@ class Scenario(Conditions):
     """Number of PNodes, counted from the last one, that an operator of the community certifies; 0 = as few as the sessions need."""
     guests: int = 0
     """Number of a community's untrusted PNodes, counted from the first, that are guests'. Each of the others belongs to a member."""
+    auditors_only: bool = False
+    """Whether random placements leave out the trusted PNodes, if there are others."""
     public: bool = False
     """Whether the dataset is marked as public."""
     released: bool = False
@@ -165,7 +167,6 @@ def with_liar(plan: Scenario) -> Scenario:
     return replace(
         plan,
         community=True,
-        guests=0,
         pnodes=pnodes,
         speeds=(1.0,) * pnodes,
         trusted=draw.randint(1, pnodes - 1),
@@ -289,7 +290,7 @@ class Only:
 
     def of(self, plan: Scenario) -> Scenario:
         """Return the scenario reduced to this subset. Counts never exceed the scenario's own."""
-        if self.guests and not plan.community:
+        if self.guests:
             plan = with_guests(plan)
         if self.mixed:
             plan = with_mixed_machines(plan)
@@ -487,8 +488,6 @@ def scenario(seed: int) -> Scenario:
     plan = _inference_requests(seed, _columns(seed, _second(seed, plan)))
     if plan.community and random.Random(f"s3 {seed}").random() < 0.5:
         plan = on_a_bucket(seed, plan)
-    if plan.community:
-        plan = with_guests(plan)
     share = random.Random(f"lora {seed}").random() if plan.released else 1.0
     if share < _INT8_SHARE:
         return with_int8_base(plan)

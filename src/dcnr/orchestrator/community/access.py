@@ -3,20 +3,14 @@ weights together, so every role in it asks :meth:`SessionAccess.admits`."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 from dcnr.ids import PeerId
+from dcnr.membership.names import invented, readable
 from dcnr.model.types import fewer
 from dcnr.orchestrator.community.rules import reads
 from dcnr.orchestrator.effects import Effects
 from dcnr.session.record import Record
 from dcnr.trust.readers import PUBLIC_DATA, TRUSTED_DATA, Audience
-from dcnr.trust.standing import Standing
-
-_WHO_READS = {
-    Audience.MEMBERS: "only trusted machines and those of members may read its dataset or weights",
-    Audience.TRUSTED: "the charter keeps the documents in its dataset or weights on trusted machines",
-}
+from dcnr.trust.standing import WHO_READS, Standing, why_left_out
 
 
 class SessionAccess:
@@ -45,30 +39,16 @@ class SessionAccess:
         node = self._effects.nodes.get(peer)
         return self.is_known and node is not None and node.operator_known and not self.admits(peer)
 
-    async def wait_for_standings(self, peers: Collection[PeerId]) -> None:
-        """Returns when it is known whose these PNodes are, and whether they are trusted."""
-        effects = self._effects
-        while effects.community is not None and any(
-            peer in effects.nodes and not effects.nodes[peer].operator_known for peer in peers
-        ):
-            await effects.pause(effects.limits.store_retry_s)
-
     def why_barred(self, peer: PeerId) -> str:
         """Tells a volunteer why the PNode is left out; '' = it is not."""
         if not self.bars(peer):
             return ""
         audience = self.standing.privacy.audience
         remedy = ". A member's page has the command that lends a computer" if audience is Audience.MEMBERS else ""
-        return _WHO_READS[audience] + remedy
+        return WHO_READS[audience] + remedy
 
     def left_out(self) -> str:
         """Tells a producer which connected PNodes are left out, and what would add them; '' = none is."""
         barred = [(peer, node) for peer, node in sorted(self._effects.nodes.items()) if node.usable and self.bars(peer)]
-        if not barred:
-            return ""
-        names = ", ".join(fewer([node.capabilities.name or peer[:12] for peer, node in barred]))
-        text = f"it leaves out {names}, because {_WHO_READS[self.standing.privacy.audience]}"
-        if self.standing.can_be_public:
-            them = "it" if len(barred) == 1 else "them"
-            text += f". --public would add {them}, and so does `dcnr data publish {self._record.dataset[:12]}`"
-        return text
+        names = [readable(node.capabilities.name) or invented(peer) for peer, node in barred]
+        return why_left_out(fewer(names), self.standing) if names else ""

@@ -359,7 +359,7 @@ class DataParallel(Strategy):
 
     async def take_over(self) -> Adoption | None:
         session, token = self._session, self._session.peer_snapshots.token
-        session.takeover = takeover = Takeover(session.log, session.participants(), token)
+        session.takeover = takeover = Takeover(session.log, session.access, session.participants(), token)
         accepted = await takeover.accepted(session.flows) and await self._failover.adopt(takeover.adoption)
         return takeover.adoption if accepted else None
 

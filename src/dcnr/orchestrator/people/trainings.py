@@ -7,7 +7,7 @@ from itertools import count
 from typing import Any
 
 from dcnr.errors import DCNRError, Refused, UnknownName, UsageError
-from dcnr.orchestrator.community.rules import trusts
+from dcnr.orchestrator.community.rules import reads, trusts
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
@@ -25,6 +25,7 @@ from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
 from dcnr.training.recipe import HOME_LINKS
 from dcnr.trust.expiry import NO_TRUSTED_PNODE
+from dcnr.trust.readers import COMMUNITY_DATA
 
 PREPARING, TRAINING, OPENING = "preparing", "training", "opening"
 _ID_CHARACTERS = 64
@@ -221,7 +222,10 @@ class Trainings:
             "winner_is_new": winner is not None and not releases.was_current(winner.id),
             "examples": asdict(examples),
             "retracted": bool(votes.all) and has_retracted(submissions, votes.all[-1].dataset),
-            "machines": sum(node.usable and not node.leaving for node in self._effects.nodes.values()),
+            "machines": sum(
+                node.usable and not node.leaving and reads(self._effects, node, COMMUNITY_DATA)
+                for node in self._effects.nodes.values()
+            ),
             "obstacle": obstacle and {"reason": obstacle.reason_code, "message": str(obstacle)},
             "vote": await self._voting.tally(0, "", ballots=False) if votes.all else None,
         }

@@ -179,7 +179,7 @@ class PipelineParallel(Strategy):
     async def take_over(self) -> Adoption | None:
         session = self._session
         self._twins.begin(session.state.base.step)
-        session.takeover = takeover = Takeover(session.log, session.participants())
+        session.takeover = takeover = Takeover(session.log, session.access, session.participants())
         return takeover.adoption if await takeover.accepted(session.flows) else None
 
     def progress(self, adoption: Adoption, steps: StepMachine) -> HostProgress | None:

@@ -116,6 +116,7 @@ class Creation:
                 created = {"network": record.network_name, "steps": record.recipe.steps}
                 effects.emit("session_created", record.id, with_model_name(created, effects.model_name(record)))
                 owner.acquire()
+                await owner.access.refresh()  # The client asks at once who is left out.
             else:
                 await sessions.read(record.id)  # Another orchestrator has already received the same request.
         return m.SessionCreated(session=record.id)

@@ -52,10 +52,8 @@ async def _adopt(session: Session, placing: Placing, failures: Failures, reports
     session.become(Phase.ADOPTING)
     session.audits.began(session.hosting.base(), taken_over=session.commits.known())
     adoption = await session.strategy.take_over()
-    if adoption is not None:
-        await session.access.wait_for_standings(session.participants())
     session.takeover = None
-    if adoption is None or not all(map(session.access.admits, session.participants())):
+    if adoption is None or any(map(session.access.bars, session.participants())):
         return False
     state, base_step = session.state, session.state.base.step
     late = sorted(peer for peer, answer in adoption.answers.items() if answer.instance != state.instance)

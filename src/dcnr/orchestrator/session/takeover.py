@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from dcnr.flow import Asked, Flows
 from dcnr.ids import Incarnation, Instance, PeerId
 from dcnr.machine import Instant
+from dcnr.orchestrator.community.access import SessionAccess
 from dcnr.orchestrator.session_log import SessionLog
 from dcnr.protocol import messages as m
 
@@ -48,11 +49,14 @@ class HostProgress:
 class Takeover:
     """Asks the hosts of a session to accept its new owner. After a start of this orchestrator, hosts get some time to reconnect."""
 
-    def __init__(self, log: SessionLog, hosts: Mapping[PeerId, Incarnation], snapshot_token: str = "") -> None:
+    def __init__(
+        self, log: SessionLog, access: SessionAccess, hosts: Mapping[PeerId, Incarnation], snapshot_token: str = ""
+    ) -> None:
         self._effects = effects = log.effects
         patience_s = max(effects.limits.red_after_s, effects.started_at + effects.limits.recover_wait_s - effects.now)
         self.adoption = Adoption(waiting=set(hosts), until=Instant(effects.now + patience_s))
         self._log, self._id, self._hosts, self._snapshot_token = log, log.id, hosts, snapshot_token
+        self._access = access
         self._one_is_enough = log.state.two_updaters
         self._then: Callable[[bool], None] = lambda accepted: None
 
@@ -95,7 +99,7 @@ class Takeover:
 
     def _send(self, peer: PeerId) -> None:
         node = self._effects.nodes.usable(peer)
-        if node is not None and node.descriptor.incarnation == self._hosts[peer]:
+        if node is not None and node.descriptor.incarnation == self._hosts[peer] and self._access.admits(peer):
             message = m.Adopt(
                 session=self._id,
                 epoch=self._log.state.epoch,
@@ -109,10 +113,14 @@ class Takeover:
             self._effects.send(peer, message)
 
     def _notice_loss(self) -> None:
-        """Fail the takeover early if a host is lost and all others are back, because a rollback is then certain."""
+        """Fail the takeover early if a host is lost or may not read the session, and all others are back, because a rollback is then certain."""
         nodes = [self._effects.nodes.get(peer) for peer in self._hosts]
         here = all(node is not None and (node.usable or node.gone) for node in nodes)
-        lost = [peer for peer, incarnation in self._hosts.items() if self._effects.nodes.is_lost(peer, incarnation)]
+        lost = [
+            peer
+            for peer, incarnation in self._hosts.items()
+            if self._effects.nodes.is_lost(peer, incarnation) or self._access.bars(peer)
+        ]
         if here and not all(map(self.tolerate_loss, lost)):
             self._end(False)
 

@@ -1,0 +1,34 @@
+"""Which PNodes a session may use, given who may read its dataset and its initial weights."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dcnr.client.blocking import Client
+from dcnr.membership.names import name_of
+from dcnr.model.types import fewer
+from dcnr.planning.candidates import readers
+from dcnr.planning.inputs import PlannedData, PlannedModel
+from dcnr.protocol.messages import NodeInfo
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Audience, Privacy, strictest
+from dcnr.trust.standing import Standing, why_left_out
+from dcnr.trust.weights import release_privacy
+
+
+def planned_standing(net: Client, model: PlannedModel, data: PlannedData, *, public: bool) -> Standing:
+    """Predicts who could take part in a session. ``public``: its dataset would be marked as public."""
+    weights = PUBLIC_DATA
+    if model.release is not None and model.stored:
+        weights = release_privacy(model.release, {info.id: info.release for info in net.releases()})
+    dataset = PUBLIC_DATA if public and not data.is_submitted else COMMUNITY_DATA
+    if data.manifest is not None and data.stored and dataset != PUBLIC_DATA:
+        for stored in net.audiences([data.manifest.id]).values():
+            dataset = Privacy(audience=Audience(stored.audience))
+    return Standing(privacy=strictest(dataset, weights), can_be_public=weights == PUBLIC_DATA and not data.is_submitted)
+
+
+def left_out(nodes: Sequence[NodeInfo], standing: Standing) -> str:
+    """Says which of these PNodes a planned session leaves out, and why; '' = none."""
+    admitted = readers(nodes, standing.privacy)
+    names = [name_of(info) for info in nodes if info not in admitted]
+    return why_left_out(fewer(names), standing) if names else ""
