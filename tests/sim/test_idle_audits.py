@@ -153,7 +153,9 @@ def test_a_drawn_audit_preempts_an_idle_one(monkeypatch, events):
 def test_an_idle_audit_of_a_stage_yields_to_a_request(monkeypatch):
     begun, is_idle = stall_idle_audits(monkeypatch), Node.is_idle
     serving = (m.ServingState(serving="model", state="ready", open=1),)
-    monkeypatch.setattr(Node, "is_idle", lambda node: is_idle(replace(node, servings=serving if begun else ())))
+    monkeypatch.setattr(
+        Node, "is_idle", lambda node, but: is_idle(replace(node, servings=serving if begun else ()), but)
+    )
     finished(pipeline(audit_silence_s=1e6, idle_audit_wait_s=1e6))
     assert len(begun) == 1
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -290,14 +290,17 @@ class Auditors:
         running = kind(effects=self._effects, audit=audit, auditor=auditor, feed=feed, then=over, doubted=doubted)
         self._running[running.id] = running
 
-    def idle(self, requirements: AuditorRequirements) -> list[PeerId]:
-        """The trusted PNodes that meet the requirements for an auditor, and have no other work than audits. Older ones are left
+    def idle(self, query: AuditorQuery, hosts: Collection[PeerId]) -> list[PeerId]:
+        """The trusted PNodes that are suitable, and have no other work than audits. ``hosts``: those of the audited session. Older ones are left
         out: they ignore ``Tickets.preemptible``, so they would shrink or refuse a replica for the sake of an idle audit."""
         nodes = self._effects.nodes
         return [
             peer
-            for peer in self._suitable(requirements)
-            if self.is_trusted(peer) and nodes[peer].is_idle() and STREAMED_AUDITS in nodes[peer].capabilities.features
+            for peer in self._suitable(query)
+            if self.is_trusted(peer)
+            and peer not in hosts
+            and nodes[peer].is_idle(but=query.session)
+            and STREAMED_AUDITS in nodes[peer].capabilities.features
         ]
 
     def is_free(self, peer: PeerId) -> bool:

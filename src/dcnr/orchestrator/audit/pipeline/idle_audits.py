@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from dcnr.ids import PeerId
 from dcnr.machine import Instant
 from dcnr.orchestrator.audit.context import AuditContext
 from dcnr.orchestrator.audit.pipeline.audit import Audit
@@ -40,7 +41,7 @@ class IdleAudits:
         """Queues the audit of an untrusted host, if a trusted PNode is idle and the host can spare the space and the bandwidth."""
         audit.idle, interval, backlog = True, audit.interval, self._intervals.backlog
         has_room = self._intervals.backlog_takes(interval.kept.step) and self._is_affordable(audit)
-        if not has_room or not self._auditors.idle(self._verdicts.query(audit, trusted=True)):
+        if not has_room or not self._idle_auditors(audit):
             return
         waiting = (each for each in backlog if each.idle and self._auditors.recomputation_of(each) is None)
         before = next(
@@ -63,7 +64,7 @@ class IdleAudits:
         for audit in list(self._intervals.backlog):
             if not audit.idle:
                 continue
-            idle = self._auditors.idle(self._verdicts.query(audit, trusted=True))
+            idle = self._idle_auditors(audit)
             running = self._auditors.recomputation_of(audit)
             if not self._is_affordable(audit) or (self._until is not None and not idle):
                 self._drop(audit)
@@ -71,6 +72,12 @@ class IdleAudits:
                 running.lost(PREEMPTED)
             elif running is None and (auditor := next(filter(self._auditors.is_free, idle), None)):
                 self._auditors.start(audit, auditor, self._context.microbatches, partial(self._recomputed, audit))
+
+    def _idle_auditors(self, audit: Audit) -> list[PeerId]:
+        """The PNodes that could take an audit now. One may have memory reserved for the session, in order to audit it."""
+        state = self._context.log.state
+        hosts = {spot.peer for spot in (*state.placement.values(), *state.standbys.values())}
+        return self._auditors.idle(self._verdicts.query(audit, trusted=True), hosts)
 
     def _is_affordable(self, audit: Audit) -> bool:
         late = self._until is not None and self._effects.reached(self._until)
