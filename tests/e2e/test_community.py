@@ -50,6 +50,7 @@ def processes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Proce
         keys=(person.key.hex(),),
         orchestrators=tuple(keys),
         producers=(person.key.hex(),),
+        operators=(person.key.hex(),),
     )
     (tmp_path / "charter.json").write_bytes(to_file([seal(charter.to_bytes(), person)]))
     found = Processes(tmp_path)
@@ -71,6 +72,7 @@ def test_a_community_outlives_all_that_it_began_with(processes: Processes, tmp_p
     second = start_orchestrator(processes, "second")
     with dcnr.connect(first.address) as near:
         created = near.invite(2, 60.0)
+    assert CliRunner().invoke(app, ["trust", "issue", created.invite, "--network", first.address]).exit_code == 0
     invite = Invite(community=created.community, addresses=created.addresses[:1], join_key=created.join_key)
     joined = ("pnode", "--listen", "127.0.0.1:0")
     pnodes = [processes.start(f"pnode-{n}", *joined, "--bootstrap", str(invite)) for n in range(2)]

@@ -36,7 +36,15 @@ def client(local: LocalNetwork) -> Iterator[Client]:
         yield connected
 
 
-def train(client: Client, steps: int = ENDLESS, delay: int = 0, *, batch_size: int = 12, microbatches: int = 6) -> Run:
+def train(
+    client: Client,
+    steps: int = ENDLESS,
+    delay: int = 0,
+    *,
+    batch_size: int = 12,
+    microbatches: int = 6,
+    public: bool = True,
+) -> Run:
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
     return client.train(
         dcnr.templates.gpt(layers=1, dim=64, heads=2, vocab=64, context=16, dropout=0.1),
@@ -49,6 +57,7 @@ def train(client: Client, steps: int = ENDLESS, delay: int = 0, *, batch_size: i
         delay=delay,
         checkpoint_every=5,
         seed=7,
+        public=public,
     )
 
 

@@ -43,7 +43,10 @@ def test_the_evidence_against_a_liar_is_stored_and_proves_that_it_lied(
     model = dcnr.templates.gpt(layers=1, dim=16, heads=2, vocab=64, context=16)
     with dcnr.connect(address) as client:
         wait_for_nodes(client, 3)
-        run = client.train(model, data=data, steps=STEPS, batch_size=8, microbatches=2, redundancy=redundancy)
+        until(lambda: any(node.operator for node in client.nodes()))
+        run = client.train(
+            model, data=data, steps=STEPS, batch_size=8, microbatches=2, redundancy=redundancy, public=True
+        )
         assert [event.kind for event in run][-1] == "finished"
         audits = [json.loads(event.data) for event in client.events() if event.kind == "audited"]
         failed = next(audit for audit in audits if audit["result"] == "failed")

@@ -51,7 +51,7 @@ def train(client: Client, folder: Path, steps: int = ENDLESS, precision: str = "
     chats = ({"prompt": f"{n} " + "x" * (n % 19), "completion": "y" * (1 + n % 7)} for n in range(200))
     (folder / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
     base, data = client.add_release(BASE).release.name, str(folder / "chats.jsonl")
-    options = {"batch_size": 6, "microbatches": 3, "checkpoint_every": 2, "eval_every": 0} | options
+    options = {"batch_size": 6, "microbatches": 3, "checkpoint_every": 2, "eval_every": 0, "public": True} | options
     return client.train(
         base, data, lora=dcnr.LoRA(rank=2, base_precision=precision), steps=steps, schedule=dcnr.Constant(), **options
     )
@@ -111,20 +111,18 @@ def test_three_contributors_of_which_one_is_killed_have_the_bits_of_the_oracle(t
 
 
 @pytest.mark.trial
-@pytest.mark.parametrize(("pnodes", "redundancy"), [(2, 1), pytest.param(4, 2, marks=pytest.mark.trial(long=True))])
+@pytest.mark.parametrize(("pnodes", "redundancy"), [(3, 1), pytest.param(4, 2, marks=pytest.mark.trial(long=True))])
 def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_passes_audits(
     tmp_path: Path, pnodes: int, redundancy: int
 ) -> None:
-    network = LocalNetwork(tmp_path, pnodes, 1, memory_bytes=ROOM, untrusted=dict.fromkeys(range(pnodes), ""))
+    network = LocalNetwork(tmp_path, pnodes, 1, memory_bytes=ROOM, untrusted={0: "", 1: ""})
     with network as local, dcnr.connect(local.address) as client:
         wait_for_nodes(client, pnodes)
         run = train(client, tmp_path, redundancy=redundancy)
         following = Following(run)
         following.until_step(3)
-        assert (len(hosts(local, run)), len(run.info().twins)) == (2, pnodes - 2)
+        assert (len(hosts(local, run)), len(run.info().twins)) == (2, 2 * (redundancy - 1))
         if redundancy == 1:
-            local._memory_bytes = None  # An auditor.
-            local.start_pnode()
             for host in local.pnodes[:2]:
                 until(lambda host=host: audits(client, host.peer, "passed"))
         following.suspend()

@@ -17,7 +17,6 @@ from typer.testing import CliRunner
 import dcnr
 from dcnr.cli.main import app
 from dcnr.client.blocking import Client, Run
-from dcnr.client.description import describe
 from dcnr.model.int8_memory import WORKER_BYTES
 from dcnr.planning.candidates import usable
 from dcnr.roles import kernel_process
@@ -29,7 +28,7 @@ from tests.children import children_running
 from tests.e2e.following import ENDLESS, WORK_FOR_ALL, Following
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
-from tests.e2e.test_misbehaving import found_community, processes
+from tests.e2e.test_misbehaving import found_community, processes, trusted_invite
 from tests.waiting import until
 
 __all__ = ["processes"]
@@ -42,7 +41,7 @@ def train(client: Client, folder: Path, **options: Any) -> Run:
     chats = ({"prompt": f"{n} " + "x" * (n % 19), "completion": "y" * (1 + n % 7)} for n in range(200))
     (folder / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
     base, lora = client.add_release(BASE).release.name, dcnr.LoRA(rank=2, base_precision="int8")
-    options = {"batch_size": 6, "microbatches": 3, "checkpoint_every": 2, "eval_every": 0} | options
+    options = {"batch_size": 6, "microbatches": 3, "checkpoint_every": 2, "eval_every": 0, "public": True} | options
     return client.train(
         base, str(folder / "chats.jsonl"), lora=lora, steps=ENDLESS, schedule=dcnr.Constant(), **options
     )
@@ -191,19 +190,19 @@ def test_a_model_that_fits_no_machine_trains_as_a_pipeline_whose_crash_ends_no_p
 
 @pytest.mark.trial
 @pytest.mark.timeout(150)
-def test_a_split_model_warns_until_a_pnode_of_the_same_size_joins_and_catches_the_liar(
+def test_a_split_model_waits_until_a_trusted_pnode_of_the_same_size_joins_and_catches_the_liar(
     processes: Processes, tmp_path: Path
 ) -> None:
     address, invite = found_community(processes, "--test")
-    trusted = json.loads(CliRunner().invoke(app, ["invite", "--trusted", "--json", "--network", address]).stdout)
     liar = start_pnode(processes, "liar", invite, "--memory", ROOM, "--misbehave", "scaled")
     start_pnode(processes, "host", invite, "--memory", ROOM)
     with dcnr.connect(address) as client:
         run = train(client, tmp_path)
-        warning = next(filter(lambda line: line and "nobody can audit" in line, map(describe, run)))
-        assert "which no other suitable PNode has free" in warning
-        start_pnode(processes, "idle", trusted["invite"], "--memory", ROOM)
+        until(lambda: "no trusted PNode is available" in run.info().reason)
+        assert all("`dcnr invite --trusted`" in node.idle for node in client.nodes())
+        start_pnode(processes, "idle", trusted_invite(address), "--memory", ROOM)
         until(lambda: [node.descriptor.peer for node in client.nodes() if node.distrust] == [liar.peer])
+        start_pnode(processes, "second", trusted_invite(address), "--memory", ROOM)
         until(lambda: liar.peer not in {place.peer for place in run.info().placement})
         Following(run).until_further_step()
         assert run.info().distrusted == (liar.peer,)

@@ -30,7 +30,7 @@ from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_frozen import BASE, assert_bits_of_the_oracle, audits
 from tests.e2e.test_inference import ENDLESS, as_long_as, written
 from tests.e2e.test_int8_base import ROOM, start_orchestrator, start_pnode, train
-from tests.e2e.test_misbehaving import found_community, processes
+from tests.e2e.test_misbehaving import found_community, processes, trusted_invite
 from tests.e2e.test_releases import Half
 from tests.sources import ROOT
 from tests.waiting import until
@@ -158,11 +158,11 @@ def test_it_is_a_pipeline_stage_and_audits_one(processes: Processes, tmp_path: P
     address, invite = found_community(processes, "--test")
     with dcnr.connect(address) as client:
         stages = [start(processes, start.__name__, invite, "--memory", ROOM) for start in (start_light, start_pnode)]
+        start_light(processes, "auditor", trusted_invite(address), "--memory", ROOM)
         run = train(client, tmp_path)
         following = Following(run)
         following.until_step(3)
         assert {place.peer for place in run.info().placement} == {pnode.peer for pnode in stages}
-        start_light(processes, "auditor", invite, "--memory", ROOM)
         until(lambda: all(audits(client, pnode.peer, "passed") for pnode in stages))
         following.suspend()
         assert_bits_of_the_oracle(client, run)

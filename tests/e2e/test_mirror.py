@@ -52,6 +52,7 @@ def test_the_community_goes_on_from_the_mirror_and_the_old_store_is_refused(proc
         invite = Invite(community=created.community, addresses=created.addresses, join_key=created.join_key)
         pnode = processes.start("pnode", "pnode", "--listen", "127.0.0.1:0", "--bootstrap", str(invite))
         wait_for_nodes(client, 1)
+        run_command("trust", "issue", pnode.peer, "--network", first.address)
         assert "the mirror " in run_command("nodes", "block", EXCLUDED, "--network", first.address)
         run = client.train(model, data=data, steps=ENDLESS, batch_size=8, microbatches=2, checkpoint_every=10)
         old, events = run.id, Following(run)

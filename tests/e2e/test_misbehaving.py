@@ -51,10 +51,16 @@ def found_community(processes: Processes, *options: str) -> tuple[str, str]:
     return address, str(Invite(community=created.community, addresses=created.addresses, join_key=created.join_key))
 
 
+def trusted_invite(address: str) -> str:
+    made = CliRunner().invoke(app, ["invite", "--trusted", "--uses", "4", "--json", "--network", address])
+    return str(json.loads(made.stdout)["invite"])
+
+
 @pytest.mark.timeout(200)
 def test_verifying_finds_the_first_wrong_checkpoint_and_the_end_of_the_test_ends_the_liar(processes: Processes) -> None:
-    address, invite = found_community(processes, "--test")
-    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite, "--memory", ROOM)
+    """The liar is trusted, and no PNode has the room to audit it."""
+    address, _ = found_community(processes, "--test")
+    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", trusted_invite(address), "--memory", ROOM)
     honest_pnode = processes.start("honest", *joined)
     liar = processes.start("liar", *joined, "--misbehave", "scaled")
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))
@@ -91,13 +97,15 @@ def test_verifying_finds_the_first_wrong_checkpoint_and_the_end_of_the_test_ends
 @pytest.mark.timeout(200)
 def test_a_session_continues_without_a_pnode_whose_uploads_are_refused(processes: Processes) -> None:
     address, invite = found_community(processes, "--test")
-    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite)
-    liar = processes.start("liar", *joined, "--misbehave", "mislabelled", "--misbehave", "boasting")
-    honest = processes.start("honest", *joined)
+    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap")
+    liar = processes.start("liar", *joined, invite, "--misbehave", "mislabelled", "--misbehave", "boasting")
+    honest = processes.start("honest", *joined, trusted_invite(address))
     data = {"x": np.ones((20, 4), np.float32), "y": np.ones((20, 4), np.float32)}
     with dcnr.connect(address) as client:
         wait_for_nodes(client, 2)
-        run = client.train(dcnr.templates.mlp(4, [4], 4), data=data, steps=8, batch_size=4, checkpoint_every=2)
+        run = client.train(
+            dcnr.templates.mlp(4, [4], 4), data=data, steps=8, batch_size=4, checkpoint_every=2, public=True
+        )
         events = list(run)
         (lost,) = recorded(client, run, dcnr.PNodeLost)
         placed = recorded(client, run, dcnr.Placed)

@@ -83,6 +83,7 @@ class Club:
             data={"tokens": tokens[:, :-1], "targets": tokens[:, 1:]},
             **{"steps": steps, "batch_size": 48, "microbatches": 12, "gradient_bits": 8, "checkpoint_every": 5},
             schedule=dcnr.Constant(),
+            public=True,
             **options,
         )
 

@@ -65,7 +65,9 @@ def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_d
         (tmp_path / "chats.jsonl").write_text("\n".join(map(json.dumps, chats)))
         options = {"steps": ENDLESS, "schedule": dcnr.Constant(), "eval_every": 0, "checkpoint_every": ENDLESS}
         lora = dcnr.LoRA(rank=8, base_precision="int8")
-        run = client.train(release.name, str(tmp_path / "chats.jsonl"), lora=lora, **options, **WORK_FOR_ALL)
+        run = client.train(
+            release.name, str(tmp_path / "chats.jsonl"), lora=lora, public=True, **options, **WORK_FOR_ALL
+        )
 
         def refusals():
             return [event.data for event in client.events() if event.kind == "contribution_refused"]

@@ -10,7 +10,7 @@ import pytest
 import dcnr
 from dcnr.trust.bounds import FIRST_STEPS
 from tests.e2e.processes import Processes, wait_for_nodes
-from tests.e2e.test_misbehaving import ROOM, found_community, processes
+from tests.e2e.test_misbehaving import ROOM, found_community, processes, trusted_invite
 
 __all__ = ["processes"]
 
@@ -19,8 +19,8 @@ pytestmark = pytest.mark.trial
 
 @pytest.mark.timeout(200)
 def test_zeros_of_a_liar_raise_suspicion(processes: Processes) -> None:
-    address, invite = found_community(processes, "--test")
-    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite, "--memory", ROOM)
+    address, _ = found_community(processes, "--test")
+    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", trusted_invite(address), "--memory", ROOM)
     honest = processes.start("honest", *joined)
     liar = processes.start("liar", *joined, "--misbehave", "zero")
     tokens = np.random.default_rng(0).integers(0, 64, size=(200, 17))

@@ -61,15 +61,18 @@ def test_one_liar_changes_no_bit_of_a_session_with_twins(kind: str) -> None:
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)
 
 
-@pytest.mark.parametrize(
-    ("kind", "seed"), [*((kind, 48) for kind in CONSTANT), ("scaled", 13), ("scaled", 15), ("corrupt", 7)]
-)
-def test_audits_find_a_constant_liar_and_undo_what_it_did(kind: str, seed: int) -> None:
+@pytest.mark.parametrize("kind", CONSTANT)
+def test_audits_find_a_constant_liar_and_undo_what_it_did(kind: str) -> None:
+    outcome = run_seed(48, change=lambda plan: replace(lying(kind, 48)(plan), faults=(), auditors_only=True))
+    assert (outcome.violation, outcome.stats["wrong_at_end"], len(outcome.stats["quarantined"])) == ("", 0, 1)
+
+
+@pytest.mark.parametrize(("kind", "seed"), [("scaled", 13), ("scaled", 15), ("corrupt", 7)])
+def test_what_a_liar_did_is_undone_amid_faults(kind: str, seed: int) -> None:
     """Seed 13: the liar gets its first work near the end. Seed 15: the owner dies while it corrects the session. Seed 7: the liar stores
     wrong states of a VNode that is never trained."""
     outcome = run_seed(seed, change=lying(kind, seed))
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)
-    assert outcome.stats["wrong"] == 0 or outcome.stats["quarantined"], "the liar took part"
 
 
 def test_a_pnode_that_always_fails_cannot_end_a_session(monkeypatch: pytest.MonkeyPatch) -> None:

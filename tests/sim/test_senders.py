@@ -162,7 +162,12 @@ def test_a_host_that_lies_and_ends_before_it_signs_harms_nobody(
             network._world.after(1_000, lambda: network._world.stop(process, "the test ends it"))
 
     monkeypatch.setattr(Network, "send", unsigned)
-    outcome = run_seed(2, change=lambda plan: replace(calm(plan), liars=((0, "scaled"),)))
+    outcome = run_seed(
+        2,
+        change=lambda plan: replace(
+            calm(plan), liars=((0, "scaled"),), trusted=3, speeds=(0.5, 0.5, 0.5, 1.0, 1.0, 1.0)
+        ),
+    )
     assert (outcome.violation, outcome.stats["wrong_at_end"]) == ("", 0)
     assert ended
     assert outcome.stats["corrections"] == 1

@@ -187,10 +187,9 @@ def _costs(rounds: int) -> Iterator[Figure]:
     with Testbed() as bed:
         networks = {
             "none": UncheckedNetwork(bed.folder / "none", 3, 1, community=True),
-            # One operator certifies all of them, so none may audit another.
+            # Trusted PNodes are rarely audited.
             "receipts": LocalNetwork(bed.folder / "receipts", 3, 1, community=True),
-            # No operator certifies these.
-            "audits": AuditedNetwork(bed.folder / "audits", 3, 1, untrusted=dict.fromkeys(range(3), "")),
+            "audits": AuditedNetwork(bed.folder / "audits", 3, 1, community=True),
         }
         clients = {}
         for kind, network in networks.items():

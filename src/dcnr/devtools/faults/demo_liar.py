@@ -149,7 +149,7 @@ def _train(home: Path, steps: int, seed: int) -> tuple[Findings, RecomputationVe
         for peer in free:
             net.drain(peer)
         model = net.create_network(templates.gpt(layers=4, dim=128, heads=4, vocab=256, context=64))
-        data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes")
+        data = net.add_data(python_corpus()[:20], name="python", tokenizer="bytes", public=True)
         run = net.train(
             model,
             data,

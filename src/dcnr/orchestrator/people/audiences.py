@@ -37,16 +37,15 @@ class Audiences:
         submissions.log.on_entry = self._check_withdrawals
 
     async def of_dataset(self, dataset: str) -> Standing:
-        """Reads who may get a dataset. Without a community, everybody may, unless it holds a withdrawn text."""
-        community = self._effects.community
-        is_marked = community is None or await self._effects.read(public_key(dataset)) is not None
+        """Reads who may get a dataset. Without a community, everybody may."""
+        if (community := self._effects.community) is None:
+            return Standing(privacy=PUBLIC_DATA, can_be_public=True)
+        is_marked = await self._effects.read(public_key(dataset)) is not None
         queued = await self._submissions.queued_withdrawals()
         state = await self._read_submissions()
         if (version := state.datasets.get(dataset)) is None:
             return Standing(privacy=PUBLIC_DATA if is_marked else COMMUNITY_DATA, can_be_public=True)
-        privacy = PUBLIC_DATA
-        if community is not None:
-            privacy = documents_privacy(community.charter) if version.documents else COMMUNITY_DATA
+        privacy = documents_privacy(community.charter) if version.documents else COMMUNITY_DATA
         return Standing(privacy=privacy, withdrawn=has_withdrawn_text(state, dataset, queued))
 
     def is_withdrawn(self, dataset: str) -> bool:

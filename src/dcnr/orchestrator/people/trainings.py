@@ -16,7 +16,6 @@ from dcnr.orchestrator.people.training_examples import estimated_size, has_retra
 from dcnr.orchestrator.people.voting import Voting
 from dcnr.orchestrator.phase import ONGOING, Phase
 from dcnr.people import trainings
-from dcnr.people.frozen import has_withdrawn_text
 from dcnr.people.log import Entry
 from dcnr.people.organizers import Actor
 from dcnr.people.trainings import ACTIVE, CANCELED, NONCE_PREFIX, SESSION_SUFFIX, Training
@@ -176,8 +175,7 @@ class Trainings:
                 training, f"session {training.session} does not exist any more", reason_code="training_lost"
             )
         owner = await self._sessions.fresh(owner)
-        submissions = await self._voting.submissions.fresh()
-        if owner.status != Phase.FINISHED and has_withdrawn_text(submissions, owner.record.dataset):
+        if owner.status != Phase.FINISHED and (await owner.access.refresh()).withdrawn:
             await self._votes.commit(
                 lambda votes: trainings.restart(votes.trainings[training.number - 1], training.session)
             )
