@@ -1,7 +1,7 @@
 """Makes machines of a running community members' own."""
 
 
-def make_members(client, peers, name="Owner"):
+def make_members(client, peers, name="Olga"):
     """Adds a person who accepts these machines, and returns her personal key. ``client``: a producer's."""
     key = client.add_person(name).key
     for peer in peers:

@@ -16,7 +16,7 @@ from dcnr.verification.session import collect, recompute
 from tests.compute.test_environment import portable_machine
 from tests.e2e.processes import Processes, wait_for_nodes
 from tests.e2e.test_exact import small_gpt, text_like_columns
-from tests.e2e.test_misbehaving import ROOM, found_community, processes
+from tests.e2e.test_misbehaving import ROOM, found_community, processes, trusted_invite
 
 __all__ = ["processes"]
 
@@ -47,8 +47,10 @@ def test_a_portable_session_uses_portable_pnodes_alone(tmp_path: Path) -> None:
 @pytest.mark.timeout(300)
 def test_an_auditor_with_other_kernels_finds_small_differences_alone(processes: Processes) -> None:
     """A PNode of which no other has the same numeric class and room for its part is audited by one that rounds differently."""
-    address, invite = found_community(processes, "--test")
-    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", invite, "--memory", ROOM)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(processes._spawner, "main", "dcnr.devtools.bench.audited")  # Trusted PNodes are rarely drawn.
+        address, _ = found_community(processes, "--test")
+    joined = ("pnode", "--listen", "127.0.0.1:0", "--bootstrap", trusted_invite(address), "--memory", ROOM)
     for number in range(2):
         processes.start(f"portable-{number}", *joined, "--portable")
     other = processes.start("other", *joined)

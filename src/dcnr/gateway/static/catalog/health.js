@@ -115,10 +115,10 @@ export default {
     de: "Kein Rechner für das Modell ist an, deshalb bekommt niemand Antworten. Lass einen einschalten.",
   },
   "health.no_trusted": {
-    en: "No trusted machine is on, so nobody gets answers and nothing is trained. Have one turned on, or added with “dcnr invite --trusted”.",
+    en: "No trusted machine is on, so nobody gets answers and nothing is trained. Have one turned on.",
     de:
       "Kein vertrauenswürdiger Rechner ist an, deshalb bekommt niemand Antworten, und nichts wird trainiert. " +
-      "Lass einen einschalten oder mit „dcnr invite --trusted“ hinzufügen.",
+      "Lass einen einschalten.",
   },
   "health.serving_limited": {
     en:
