@@ -21,7 +21,8 @@ def with_a_newcomer(percent: int) -> Community:
 
 
 def newcomers_room(stage: Community) -> int:
-    stage.run_until("log 2: Place")
+    stage.run_until("log 1: Acquire")
+    stage.run_for(0.1)
     machine: Any = stage.orchestrator.machine
     (owner,) = machine._sessions.owners.values()
     return next(pnode.memory_bytes for pnode in owner.placing.problem().candidates if not pnode.trusted)

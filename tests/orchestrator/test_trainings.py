@@ -30,7 +30,13 @@ class Server(Orchestrator):
         super().__init__(objects)
         self.trainings = self._machine._clients.people.trainings
         pnode = SimpleNamespace(
-            usable=True, leaving=False, operator=operator, capabilities=SimpleNamespace(features=features)
+            usable=True,
+            leaving=False,
+            operator=operator,
+            person="",
+            invite="",
+            descriptor=SimpleNamespace(peer="pnode"),
+            capabilities=SimpleNamespace(features=features),
         )
         nodes = {} if operator is None else {"pnode": pnode}
         self.trainings._effects = Connected(self.trainings._effects, nodes)

@@ -102,7 +102,7 @@ def test_an_auditor_that_stalls_does_not_keep_a_session_from_finishing(
             send(network, process, peer, message)
 
     monkeypatch.setattr(Network, "send", slow)
-    assert run_seed(2, change=lambda plan: replace(quick(plan), trusted=2)).violation == ""
+    assert run_seed(2, change=lambda plan: replace(quick(plan), trusted=2, liars=((3, BOASTING),))).violation == ""
     assert stalled
     assert set(results) == {"passed"}, "others have audited in its place"
 

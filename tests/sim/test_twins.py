@@ -8,7 +8,7 @@ import pytest
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.scenario import Scenario
 from dcnr.orchestrator.effects import Effects
-from tests.sim.occasions import SECOND_US, fault
+from tests.sim.occasions import SECOND_US, SLOW_US, fault
 
 pytestmark = pytest.mark.trial
 
@@ -43,7 +43,11 @@ def test_a_lost_twin_is_replaced(monkeypatch: pytest.MonkeyPatch, seed: int) -> 
         emit(effects, kind, *rest)
 
     def longer(plan: Scenario) -> Scenario:
-        plan = replace(twice(plan), faults=(fault("updater", "step", 3, second=seed, duration_us=60 * SECOND_US),))
+        plan = replace(
+            twice(plan),
+            compute_us=SLOW_US,
+            faults=(fault("updater", "step", 3, second=seed, duration_us=60 * SECOND_US),),
+        )
         return replace(plan, recipe=replace(plan.recipe, steps=30), limits=replace(plan.limits, rebalance_every_s=1.0))
 
     monkeypatch.setattr(Effects, "emit", emitted)

@@ -10,17 +10,22 @@ from dcnr.model.types import fewer
 from dcnr.planning.candidates import readers
 from dcnr.planning.inputs import PlannedData, PlannedModel
 from dcnr.protocol.messages import NodeInfo
-from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Audience, Privacy, strictest
+from dcnr.system.charter_files import read_draft
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, Audience, Privacy, documents_privacy, strictest
 from dcnr.trust.standing import Standing, why_left_out
-from dcnr.trust.weights import release_privacy
+from dcnr.trust.weights import is_public
 
 
 def planned_standing(net: Client, model: PlannedModel, data: PlannedData, *, public: bool) -> Standing:
     """Predicts who could take part in a session. ``public``: its dataset would be marked as public."""
+    from_documents = documents_privacy(read_draft(net.charters()).charters.current)
     weights = PUBLIC_DATA
     if model.release is not None and model.stored:
-        weights = release_privacy(model.release, {info.id: info.release for info in net.releases()})
-    dataset = PUBLIC_DATA if public and not data.is_submitted else COMMUNITY_DATA
+        releases = {info.id: info.release for info in net.releases()}
+        weights = PUBLIC_DATA if is_public(model.release, releases) else from_documents
+    dataset = PUBLIC_DATA if public else COMMUNITY_DATA
+    if data.is_submitted:
+        dataset = from_documents
     if data.manifest is not None and data.stored and dataset != PUBLIC_DATA:
         for stored in net.audiences([data.manifest.id]).values():
             dataset = Privacy(audience=Audience(stored.audience))

@@ -527,6 +527,8 @@ class SessionChecker:
                 self._parent.report_mismatch(f"state of {vnode} in base {base} is not the oracle's")
             key = (self.session, stored.sha256)
             holders = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
+            # A removal may overtake the entry that names its PNode.
+            holders += [p for p in self._world.processes if p.peer in self._parent.readers.doomed]
             if vnode in self._oracle.kernels.updated and not holders:
                 raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
             keepers = {(keeper.peer, keeper.incarnation) for keeper in self.state.keepers.get(vnode, ())}

@@ -291,6 +291,7 @@ class Faults:
                 self._world.checker.readers.removed(pnode, orchestrator)
                 self._world.checker.questions.removed(pnode)
 
+        self._world.checker.readers.doomed.add(pnode.peer)
         self._world.request(orchestrator, ChangePerson(action="remove", name=owner_of(pnode)), answered)
         self._ends_in(NOTICED_US)
 

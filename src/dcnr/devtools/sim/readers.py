@@ -28,6 +28,8 @@ class ReadersChecker:
         """The PNodes that have never been allowed to read the dataset."""
         self.members: set[PeerId] = set()
         """The PNodes that may read the dataset only as long as their owner is a member."""
+        self.doomed: set[PeerId] = set()
+        """The PNodes whose owner's removal was requested. They may be told to delete their states before that is acknowledged."""
         self._removed: dict[PeerId, tuple[int, Process, int]] = {}
         """For each PNode whose owner was removed: the time, and the orchestrator that has acknowledged it, with its restart counter."""
 
@@ -37,7 +39,7 @@ class ReadersChecker:
             self._removed.setdefault(pnode.peer, (self._world.now_us, orchestrator, orchestrator.life))
 
     def may_read(self, pnode: Process) -> bool:
-        return pnode.peer not in self.guests and pnode.peer not in self._removed
+        return pnode.peer not in self.guests | (self.doomed & self.members)
 
     def effect(self, process: Process, effect: Effect) -> None:
         """Check that a removal holds at once at the orchestrator that has acknowledged it."""
