@@ -89,20 +89,20 @@ def test_no_audit_is_lost_because_the_only_auditor_is_busy(results: Counter[str]
 def test_an_auditor_that_stalls_does_not_keep_a_session_from_finishing(
     monkeypatch: pytest.MonkeyPatch, results: Counter[str]
 ) -> None:
-    """It finishes each microbatch just before it would be replaced for its silence, so an audit of 10 steps would take 6 minutes."""
+    """The first one finishes each microbatch just before it would be replaced for its silence, so an audit of 10 steps would take 6 minutes."""
     send: Any = Network.send
     stalled: list[Any] = []
 
     def slow(network: Network, process: Process, peer: Any, message: Any) -> None:
-        if process.misbehave and isinstance(message, m.Done) and message.session.startswith(AUDIT):
-            stalled.append(message)
+        if isinstance(message, m.Done) and message.session.startswith(AUDIT) and stalled in ([], [process]):
+            stalled[:] = [process]
             delay_us = int(0.9e6 * network._world.limits.audit_silence_s)
             network._world.after(delay_us, lambda: send(network, process, peer, message), process)
         else:
             send(network, process, peer, message)
 
     monkeypatch.setattr(Network, "send", slow)
-    assert run_seed(2, change=lambda plan: replace(quick(plan), trusted=2, liars=((3, BOASTING),))).violation == ""
+    assert run_seed(2, change=lambda plan: replace(quick(plan), trusted=2, liars=())).violation == ""
     assert stalled
     assert set(results) == {"passed"}, "others have audited in its place"
 
