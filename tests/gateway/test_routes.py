@@ -55,6 +55,7 @@ async def call(session, method, path, key, **headers):
         return response.status, None if response.ok else (await response.json())["error"]["reason"]
 
 
+@pytest.mark.trial
 async def test_each_route_of_a_gateway_admits_exactly_the_expected_keys(routes):
     calls = community()
     removal = m.ChangePerson(action="remove", name="Rex")
