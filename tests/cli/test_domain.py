@@ -9,7 +9,7 @@ import pytest
 from dcnr.cli import domain
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import Unavailable, UsageError
-from dcnr.membership.invite import invite_addresses
+from dcnr.gateway.links import invite_addresses
 from dcnr.orchestrator.community.domains import Domains
 from dcnr.platform import processes
 from dcnr.protocol.messages import DomainState

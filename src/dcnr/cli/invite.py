@@ -22,7 +22,8 @@ from dcnr.cli.show.output import moment, print_json, print_table, say, warn
 from dcnr.cli.show.standbys import reachability_warnings, warn_of
 from dcnr.cli.trust import DAY_S, Operator
 from dcnr.errors import Unavailable, UnknownName, UsageError
-from dcnr.membership.invite import Invite, invite_addresses, invite_id, is_invite, parse_invite
+from dcnr.gateway.links import invite_addresses
+from dcnr.membership.invite import Invite, invite_id, is_invite, parse_invite
 from dcnr.membership.reachability import is_private
 from dcnr.platform.shell import quote, quote_powershell
 from dcnr.system.addresses import is_local, parse_listen

@@ -6,15 +6,10 @@ members and for open communities. ``CHECK`` shows whether a character was change
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 from dcnr.errors import UsageError
 from dcnr.ids import sha256_of
-from dcnr.membership.reachability import host_of, is_ip, join_address
-from dcnr.protocol.status import Status
 
 SCHEME = "dcnr://"
 _ID_CHARACTERS = 64
@@ -46,26 +41,6 @@ class Invite:
 
 def _check(place: str, join_key: str) -> str:
     return sha256_of(f"{place}#{join_key}".encode())[:_CHECK_CHARACTERS]
-
-
-def invite_addresses(
-    own: Sequence[str], status: Status, servers: Sequence[str], given: Sequence[str] = ()
-) -> tuple[str, ...]:
-    """Returns the addresses for an invite: the ``given`` ones or else an orchestrator's ``own``, and then those of the standbys.
-
-    The gateways' domain names come before the own ones, so that an invite survives a move to another server. ``servers``: the URLs of
-    all servers, also of one that is off.
-    """
-    names: list[str] = []
-    if own and not any(_is_loopback(host_of(address)) for address in own):
-        hosts = *(urlsplit(url).hostname or "" for url in servers), *(domain.name for domain in status.domains)
-        names = [join_address(host, int(own[0].rpartition(":")[2])) for host in hosts]
-    standbys = (address for standby in status.standbys for address in standby.direct)
-    return tuple(dict.fromkeys((*(given or (*names, *own)), *standbys)))
-
-
-def _is_loopback(host: str) -> bool:
-    return host == "localhost" or (is_ip(host) and ip_address(host).is_loopback)
 
 
 def invite_id(join_key: str) -> str:

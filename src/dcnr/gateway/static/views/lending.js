@@ -27,6 +27,8 @@ export const Machine = ({ machine: { machine, name, connected }, note, children 
     <div class="row">${children}</div>
   </li>`;
 
+const selectAll = ({ target }) => target.select();
+
 function Command({ commands }) {
   const systems = Object.keys(SYSTEMS).filter((name) => name in commands);
   const likely = /^Win/.test(navigator.platform) && commands.windows ? "windows" : systems[0];
@@ -43,7 +45,7 @@ function Command({ commands }) {
     }
     <label class="field">
       ${system === "windows" ? t("lending.paste_windows") : t("lending.paste")}
-      <textarea class="command" rows="5" readonly value=${commands[system]} onFocus=${({ target }) => target.select()} />
+      <textarea class="command" rows="5" readonly value=${commands[system]} onFocus=${selectAll} />
     </label>
     <button class="start" onClick=${({ target }) => copy(commands[system], target)}>${t("common.copy")}</button>
     <p class="muted note">${t("lending.once")}</p>`;

@@ -46,7 +46,7 @@ function Proposal({ machine, onProposed, onClose }) {
 
 export function Guests() {
   const [{ data, error }, reload] = useLoaded(() => organize("guests"));
-  const [proposing, setProposing] = useState(null);
+  const [proposing, setProposing] = useState();
   const [shown, more] = useSome(data?.machines ?? [], AT_ONCE);
   if (!shown.length && !error) return null;
   const entry = (one) => html`
@@ -59,6 +59,6 @@ export function Guests() {
       <${Failure} error=${error} />
       <ul>${shown.map(entry)}</ul>
       ${more}
-      ${proposing && html`<${Proposal} machine=${proposing} onProposed=${reload} onClose=${() => setProposing(null)} />`}
+      ${proposing && html`<${Proposal} machine=${proposing} onProposed=${reload} onClose=${() => setProposing()} />`}
     <//>`;
 }
