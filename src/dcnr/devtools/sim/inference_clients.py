@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -33,9 +33,10 @@ class _Connection:
         self._world, self._process = world, process
 
     async def call(self, message: m.Message) -> m.Message:
-        async with aclosing(self.stream(message)) as replies, asyncio.timeout(self._world.limits.request_timeout_s):
-            async for reply in replies:
-                return reply
+        with suppress(TimeoutError):
+            async with aclosing(self.stream(message)) as replies, asyncio.timeout(self._world.limits.request_timeout_s):
+                async for reply in replies:
+                    return reply
         raise Unreachable("the call has ended without an answer")
 
     async def stream(self, message: m.Message) -> AsyncGenerator[m.Message]:
