@@ -66,7 +66,7 @@ class LanServer(Server):
 @asynccontextmanager
 async def community(tmp_path, monkeypatch, hosts, **options):
     """Yields two gateways, the key of a member, and her phone."""
-    monkeypatch.setattr(plain_port, "is_loopback", lambda host: False)
+    monkeypatch.setattr(plain_port, "_is_from_loopback", lambda scope: False)
     orchestrator, joining = club({}, TWO_SERVERS), join("Zoe")
     for request in (joining, confirm("Zoe")):
         orchestrator.ask(request)

@@ -71,13 +71,17 @@ class Gateway:
         self.name, self.host, self._user = name, at.host.ipv4, user.host
         self._trust = cache(self._fetch_trust)
 
-    def _fetch_trust(self, timeout_s):
-        """Trusts the certificate that the plain port's error has, as a program's user would."""
+    def _plain_error(self, timeout_s):
         with closing(http.client.HTTPConnection(self.host, HTTP, timeout=timeout_s)) as plain:
             with self._user.entered():
                 plain.connect()
             plain.request("GET", "/v1/models")
-            error = json.load(plain.getresponse())["error"]
+            return json.load(plain.getresponse())["error"]
+
+    def _fetch_trust(self, timeout_s):
+        """Trusts the certificate in the plain port's error, which has it once the gateway knows its community."""
+        until(lambda: self._plain_error(timeout_s)["code"] == "https_required")
+        error = self._plain_error(timeout_s)
         assert error["url"] == f"https://{self.host}:{HTTP}/v1/models"
         return ssl.create_default_context(cadata=error["certificate"])
 

@@ -28,7 +28,7 @@ HOME, MOVED = "192.168.1.5", "192.168.178.20"
 @pytest.fixture
 def from_afar(monkeypatch):
     """The clients of this process count as other machines."""
-    monkeypatch.setattr(plain_port, "is_loopback", lambda host: False)
+    monkeypatch.setattr(plain_port, "_is_from_loopback", lambda scope: False)
 
 
 def handshake(context, root, host):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from ipaddress import ip_address
 from typing import Protocol
 
 from starlette.requests import Request
@@ -13,7 +14,6 @@ from dcnr.errors import DCNRError, NotFound
 from dcnr.gateway.errors import body, refusal
 from dcnr.gateway.monitoring import HEALTH
 from dcnr.gateway.routes import ANYONE, Route
-from dcnr.system.addresses import is_loopback
 
 PAGE, FILE = "/certificate", "/certificate.crt"
 """The paths of the page that explains the browser's warning, and of the certificate that clients can trust."""
@@ -66,10 +66,14 @@ class PlainPort:
 
 def _is_exposed(scope: Scope) -> bool:
     """Whether a request has crossed the network in clear text, and is for more than a public file."""
-    if scope["scheme"] == "https" or (scope["client"] and is_loopback(scope["client"][0].removeprefix("::ffff:"))):
+    if scope["scheme"] == "https" or _is_from_loopback(scope):
         return False
     is_public = scope["path"] in (HEALTH, PAGE, FILE) or scope["path"].startswith("/static/")
     return not (is_public and scope["method"] in ("GET", "HEAD"))
+
+
+def _is_from_loopback(scope: Scope) -> bool:
+    return scope["client"] is not None and ip_address(scope["client"][0]).is_loopback
 
 
 def _root_for(request: Request, own: OwnCertificate) -> str:

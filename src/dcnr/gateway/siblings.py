@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
+from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from dcnr.membership.reachability import is_ip
 from dcnr.protocol import messages as m
-from dcnr.system.addresses import is_loopback
 
 _URL = re.compile(r"(https?://[a-z0-9.-]+(?::[0-9]+)?)(?:/[A-Za-z0-9._~/-]*)?")
 """A gateway's address that is safe in a header and in HTML, with its origin as a group. Standbys choose theirs."""
@@ -28,7 +28,7 @@ def without_homes(siblings: dict[str, str]) -> dict[str, str]:
 
     def is_home(url: str) -> bool:
         host = urlsplit(url).hostname or ""
-        return is_ip(host) and not is_loopback(host)
+        return is_ip(host) and not ip_address(host).is_loopback
 
     first = next(iter(siblings), "")
     if is_home(first) or not first.startswith("https:"):

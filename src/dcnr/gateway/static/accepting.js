@@ -1,5 +1,5 @@
-// What a page has to say if the community's gateways have certificates of their own. It cannot fail over to one that the
-// browser has not accepted, and only the person can accept it, so it asks for that while its own gateway still works.
+// What a page has to say if the community's gateways have certificates of their own. It cannot fail over to one that
+// the browser has not accepted, and only the person can accept it, so it asks for that while its own gateway works.
 
 import { storage } from "./drafts.js";
 import { ping, siblings } from "./failover.js";

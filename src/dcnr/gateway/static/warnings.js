@@ -8,8 +8,8 @@ const LOCK = "M66 26h18v13H66zM70 26v-4a5 5 0 0 1 10 0v4M63 41l24-25";
 const SCREEN_STEP = 160;
 const LINE_HEIGHT = 12;
 
-// Each browser's sign and heading, and the label and height of what is tapped on its two screens. `otherY` is the height
-// of the button that leads back, which is the more prominent one.
+// Each browser's sign and heading, and the label and height of what is tapped on its two screens. `otherY` is the
+// height of the button that leads back, which is the more prominent one.
 const BROWSERS = [
   {
     name: t("warning.safari"),

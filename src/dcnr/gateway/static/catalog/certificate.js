@@ -9,7 +9,8 @@ export default {
       "browser does not know it yet, and will warn you. Confirm that warning for {host}, and for no other site:",
     de:
       "Deine Gemeinschaft verschlüsselt mit einem eigenen Zertifikat, damit andere im WLAN nicht mitlesen. Dein " +
-      "Browser kennt es noch nicht und wird dich warnen. Bestätige diese Warnung für {host}, aber für keine andere Seite:",
+      "Browser kennt es noch nicht und wird dich warnen. Bestätige diese Warnung für {host}, aber für keine andere " +
+      "Seite:",
   },
   "certificate.moves": {
     en: "You stay signed in, and your conversations move along.",
@@ -19,7 +20,9 @@ export default {
   "certificate.full": { en: "Some conversations are still here.", de: "Einige Chats sind noch hier." },
   "certificate.full_advice": {
     en: "The browser has no room for them at the new address. Export and delete some there, then open this page again.",
-    de: "Der Browser hat an der neuen Adresse keinen Platz dafür. Exportiere und lösche dort einige, und öffne dann diese Seite noch einmal.",
+    de:
+      "Der Browser hat an der neuen Adresse keinen Platz dafür. Exportiere und lösche dort einige, und öffne dann " +
+      "diese Seite noch einmal.",
   },
   "certificate.accepted": { en: "The connection is encrypted", de: "Die Verbindung ist verschlüsselt" },
   "certificate.accepted_text": {
@@ -29,20 +32,22 @@ export default {
   "certificate.install": { en: "Optional: install the certificate", de: "Freiwillig: das Zertifikat installieren" },
   "certificate.install_why": {
     en:
-      "Browsers repeat their warning after some time. With the certificate installed, they do not, and the page also " +
-      "opens while the server is off, and as an app. It is only valid in the local network, and for no site on the internet.",
+      "Browsers repeat their warning after some time. With the certificate installed, they do not, and the page " +
+      "also opens while the server is off, and as an app. It is only valid in the local network, and for no site on " +
+      "the internet.",
     de:
-      "Browser wiederholen ihre Warnung nach einiger Zeit. Mit installiertem Zertifikat tun sie das nicht, und die Seite " +
-      "öffnet sich auch bei ausgeschaltetem Server und als App. Es gilt nur im lokalen Netz, für keine Seite im Internet.",
+      "Browser wiederholen ihre Warnung nach einiger Zeit. Mit installiertem Zertifikat tun sie das nicht, und die " +
+      "Seite öffnet sich auch bei ausgeschaltetem Server und als App. Es gilt nur im lokalen Netz, für keine Seite " +
+      "im Internet.",
   },
   "certificate.download": { en: "Download the certificate", de: "Zertifikat herunterladen" },
   "certificate.install_iphone": {
     en:
-      "<b>iPhone:</b> download it in Safari. In Settings, tap “Profile Downloaded” and “Install”. Then turn it on under " +
-      "General › About › Certificate Trust Settings.",
+      "<b>iPhone:</b> download it in Safari. In Settings, tap “Profile Downloaded” and “Install”. Then turn it on " +
+      "under General › About › Certificate Trust Settings.",
     de:
-      "<b>iPhone:</b> Lade es in Safari. Tippe in den Einstellungen auf „Profil geladen“ und „Installieren“. Schalte es " +
-      "dann unter Allgemein › Info › Zertifikatsvertrauenseinstellungen ein.",
+      "<b>iPhone:</b> Lade es in Safari. Tippe in den Einstellungen auf „Profil geladen“ und „Installieren“. " +
+      "Schalte es dann unter Allgemein › Info › Zertifikatsvertrauenseinstellungen ein.",
   },
   "certificate.install_android": {
     en: "<b>Android:</b> search the settings for “CA certificate”, and choose the downloaded file.",
@@ -50,8 +55,12 @@ export default {
   },
   "certificate.spare": { en: "Prepare the standby.", de: "Bereite den Ersatzserver vor." },
   "certificate.spare_text": {
-    en: "Open {links} once while it is on, and confirm the browser's warning. Then your chat goes on there when this server is off.",
-    de: "Öffne {links} einmal, während er läuft, und bestätige die Warnung des Browsers. Dann geht dein Chat dort weiter, wenn dieser Server aus ist.",
+    en:
+      "Open {links} once while it is on, and confirm the browser's warning. Then your chat goes on there when this " +
+      "server is off.",
+    de:
+      "Öffne {links} einmal, während er läuft, und bestätige die Warnung des Browsers. Dann geht dein Chat dort " +
+      "weiter, wenn dieser Server aus ist.",
   },
   "certificate.later": { en: "Later", de: "Später" },
   "certificate.outage": {
@@ -59,8 +68,12 @@ export default {
     de: "Wenn der Browser dich dort warnt, bestätige das. Dann funktioniert auch diese Seite wieder.",
   },
   "certificate.with_link": {
-    en: "Browsers warn when they first open this link. Send this address along, which explains that with pictures: {address}",
-    de: "Browser warnen, wenn sie diesen Link zum ersten Mal öffnen. Schick diese Adresse mit, die das mit Bildern erklärt: {address}",
+    en:
+      "Browsers warn when they first open this link. Send this address along, which explains that with pictures: " +
+      "{address}",
+    de:
+      "Browser warnen, wenn sie diesen Link zum ersten Mal öffnen. Schick diese Adresse mit, die das mit Bildern " +
+      "erklärt: {address}",
   },
 
   "warning.safari": { en: "In Safari", de: "In Safari" },
