@@ -17,7 +17,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
 import pytest
@@ -27,17 +27,20 @@ from dcnr.data.remote.buckets import Buckets
 from dcnr.dataservice.service import DataService
 from dcnr.errors import AlreadyExists, NotFound, Refused, StoreError, StoreFull, StoreUnavailable, Unreachable
 from dcnr.ids import Sha256
+from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.runtime.ports import Store
 from dcnr.session import tokens
 from dcnr.session.pieces import Piece
 from dcnr.session.release import weights_key
 from dcnr.store import s3_errors
+from dcnr.store.format import migrate
 from dcnr.store.opening import examine_store, open_store
 from dcnr.store.s3 import PART_BYTES, S3Store
 from dcnr.transport.grpc.presigned import fetch
 from tests.contracts.store_contract import StoreContract, Stream, sha256_of
 from tests.proxy import LOSE_ANSWER, REFUSE, SILENT, Fault, Proxy
 from tests.s3_server import S3Server, keys
+from tests.store.test_format import FAST, lease
 
 SHORT = replace(LIMITS, store_request_timeout_s=0.5, store_give_up_s=1.0)
 PATIENT = replace(LIMITS, store_request_timeout_s=5.0, store_give_up_s=60.0)
@@ -84,6 +87,14 @@ class TestS3Store(StoreContract):
         assert await one.get("store.json") != await two.get("store.json")
         again = await open_store(f"s3://{bucket}/one", environment)
         assert await again.get("store.json") == await one.get("store.json")
+
+    @pytest.mark.trial
+    async def test_a_store_of_format_1_is_migrated(self, bucket: str, environment: dict[str, str]) -> None:
+        store = await open_store(f"s3://{bucket}/old", environment)
+        await store.put_hint("store.json", b'{"format":1,"id":"club"}')
+        await store.put_hint(lease_key("other"), lease("other", 0.0))
+        await migrate(await open_store(store.url, environment), "own", FAST, nullcontext)
+        assert await store.get("store.json") == b'{"format":2,"id":"club"}'
 
     def test_a_long_stream_without_its_hash_in_its_name_is_refused(self, store: Store) -> None:
         pieces = [b"x" * (1 << 20)] * 6

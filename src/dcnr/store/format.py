@@ -79,7 +79,7 @@ async def _is_current(store: Store) -> bool:
 
 
 def _reason(holders: list[leases.HeldLease]) -> str:
-    addresses = ", ".join(address for lease in holders for address in lease.addresses[:1])
+    addresses = ", ".join(address for lease in holders for address in lease.addresses)
     return (
         f"this orchestrator waits to upgrade its store to format {STORE_FORMAT}, because an older one ({addresses}) holds a lease there. "
         f"Upgrade that one too, or end it: its lease then expires within {max(lease.duration_s for lease in holders):.0f} s"

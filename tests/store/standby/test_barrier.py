@@ -24,7 +24,7 @@ UNACKNOWLEDGED = {
     # These write nothing.
     *("Register", "Introduce", "DrainNode", "Locate", "Generate", "Forward", "ValidateSession", "SessionQuery"),
     *("CheckFit", "PrepareBallot", "SearchSubmissions", "InspectStandby", "CompareStore", "TakeOver"),
-    "PlanCleanup",
+    *("PlanCleanup", "FetchGovernorKey", "ReleaseGovernorKey"),
 }
 
 

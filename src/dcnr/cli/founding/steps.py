@@ -23,7 +23,7 @@ from dcnr.errors import DCNRError
 from dcnr.huggingface.sources import local_gguf, means_gguf
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import invite_id, parse_invite
-from dcnr.platform import allocator
+from dcnr.platform import allocator, files
 from dcnr.platform.shell import quote
 from dcnr.roles import governor_key
 from dcnr.roles.web import plain_url, reachable_url
@@ -103,6 +103,7 @@ class Founding(StepRunner):
             keys = bucket.orchestrator_keys(plan.store) if plan.store else ()
             named = [word for key in keys for word in ("--orchestrator", key)]
             self._run_quietly("charter", "new", "--name", plan.name, *named, "--output", charter)
+            files.make_private(charter_file())
             self._finish("charter")
         self._install_orchestrator(plan.store)
         if plan.domain:

@@ -19,7 +19,7 @@ from dcnr.cli.parsing import read_invite
 from dcnr.cli.show.output import print_json, print_table, say, warn
 from dcnr.cli.show.standbys import advise_founder
 from dcnr.errors import UnknownName, UsageError
-from dcnr.platform import processes
+from dcnr.platform import files, processes
 from dcnr.roles.state import copy_home
 
 if TYPE_CHECKING:
@@ -201,7 +201,8 @@ def watch(file: Path) -> None:
     """Run the watchdog of the service that a file defines."""
     from dcnr.cli.service import detached
 
-    detached.watch(file)
+    with files.private_by_default():
+        detached.watch(file)
 
 
 def _find(name: str) -> Service:
