@@ -151,6 +151,16 @@ def test_documents_can_be_kept_on_trusted_pnodes_and_freed_again(people: tuple[P
     assert re.search("documents +on any PNode", ann.does("charter", "show", "3.json"))
 
 
+def test_only_an_open_community_widens_who_reads_questions(people: tuple[Person, ...]) -> None:
+    ann = people[0]
+    ann.does("charter", "new", "--name", "example")
+    assert "only the charter of an open community" in ann.fails("charter", "propose", FILE, "--questions", "public")
+    ann.does("charter", "propose", FILE, "--open", "--questions", "public", "--output", "2.json")
+    assert re.search("questions +on any PNode", ann.does("charter", "show", "2.json"))
+    ann.does("charter", "propose", "2.json", "--closed", "--output", "3.json")
+    assert re.search("questions +on trusted PNodes and the asker's own", ann.does("charter", "show", "3.json"))
+
+
 def test_instructions_for_the_model_are_set_shown_and_removed(people: tuple[Person, ...]) -> None:
     ann = people[0]
     ann.does("charter", "new", "--name", "example")

@@ -78,7 +78,7 @@ def texts_in(folder):
 
 async def correct(page, ana, store):
     await visit(page, ana, "chat")
-    await shows(page, "Volunteers' machines compute the answers, and can read your messages.")
+    await shows(page, "can read your messages.")
     await fits(page, "welcome")
     await page.get_by_label("Your message").fill("When?")
     await page.keyboard.press("Enter")

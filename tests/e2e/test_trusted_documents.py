@@ -1,10 +1,8 @@
-"""A real gateway answers from documents, on a trusted and an untrusted PNode."""
+"""A real gateway answers from documents, on trusted PNodes and those of members, and never on a guest's."""
 
 import asyncio
 import json
-from http import HTTPStatus
 from itertools import pairwise
-from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -16,6 +14,7 @@ from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.huggingface import read_pretrained
 from dcnr.runtime.supervisor import LocalNetwork
 from tests import small_qwen3
+from tests.owners import make_members
 from tests.waiting import until
 
 POOL = DocumentText(name="pool", title="", source_sha256="", passages=(Passage(title="", text="The pool opens at 7."),))
@@ -27,12 +26,14 @@ async def add_document(address):
 
 
 @pytest.mark.timeout(200)
-def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache_survives(tmp_path, monkeypatch):
+def test_questions_and_passages_only_reach_machines_that_may_read_them_and_the_prefix_cache_survives(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr(small_qwen3, "POSITIONS", 680)  # With room for the setting.
-    options = {"untrusted": {1: ""}, "gateway": ("--listen", "127.0.0.1:0")}
-    with LocalNetwork(tmp_path / "network", 2, 1, **options) as local, dcnr.connect(local.address) as net:
-        trusted, untrusted = (child.peer for child in local.pnodes)
-        net.drain(trusted)
+    options = {"untrusted": {1: "", 2: ""}, "gateway": ("--listen", "127.0.0.1:0")}
+    with LocalNetwork(tmp_path / "network", 3, 1, **options) as local, dcnr.connect(local.address) as net:
+        trusted, anas, guest = (child.peer for child in local.pnodes)
+        ana = make_members(net, [anas], "Ana")
         net.add_release(read_pretrained(small_qwen3.write(tmp_path / "model")), name="base")
         net.promote("base")
         asyncio.run(add_document(local.address))
@@ -42,30 +43,38 @@ def test_the_charter_keeps_passages_from_an_untrusted_pnode_and_the_prefix_cache
             assert done.exit_code == 0, done.output
             return done.stdout
 
-        person = json.loads(run("people", "add", "Ana", "--json"))
-        key = next(tmp_path.rglob("api-keys")).read_text().strip()  # Unlike a personal key, it has no rate limit.
-        headers = {"Authorization": f"Bearer {key}"}
+        person = json.loads(run("people", "add", "Ben", "--json"))
+        url, ben = person["base_url"].removesuffix("/v1"), person["key"]
+        nobody = next(tmp_path.rglob("api-keys")).read_text().strip()  # Unlike a personal key, it has no rate limit.
         messages = [{"role": "user", "content": "Pool?"}]
 
-        def ask(model="current+documents"):
-            body = {"model": model, "messages": messages, "max_tokens": 2, "truncation": "auto"}
-            request = Request(f"{person['base_url']}/chat/completions", json.dumps(body).encode(), headers)
-            try:
-                response = urlopen(request)
-            except HTTPError as error:
-                if error.code != HTTPStatus.SERVICE_UNAVAILABLE:
-                    raise
-                response = error
-            with response:
+        def call(key, path, body=None):
+            headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
+            with urlopen(Request(url + path, body and json.dumps(body).encode(), headers)) as response:
                 return json.load(response)
 
-        reply = ask()
-        assert (reply["uncertified"], len(reply["sources"])) == ([untrusted], 1)
+        def ask(key=nobody, model="current+documents", **fields):
+            body = {"model": model, "messages": messages, "max_tokens": 2, "truncation": "auto"}
+            return call(key, "/v1/chat/completions", body | fields)
+
+        def why_not(key):
+            return call(key, "/api/v1/serving")["reason"]
+
+        net.drain(trusted)
+        until(lambda: "a guest's machine, which may not read" in why_not(nobody))
+        reply = ask(ana)
+        assert (reply["uncertified"], len(reply["sources"])) == ([anas], 1)
+        assert "may not read" in why_not(ben)
+        assert call(ben, "/api/v1/me/questions", {"opened": True})["opened_questions"]
+        assert call(ben, "/api/v1/serving")["ready"]
+        assert f"{guest[:12]}: a guest's" in json.loads(run("explain", "base", "--json"))["left_out"]
+        assert not any(node.servings for node in net.nodes() if node.descriptor.peer == guest)
+
         run("charter", "propose", "--trusted-documents")
-        assert "only untrusted PNodes serve 'current'" in ask()["error"]["message"]
-        assert ask("current")["uncertified"] == [untrusted]
+        call(ana, "/api/v1/search", {"query": ""})
+        assert "may not read" in why_not(ana)
         net.drain(trusted, on=False)
-        until(lambda: "error" not in ask())
+        assert "uncertified" not in ask(ana)
 
         replies = []
         for number in range(30):

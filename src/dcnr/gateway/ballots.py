@@ -26,7 +26,7 @@ from starlette.responses import Response
 
 from dcnr.answers.library import Library
 from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import Conversation, allowed_model, answer_prompts, current_date
+from dcnr.answers.prompts import Conversation, answer_prompts, current_date
 from dcnr.answers.search.index import Source, numbered
 from dcnr.completions.fields import Fields
 from dcnr.completions.messages import read_chat_input
@@ -53,6 +53,7 @@ from dcnr.people.directory import OWNER
 from dcnr.people.examples import question_sha256, read_excerpts
 from dcnr.people.votes import SIDES, TIE
 from dcnr.protocol import messages as m
+from dcnr.trust.readers import TRUSTED_DATA
 
 SAMPLING = m.Sampling(temperature=0.7, top_p=0.95)
 """The sampling settings of both answers. With greedy decoding, a voter could get one of them again by asking ``current``."""
@@ -242,7 +243,7 @@ def routes() -> list[Route]:
             findings = await library.find(messages, today)
             found, quotes, quotations = findings.sources, findings.asks_for_list, []
         limits, waiter = gateway.limits, gateway.waiter
-        models = [allowed_model(model, library, found) if found else model for model in models]
+        models = [model.with_privacy(TRUSTED_DATA) for model in models]  # A host would know which answer is whose.
         # People judge the models as the chat page asks them, and as their corrections were trained.
         conversations = []
         for model in models:

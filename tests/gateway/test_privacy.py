@@ -1,0 +1,85 @@
+"""The privacy with which a gateway sends each kind of request to its model."""
+
+from dataclasses import dataclass, replace
+
+import pytest
+
+from dcnr.protocol import messages as m
+from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA, Audience
+from tests.answers.store import Store
+from tests.dashboard.browser import browser, shows
+from tests.gateway.serving import Model, served
+from tests.gateway.test_people import ANA, CHAT, KEYED, Orchestrator, Watched, gateway
+
+HERS, OPENED, OPEN_TO_ALL = (replace(privacy, person=ANA) for privacy in (TRUSTED_DATA, COMMUNITY_DATA, PUBLIC_DATA))
+
+
+@dataclass(kw_only=True)
+class Club(Orchestrator):
+    charter: Audience = Audience.TRUSTED
+    opened: bool = False
+
+    async def expect(self, message, kind):
+        reply = await super().expect(message, kind)
+        if not isinstance(reply, m.PersonList):
+            return reply
+        questions = m.Privacy(audience=Audience.MEMBERS if self.opened else self.charter)
+        return replace(reply, people=tuple(replace(one, questions=questions) for one in reply.people))
+
+    async def document(self, message):
+        self.opened = getattr(message, "opened", self.opened)
+        rules = {"community": "Club", "charter_audience": self.charter, "opened_questions": self.opened}
+        return await super().document(message) | rules
+
+
+async def test_a_person_opens_and_closes_her_questions_and_only_a_caller_without_a_person_can_widen_one_request():
+    model = Model()
+    async with gateway(model, Club()) as call:
+
+        async def privacy(key=ANA, path="/v1/chat/completions", **fields):
+            assert (await call(path, CHAT | fields, key))[0] == 200
+            return model.privacies.pop()
+
+        assert [await privacy(), await privacy(audience="public")] == [HERS, HERS]
+        assert [await privacy("operator"), await privacy("operator", audience="public")] == [TRUSTED_DATA, PUBLIC_DATA]
+        assert (await call("/v1/chat/completions", CHAT | {"audience": "all"}))[0] == 400
+        await call("/api/v1/me/questions", {"opened": True})
+        assert [await privacy(), await privacy(audience="trusted")] == [OPENED, HERS]
+        assert await privacy(path="/v1/completions", prompt="a") == OPENED
+        assert await privacy(path="/v1/responses", input="a") == OPENED
+        await call("/api/v1/me/questions", {"opened": False})
+        assert await privacy() == HERS
+
+
+@pytest.mark.parametrize(("trusted_documents", "expected"), [(False, OPENED), (True, TRUSTED_DATA)])
+async def test_a_conversation_is_as_private_as_the_documents_and_a_ballot_stays_on_trusted_machines(
+    trusted_documents, expected
+):
+    model, store = Model(context=1000), Store(pool="The pool opens at seven.")
+    store.trusted_only = trusted_documents
+    async with gateway(model, Club(charter=Audience.PUBLIC, store=store)) as call:
+        for fields in (
+            {},
+            {"search_documents": True},
+            {"community_prompt": True},
+        ):  # The last may quote earlier answers.
+            assert (await call("/v1/chat/completions", CHAT | fields))[0] == 200
+        assert model.privacies == [OPEN_TO_ALL, expected, expected]
+        model.privacies.clear()
+        assert (await call("/api/v1/vote/pair", {"question": "When does the pool open?"}))[0] == 200
+        assert model.privacies == [TRUSTED_DATA] * 2
+
+
+@pytest.mark.trial
+async def test_the_page_says_who_reads_before_the_first_question_and_has_the_switch():
+    club = Club()
+    async with served(Model(), KEYED, Watched(), club) as url, browser() as page:
+        await page.goto(f"{url}/#key={ANA}")
+        await shows(page, "Only the community's trusted machines, and your own")
+        await page.get_by_role("button", name="Settings").click()
+        await page.get_by_label("Let other members' machines answer me too").click()
+        await shows(page, "The machines of other members may compute the answers")
+        assert club.opened
+        club.opened, club.charter = False, Audience.PUBLIC
+        await page.reload()
+        await shows(page, "anybody's machine may compute the answers")
