@@ -1,6 +1,7 @@
 """A client's routes to the PNodes of a community, over real sockets."""
 
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -17,7 +18,7 @@ from dcnr.transport.grpc.codec import to_proto
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.transport import PlainChannels
-from tests.transport.community import ORCHESTRATOR, PRODUCER, Member, community
+from tests.transport.community import ORCHESTRATOR, PRODUCER, STRANGER, Member, community
 from tests.transport.test_relay import attached
 
 pytestmark = pytest.mark.portable
@@ -52,14 +53,27 @@ async def client_of(orchestrator, *others, local):
     async def status():
         return SimpleNamespace(others=[other.address for other in others], standbys=(), is_standby=False)
 
-    async def token(*addresses):
-        (part,) = [part async for part in client.answer(addresses, ASK)]
+    async def token(*addresses, peer=""):
+        (part,) = [part async for part in client.answer(addresses, replace(ASK, peer=peer))]
         return part.tokens[0]
 
     async with DataClient(address, channels=security) as client:
         routes = ClientTunnels(security, LIMITS, address, channels, status)
         yield token
     await routes.close()
+
+
+async def test_a_request_skips_another_machine_that_has_an_address_of_its_pnode(tmp_path):
+    async with (
+        founder(tmp_path) as orchestrator,
+        Member(tmp_path, VOLUNTEER, answers=Replica(5)) as meant,
+        Member(tmp_path, STRANGER, answers=Replica(6)) as other,
+        client_of(orchestrator, local=False) as token,
+    ):
+        assert await token(other.address, peer=other.id) == 6
+        with pytest.raises(Unreachable, match="another machine answers"):
+            await token(other.address, peer=meant.id)
+        assert await token(other.address, meant.address, peer=meant.id) == 5
 
 
 @pytest.mark.parametrize("local", [True, False])

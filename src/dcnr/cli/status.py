@@ -57,7 +57,8 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         for info in nodes
         if any(replica.is_auditor and replica.state == "ready" for replica in info.servings)
     ]
-    guest_peers = guests.guests_among(nodes)
+    guest_peers, member_peers = guests.guests_among(nodes), guests.members_among(nodes)
+    members = f"{', '.join(map(names.of, member_peers))}: {guests.MEMBERS_NOTE}"
     fields = {
         "orchestrator": now.descriptor.peer,
         "addresses": now.descriptor.addresses,
@@ -82,6 +83,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
         "set_aside": now.set_aside,
         "domains": [asdict(domain) for domain in domains],
         "auditors": auditors,
+        "members_machines": member_peers,
         "guests": guest_peers,
         "unaudited": [asdict(model) for model in now.unaudited],
         "warnings": warnings,
@@ -103,6 +105,7 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
             | ({} if now.store.startswith("s3:") else {"disk": health.described_disk(now.disk)})
             | ({"mirror": f"{now.mirror[0].url}, {lag(now.mirror[0])}"} if now.mirror else {})
             | ({"auditors": ", ".join(map(names.of, auditors))} if auditors else {})
+            | ({"members' machines": members} if member_peers else {})
             | ({"guests": ", ".join(map(names.of, guest_peers))} if guest_peers else {})
             | ({"others": " ".join(now.others)} if now.others else {})
             | ({"waits for": now.waits_for} if now.waits_for else {})

@@ -52,5 +52,6 @@ def strictest(first: Privacy, second: Privacy) -> Privacy:
     """Returns the privacy of what is derived from both: exactly the machines that may read both may read it."""
     order = list(Audience)
     narrow, wide = sorted((first, second), key=lambda privacy: order.index(privacy.audience))
-    keeps_owner = may_read(Reader(person=narrow.person), wide)
-    return Privacy(audience=narrow.audience, person=narrow.person if keeps_owner else "")
+    owner = Reader(person=narrow.person or wide.person)
+    keeps_owner = may_read(owner, narrow) and may_read(owner, wide)
+    return Privacy(audience=narrow.audience, person=owner.person if keeps_owner else "")

@@ -12,6 +12,7 @@ ADVICE = (
     "A guest's machine gets no questions, documents or examples of the community, and only helps with public models and datasets. "
     "If it is a member's, propose it to her under Organize › Health, or with `dcnr nodes propose PNODE NAME`. She accepts with one tap."
 )
+MEMBERS_NOTE = "they answer their owners, and others only if those or the charter allow it"
 
 
 def standing(info: NodeInfo) -> str:
@@ -19,6 +20,11 @@ def standing(info: NodeInfo) -> str:
     if not info.untrusted:
         return "trusted"
     return "member" if info.person else "guest"
+
+
+def members_among(nodes: Iterable[NodeInfo]) -> list[str]:
+    """Returns the ids of the untrusted PNodes that are members'."""
+    return [info.descriptor.peer for info in nodes if standing(info) == "member"]
 
 
 def guests_among(nodes: Iterable[NodeInfo]) -> list[str]:
