@@ -223,9 +223,9 @@ async def test_lavapipe_loses_the_race(model, tmp_path, monkeypatch):
 async def test_a_gpu_serves_once_it_is_trusted(model, tmp_path, monkeypatch):
     use_llama_cpp(monkeypatch)
     with LocalNetwork(tmp_path / "network", 1, 1, gpu=True, device="emulated", untrusted={0: ""}) as local:
-        async with dcnr.AsyncClient(local.address) as net, net.answers("base") as answers:
+        async with dcnr.AsyncClient(local.address) as net, net.answers("base", audience="public") as answers:
             await net.add_release(model, name="base")
-            exact = await response(answers)
+            await answers.model()
             state = await gpu_state(local, lambda state: not state.preparing)
             assert not list(tmp_path.rglob(f"*{GGUF_COPY}"))
             command = state.status.split("`")[1].split()
@@ -237,6 +237,7 @@ async def test_a_gpu_serves_once_it_is_trusted(model, tmp_path, monkeypatch):
                     await answers.replicas.changed(1.0)
             state = await on_gpu(local, answers)
             assert not state.exclusive
+            exact = await response(answers, seed=0)
             assert (await response(answers))[1] == f"{exact[1].partition('-')[0]}-{state.serving_class}"
             assert await response(answers, seed=1) == exact
             await net.drain(local.pnodes[0].peer)

@@ -23,7 +23,7 @@ from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.trust.responses import ResponseReceipt
 from tests.e2e.test_inference import PROMPT, as_long_as, failed_over, tokens, written
 from tests.e2e.test_releases import Half
-from tests.e2e.test_response_audits import audited, signed
+from tests.e2e.test_response_audits import audited, own, signed
 from tests.gguf_releases import BASE, DEFINITION
 from tests.huggingface.test_adapters import Q, adapter_folder
 from tests.waiting import until
@@ -107,7 +107,8 @@ async def test_a_wrong_response_of_an_adapter_is_proven(precision, tmp_path, mon
             await add_releases(net, tmp_path, precision)
             for peer in (trusted, honest):
                 await net.drain(peer)
-            async with net.answers("b") as answers:
+            await asyncio.to_thread(own, local.address, [honest, liar])  # The adapter is private.
+            async with net.answers("b", audience="members") as answers:
                 with answers.replicas.used():
                     await asyncio.to_thread(until, lambda: answers.replicas.ready)
                     (replica,) = answers.replicas.ready

@@ -16,6 +16,7 @@ from dcnr.planning.candidates import usable
 from dcnr.protocol import messages as m
 from dcnr.session.release import weights_key
 from dcnr.training.recipe import Recipe
+from dcnr.trust.readers import PUBLIC_DATA
 from tests.orchestrator.test_replicas import ROOM, Bench
 from tests.scenarios.stage import Stage
 from tests.sim.test_inference import NETWORK, STATES
@@ -53,7 +54,8 @@ class Club(Stage):
             release = a_release(name, NETWORK, states)
             self.world.store.objects.update({weights_key(one.sha256): states[v] for v, one in release.weights.items()})
             self.ask(m.CreateRelease(description=release.to_bytes()))
-        self.told = self.ask(m.FollowReplicas(target="words", preemptible=preemptible), self.orchestrators[-1])
+        follow = m.FollowReplicas(target="words", preemptible=preemptible, privacies=(PUBLIC_DATA,))
+        self.told = self.ask(follow, self.orchestrators[-1])
         self.run_till(lambda: is_ready(self.told))
 
     def changes(self):

@@ -260,5 +260,5 @@ def test_a_restarted_orchestrator_ends_its_former_stages_for_their_memory() -> N
     for peer in "abc":
         club.effects.nodes[PeerId(peer)].foreign_bytes = THIRD << 20
     club.models = ServedModels(club.effects)
-    club.follow()
+    club.follow(privacies=(PUBLIC_DATA,))
     assert club.serving() == ["laptop"]

@@ -26,6 +26,7 @@ from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
 from dcnr.session.lineage import SUPERSEDED
 from dcnr.session.standby import QUEUE
+from dcnr.trust.readers import PUBLIC_DATA
 from dcnr.trust.takeover import takeover_charter
 from tests.sim.standbys.checker import StandbyChecker
 from tests.sim.standbys.durability import PERSON, REVOCATION, SUBMISSION, WITHDRAWAL, Acknowledged, replaced_key
@@ -211,7 +212,7 @@ class Script:
         await self._call(site, m.PromoteSession(session="", step=0, release=release))
 
     def _replicas(self, site: Site) -> aclosing[Any]:
-        return aclosing(Connection(site, site).stream(m.FollowReplicas(target="current")))
+        return aclosing(Connection(site, site).stream(m.FollowReplicas(target="current", privacies=(PUBLIC_DATA,))))
 
     async def chat(self, site: Site) -> None:
         """Subscribes to the replicas of ``current`` for a time, as a gateway does."""
