@@ -19,7 +19,7 @@ async def refusing(address: str, error: DCNRError) -> AsyncIterator[None]:
     async def refuse(_requests: Any, context: Any) -> None:
         await status.abort(context, error)
 
-    class EveryCall(grpc.GenericRpcHandler):
+    class EveryCall(grpc.GenericRpcHandler):  # type: ignore[type-arg]
         def service(self, _details: Any) -> Any:
             return grpc.stream_stream_rpc_method_handler(refuse)
 
