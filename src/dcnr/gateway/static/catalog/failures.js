@@ -138,10 +138,12 @@ export default {
   "failure.no_trusted_machine": {
     en:
       "This needs one of the community's trusted machines, and none is ready. Try again later, or ask whoever runs " +
-      "your community to switch one on.",
+      "your community to switch one on. In the chat, a computer that you lend can answer you too, and so can other " +
+      "members' if you allow that under Settings.",
     de:
       "Dafür ist ein vertrauenswürdiger Rechner nötig, und keiner ist bereit. Versuch es später noch einmal oder " +
-      "bitte die Verantwortlichen deiner Community, einen einzuschalten.",
+      "bitte die Verantwortlichen deiner Community, einen einzuschalten. Im Chat kann dir auch ein Rechner antworten, " +
+      "den du selbst bereitstellst, oder der anderer Mitglieder, wenn du das in den Einstellungen erlaubst.",
   },
   "failure.failed_check": {
     en: "The answer could not be confirmed by a second machine. Ask again.",
