@@ -277,7 +277,7 @@ class LinkHub:
         if self.own_listeners is None or transport.is_encrypted(context):
             return
         if not transport.is_own_account(context, self.own_listeners):
-            raise Refused(_OTHER_ACCOUNT, reason_code="other_account")
+            raise Refused(_OTHER_ACCOUNT)
 
     async def serve(self, _requests: Any, context: Any) -> None:
         """Handle the RPC ``PNode.Link``: check the peer that connects, answer its handshake, and run the link until it ends."""
