@@ -169,16 +169,23 @@ def _waits(parent: int) -> bool:
         return memory[0] != 0
 
 
+def _parent() -> int:
+    """Like ``os.getppid``, which aborts under Wine in a process that Linux has started."""
+    import psutil
+
+    return psutil.Process().ppid()
+
+
 def allow_replacing() -> None:
-    if not _waits(os.getppid()):
+    if not _waits(_parent()):
         replace([sys.executable, *sys.orig_argv[1:]])
 
 
 def replace(command: Sequence[str], environment: Mapping[str, str] | None = None) -> NoReturn:
     """Emulates ``exec``. A process with a waiting parent exits, and that parent starts the command. Any other one becomes such a parent."""
     successor = [list(command), dict(os.environ if environment is None else environment)]
-    if _waits(os.getppid()):
-        _successor_of(os.getppid()).write(json.dumps(successor).encode() + b"\n")
+    if _waits(_parent()):
+        _successor_of(_parent()).write(json.dumps(successor).encode() + b"\n")
         os._exit(0)
     memory, stopping = _successor_of(os.getpid()), False
 
