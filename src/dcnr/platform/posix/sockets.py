@@ -11,8 +11,6 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-import psutil
-
 from dcnr.platform.endpoints import Endpoint, connects, endpoint
 
 assert sys.platform != "win32"  # mypy skips the rest on Windows.
@@ -72,6 +70,7 @@ def _has_sock_diag() -> bool:
 
 def _is_in_own_process(source: Endpoint, target: Endpoint) -> bool:
     """Searches the open files of this account's processes, which macOS lists without root rights."""
+    import psutil
 
     def has_socket(pid: int) -> bool:
         with suppress(psutil.Error):
