@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from sqlite3 import Connection
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.answers.excerpts.findings import Findings, Search, with_omissions
 from dcnr.answers.search.database import Threads
@@ -27,7 +27,6 @@ from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Refused, Una
 from dcnr.protocol import messages as m
 
 logger = logging.getLogger(__name__)
-Result = TypeVar("Result")
 
 _PATIENCE_S = 2.0
 """Time for which a search waits for an orchestrator, and for an update of the index that has just begun."""
@@ -138,7 +137,9 @@ class Library:
         """Returns the unit vectors of short texts; ``None`` while search is by keywords."""
         return await self._embeddings.encode(texts) if self._embeddings else None
 
-    async def _search(self, asked: str | Sequence[Mapping[str, Any]], run: Callable[[Search], Result]) -> Result | None:
+    async def _search[Result](
+        self, asked: str | Sequence[Mapping[str, Any]], run: Callable[[Search], Result]
+    ) -> Result | None:
         messages = [{"role": "user", "content": asked}] if isinstance(asked, str) else asked
         questions = [message["content"] for message in messages if message["role"] == "user"]
         await self._confirm()
@@ -238,7 +239,7 @@ class Library:
             self._encoder, self._complete = listed.encoder, False
         self._encoder_off = listed.encoder_off
 
-    async def _read(
+    async def _read[Result](
         self, query: Callable[[Connection, Mapping[str, str]], Result], retry: bool = True
     ) -> Result | None:
         """Runs ``query`` with the index and the approved documents; returns ``None`` if there are none."""

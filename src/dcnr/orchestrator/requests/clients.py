@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dcnr.errors import (
     CorruptObject,
@@ -59,8 +59,6 @@ from dcnr.training import dataset
 from dcnr.trust.read_requests import CheckRead
 from dcnr.trust.readers import GUEST, Reader
 from dcnr.trust.standing import WITHDRAWN_TEXT
-
-T = TypeVar("T")
 
 
 class Clients:
@@ -143,7 +141,7 @@ class Clients:
             raise UnknownName(f"session {owner.id} was deleted")
         return owner
 
-    async def _as_owner(self, name: str, work: Callable[[Owner], Flow[T]]) -> T:
+    async def _as_owner[T](self, name: str, work: Callable[[Owner], Flow[T]]) -> T:
         """Runs ``work``, which writes to a session's log, as the session's owner. Retries if another orchestrator wrote first."""
         while True:
             owner = await self._owned(name)
