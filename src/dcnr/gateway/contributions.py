@@ -85,10 +85,7 @@ async def _consent(request: Request, fields: Fields) -> dict[str, Any]:
 
 
 async def _open_questions(request: Request, fields: Fields) -> dict[str, Any]:
-    people, key = people_of(request), key_of(request)
-    profile = await people.calls.document(m.OpenQuestions(key=key, opened=fields.flag("opened")))
-    await people.keys.reload(key)
-    return profile
+    return await people_of(request).calls.document(m.OpenQuestions(key=key_of(request), opened=fields.flag("opened")))
 
 
 async def _serving(request: Request, fields: Fields) -> dict[str, Any]:

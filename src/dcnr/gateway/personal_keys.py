@@ -111,11 +111,6 @@ class PersonalKeys:
             await asyncio.sleep(pause_s / 2)
             await self._fetched(asyncio.get_running_loop().time() - pause_s / 2, pause_s)
 
-    async def reload(self, key: str) -> None:
-        """Fetches the list again after a person has changed a setting. If that fails, her next request waits for it."""
-        await self._fetched(asyncio.get_running_loop().time(), self._limits.people_refresh_s)
-        self._people.pop(key_sha256(key), None)
-
     async def knows_link(self, id: str) -> bool:
         """Whether a join link exists. Any number of wrong ones share one fetch. Raises :class:`Unavailable`."""
         if id not in self._links:
