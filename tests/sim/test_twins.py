@@ -46,6 +46,7 @@ def test_a_lost_twin_is_replaced(monkeypatch: pytest.MonkeyPatch, seed: int) -> 
         plan = replace(
             twice(plan),
             compute_us=SLOW_US,
+            trusted=3,
             faults=(fault("updater", "step", 3, second=seed, duration_us=60 * SECOND_US),),
         )
         return replace(plan, recipe=replace(plan.recipe, steps=30), limits=replace(plan.limits, rebalance_every_s=1.0))

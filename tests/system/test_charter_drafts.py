@@ -10,7 +10,7 @@ from dcnr.runtime.keys import PrivateKey
 from dcnr.system.charter_drafts import amended, countersigned, read_files, signed_draft
 from dcnr.system.charter_files import read_draft, seal, to_file
 from dcnr.trust.amendments import Amendment, founding_charter
-from dcnr.trust.charter import Charter
+from dcnr.trust.charter import RETIRED_RULES, Charter
 
 ANA, BEN, CAT = (PrivateKey(bytes([number]) * 32) for number in range(3))
 ORCHESTRATOR, MODEL = "0" * 64, "1" * 64
@@ -83,6 +83,13 @@ def test_fields_of_a_later_release_are_not_dropped():
     payload = json_bytes(json.loads(founded().newest.charter.to_bytes()) | {"motto": "row"})
     with pytest.raises(Unavailable, match="later release"):
         amended(read_draft([seal(payload, ANA)]), OPEN, ANA)
+
+
+@pytest.mark.parametrize("rule", RETIRED_RULES)
+def test_a_charter_with_a_retired_rule_verifies_and_can_be_amended(rule):
+    payload = json_bytes(json.loads(founded().newest.charter.to_bytes()) | {rule: True})
+    newest = amended(read_draft([seal(payload, ANA)]), OPEN, ANA).newest
+    assert (newest.charter.open, newest.missing, rule.encode() in newest.payload) == (True, (), False)
 
 
 def test_copies_are_combined_and_a_wrong_file_is_named(tmp_path):
