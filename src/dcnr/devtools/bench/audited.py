@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from dcnr.cli.main import main
+from dcnr.cli import main as cli
 from dcnr.orchestrator.audit.auditors import Auditors
 
-if __name__ == "__main__":
+
+def main() -> None:
     Auditors.rate = lambda self, peer: 1.0  # type: ignore[method-assign]
+    cli.main()
+
+
+if __name__ == "__main__":
     main()

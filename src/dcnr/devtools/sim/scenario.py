@@ -137,7 +137,7 @@ def with_contributor_faults(plan: Scenario) -> Scenario:
         data_parallel(replace(plan, recipe=replace(plan.recipe, steps=steps, delay=plan.recipe.seed % 2))),
         pnodes=pnodes,
         speeds=(*plan.speeds, *(draw.choice((1.0, 1.5, 4.0)) for _ in range(pnodes - plan.pnodes))),
-        trusted=draw.randint(1, pnodes) if plan.community else 0,
+        trusted=draw.randint(pnodes if plan.memory_share else 1, pnodes) if plan.community else 0,
         faults=(*plan.faults, *faults),
         limits=replace(plan.limits, updater_patience_s=draw.choice((3.0, 30.0))),
     )
