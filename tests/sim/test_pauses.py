@@ -42,7 +42,7 @@ def test_steps_that_a_paused_host_cannot_show_are_recomputed_and_cost_it_nothing
         world.after(100_000, lambda: fetch(data, process, effect), process)
 
     def plan(plan):
-        return replace(on_six_pnodes(plan), liars=(), trusted=0)
+        return replace(on_six_pnodes(plan), liars=())
 
     monkeypatch.setattr(auditors, "EXCUSES_MOST", excuses)
     monkeypatch.setattr(DataService, "fetch_retained", asleep)
@@ -52,7 +52,7 @@ def test_steps_that_a_paused_host_cannot_show_are_recomputed_and_cost_it_nothing
     assert (outcome.violation, outcome.stats["ended"], outcome.stats["corrections"]) == ("", "finished", 1)
     first = next(work for work in works if work.peer == away[0])
     assert (first.result, first.flops > 0, doubted) == (
-        ("unaudited", True, []) if excuses else ("unaudited", False, away)
+        ("unaudited", True, []) if excuses else ("withheld", False, away)
     )
 
 
@@ -82,7 +82,8 @@ def test_contributors_that_pause_with_undelivered_sums_get_no_strike(monkeypatch
 def test_a_host_whose_pauses_prevent_two_audits_is_avoided_and_its_unaudited_steps_are_recomputed():
     nodes = {peer: SimpleNamespace(available=True) for peer in ("host", "other")}
     auditors = SimpleNamespace(excuses=lambda peer: True, suspect=lambda peer: None)
-    findings = AuditFindings(SimpleNamespace(effects=SimpleNamespace(nodes=nodes), auditors=auditors, excluded=set()))
+    effects, access = SimpleNamespace(nodes=nodes), SimpleNamespace(admits=lambda peer: True)
+    findings = AuditFindings(SimpleNamespace(effects=effects, auditors=auditors, excluded=set(), access=access))
     findings.unproven["host"] = 3
     for instance, unproven, excluded in ((1, 0, set()), (1, 0, set()), (2, 3, {"host"})):
         repeat = findings.paused(SimpleNamespace(instance=instance, first=9, base=None, results={}), "host")

@@ -67,7 +67,7 @@ HONEST, SPEEDS = 2, (1.0, 1.1, 1.2, 4.0)
 """The number of the honest PNode; the first two collude, and the last one is trusted."""
 
 
-def on_the_honest_one(_solve: Any, _draw: Any, problem: Problem) -> Placement | str:
+def on_the_honest_one(_solve: Any, _draw: Any, _spares_trusted: bool, problem: Problem) -> Placement | str:
     here = {SPEEDS.index(round(10.0 / candidate.gflops, 1)): candidate for candidate in problem.candidates}
     chosen = [here[HONEST]] if HONEST in here else [here[number] for number in sorted(here)[:HONEST]]
     return halves(replace(problem, candidates=tuple(chosen)))

@@ -63,11 +63,12 @@ def pipeline(pnodes, **changes):
 
 def test_a_single_auditor_that_cannot_connect_costs_no_pnode_its_credit_or_its_record(monkeypatch, works, events):
     targets = cut(monkeypatch, lambda process, target, effect: isinstance(effect, FetchRetained))
-    stats = finished(pipeline(2, trusted=1))
+    stats = finished(pipeline(2, auditors_only=False))
     assert targets
     assert {work.obstacle for work in works} - {""} == {UNREACHABLE}
     assert all(work.flops and work.result != WITHHELD for work in works)
-    assert (stats["quarantined"], stats["corrections"]) == ({}, 0)
+    assert (stats["quarantined"], stats["unchecked"]) == ({}, [()])
+    assert stats["corrections"], "the steps of the untrusted host are computed again"
     assert {data["reason"] for kind, data in events if kind == "audit_undecided"} == {"they could not connect to it"}
 
 
