@@ -89,10 +89,13 @@ def test_steps_are_computed_again_if_the_states_from_before_them_are_lost(
     """All PNodes lose them when the first auditor is to begin after the move."""
     send: Any = Network.send
     lost: set[Sha256] = set()
+    bases: list[int] = []
 
     def sent(network: Network, process: Process, peer: PeerId, message: Any) -> None:
-        if isinstance(message, m.Tickets) and message.session.startswith(AUDIT) and not lost:
-            lost.update(state.sha256 for state in message.states if state.holder and message.base_step == 24)
+        if isinstance(message, m.Tickets) and not message.session.startswith(AUDIT):
+            bases.append(message.base_step)
+        elif isinstance(message, m.Tickets) and not lost:
+            lost.update(state.sha256 for state in message.states if state.holder and message.base_step == bases[-1] > 0)
             for each in network._world.processes:
                 for kept in (each.snapshots, each.guarded):
                     for key in [key for key in kept if key[1] in lost]:
