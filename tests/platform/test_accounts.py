@@ -28,6 +28,7 @@ def accepted(listener, host, port):
         if ":" in host:
             client.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         client.connect((host, port))
+        client.send(b"request")  # Only then does Wine know the socket's process.
         connection, source = listener.accept()
         with connection:
             yield client, (source, connection.getsockname())
