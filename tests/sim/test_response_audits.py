@@ -515,3 +515,26 @@ def test_only_readers_give_a_second_opinion_and_the_evidence_is_erased_with_the_
         assert village.evidence()
         village.ask(m.ErasePerson(person=person), for_s=5.0)
     assert (village.evidence(), key in layout.withdrawn_texts(objects)) == ([], True)
+
+
+def test_no_evidence_stays_of_a_person_who_was_erased_during_the_audit() -> None:
+    village = Village([SMALL], [WHOLE, MIB], owner="ana")
+    village.ask(m.ErasePerson(person="ana"), for_s=5.0)
+    village.verdict(village.response(village.hosts[0]), privacy=replace(TRUSTED_DATA, person="ana"))
+    village.run_for(10.0)
+    assert (village.excluded(), village.evidence()) == ({village.replica.peer: "quarantined"}, [])
+
+
+def test_evidence_that_version_0_6_has_withheld_for_a_vote_quarantines_and_is_only_for_trusted_machines() -> None:
+    earlier = Village([SMALL], [WHOLE])
+    earlier.verdict(earlier.response(earlier.hosts[0]))
+    earlier.run_till(lambda: bool(earlier.evidence()))
+    withheld = json.loads(replace(earlier.evidence()[0], privacy=None).to_bytes())
+    village = Village([SMALL], [WHOLE])
+    village.hosts[0].misbehave, objects = "answers", village.world.store.objects
+    objects[key := f"community/ledger/withheld/1.{village.replica.peer}.proven.evidence"] = json_bytes([withheld, 9])
+    village.run_till(lambda: key not in objects and bool(village.evidence()))
+    assert village.excluded() == {village.replica.peer: "quarantined"}
+    assert [privacy_of(objects[key]) for key in objects if re.match(r"community/evidence/.*json", key)] == [
+        TRUSTED_DATA
+    ]

@@ -433,8 +433,16 @@ class ServedModels:
             reason = too_large or reason
         distrusted = tuple(sorted({*nodes.distrusted, *(peer for peer, node in nodes.items() if node.quarantine)}))
         changed = tuple(m.ChangedStanding(peer=peer, reader=self._reader(peer)) for peer in self._changed_until)
-        coarse = weights.id, reason, served.unaudited, tuple(map(_coarse, replicas)), distrusted
-        coarse += unserved, queued, changed
+        coarse = (
+            weights.id,
+            reason,
+            served.unaudited,
+            tuple(map(_coarse, replicas)),
+            distrusted,
+            unserved,
+            queued,
+            changed,
+        )
         loads = tuple(
             (replica.open, replica.prefill_tokens, replica.tokens_per_s, replica.prefill_per_s, replica.gpu)
             for replica in replicas

@@ -37,7 +37,7 @@ class Resampler:
         if response.stages:  # The digests of the cuts cover all positions.
             return await resample(response)
         key = response.opening.id, cache_salt
-        confirmed = self._confirmed[key] = self._confirmed.pop(key, None) or _Confirmed()
+        confirmed = self._confirmed[key] = self._confirmed.pop(key, _Confirmed())
         if len(self._confirmed) > _RESPONSES_KEPT:
             del self._confirmed[next(iter(self._confirmed))]
         async with confirmed.lock:
