@@ -202,13 +202,13 @@ def test_a_split_model_waits_until_a_trusted_pnode_of_the_same_size_joins_and_ca
         assert all("`dcnr invite --trusted`" in node.idle for node in client.nodes())
         start_pnode(processes, "idle", trusted_invite(address), "--memory", ROOM)
         until(lambda: [node.descriptor.peer for node in client.nodes() if node.distrust] == [liar.peer])
-        start_pnode(processes, "second", trusted_invite(address), "--memory", ROOM)
-        until(lambda: liar.peer not in {place.peer for place in run.info().placement})
-        Following(run).until_further_step()
         assert run.info().distrusted == (liar.peer,)
         assert (
             ": distrusted, because" in CliRunner().invoke(app, ["session", "show", run.id, "--network", address]).output
         )
+        start_pnode(processes, "second", trusted_invite(address), "--memory", ROOM)
+        until(lambda: liar.peer not in {place.peer for place in run.info().placement})
+        Following(run).until_further_step()
 
 
 @pytest.mark.plain_processes

@@ -53,7 +53,9 @@ def test_it_is_warned_of_less_and_then_serves_and_contributes_without_a_second_d
         volunteer.kill()
         volunteer, warning = start_volunteer(both_bytes + OTHER_FILES_BYTES)
         assert not warning
+        command("trust", "issue", volunteer.peer, "--network", address)  # No other PNode could validate its response.
         assert list(client.generate(release.name, "1 x", max_tokens=4))
+        command("trust", "revoke", volunteer.peer, "--network", address)
         cache = volunteer.home / "serving"
         (packed,) = cache.glob("*.packed")
         assert len(list(cache.glob("*.safetensors"))) == len({one.sha256 for one in release.weights.values()})

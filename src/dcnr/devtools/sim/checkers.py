@@ -457,6 +457,8 @@ class SessionChecker:
                 self._placed(entry)
             case Kind.COMMIT:
                 self._committed(before)
+            case Kind.INVALIDATE:  # Clients are told that the later steps are discarded.
+                self._reported_step = min(self._reported_step, after.newest().step)
 
     def _placed(self, entry: Entry) -> None:
         if entry.kind is Kind.ROLLBACK:
