@@ -50,7 +50,15 @@ ROUNDS = {0.0005: 5, 0.001: 5, 0.02: 3} if GIVEN else {0.001: 1, 0.02: 1}
 TOKENS = 48
 BESIDE_SERVING, BESIDE_TRAINING = LIMITS.pnode_overhead_bytes, 550 << 20
 """Memory that ``--memory`` does not count: the PNode's own process, and in training also the one that runs the kernels of its stage."""
+CUDA_BYTES = 310 << 20
+"""What importing torch's build with CUDA takes more than that for CPUs, which the installer chooses."""
 BEGUN = time.monotonic()
+
+
+def resident_bytes(process):
+    """The resident memory of a process, as with torch's build for CPUs."""
+    has_cuda = b"libtorch_cuda" in Path(f"/proc/{process.pid}/maps").read_bytes()
+    return process.memory_info().rss - (CUDA_BYTES if has_cuda else 0)
 
 
 def report(text):
@@ -115,8 +123,8 @@ class PNode:
 
     def sample_memory(self):
         """Records the resident memory of all its processes. Libraries count in full for each of them, as on a machine of its own."""
-        with suppress(psutil.NoSuchProcess):
-            self.peak_bytes = max(self.peak_bytes, sum(one.memory_info().rss for one in self.processes()))
+        with suppress(psutil.NoSuchProcess, FileNotFoundError, ProcessLookupError):
+            self.peak_bytes = max(self.peak_bytes, sum(map(resident_bytes, self.processes())))
 
 
 def link(files, originals):
