@@ -17,7 +17,7 @@ from tests.client.test_inference import Network, news, replica
 def test_a_standby_forwards_all_requests_of_members_and_ballots_except_those_about_itself():
     names = MACHINE_CALLS | {name for name, access in ACCESS.items() if access is BALLOTS}
     permitted = {getattr(m, name) for name in names if hasattr(m, name)} | {m.SessionQuery}
-    assert set(FORWARDED) == permitted - {m.Register, m.GetStatus}
+    assert set(FORWARDED) == permitted - {m.Register, m.GetStatus, m.FetchGovernorKey}
 
 
 @pytest.mark.parametrize("preemptible", [False, True])
