@@ -19,6 +19,7 @@ from dcnr.cli.invite_copy import CONTENTS
 from dcnr.cli.options import ORCHESTRATOR
 from dcnr.cli.show.invitations import print_qr_code
 from dcnr.cli.show.output import EXIT_FAILURE, say, warn
+from dcnr.cli.trust import DAYS_MOST, Operator
 from dcnr.errors import DCNRError
 from dcnr.huggingface.sources import local_gguf, means_gguf
 from dcnr.membership.identity import peer_of
@@ -33,7 +34,7 @@ from dcnr.trust.expiry import VALID_DAYS
 _ADVICE = f"""
 The model answers while a machine that runs it is plugged in, with its lid open.
 Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
-Your own is trusted for {VALID_DAYS} days. `dcnr status` says when to renew that.
+A member lends a computer under Settings on her page. Other volunteers are guests, and read nothing of yours.
 Your own link has the page "Organize": let in those who have joined by the link for members there.
 `dcnr status` shows what needs attention."""
 
@@ -68,6 +69,8 @@ class Founding(StepRunner):
     def __init__(self, plan: Plan, record: Record, root: Any) -> None:
         super().__init__(record, root, system=plan.system)
         self._plan = plan
+        self._own_join_key = ""
+        """The join key of the founder's machine, if this run has made its invite."""
         self._http = f"0.0.0.0:{plan.http_port}"
         self._url = f"https://{plan.domain}" if plan.domain else reachable_url("https", self._http)
 
@@ -155,8 +158,11 @@ class Founding(StepRunner):
         if own_invite and plan.domain:
             governor_key.offer(invite=invite_id(parse_invite(own_invite).join_key))
         # The founder's key is shown only once, so no failure after it ends the founding.
-        own_link = "" if has_link else self._result("people", "add", plan.founder, "--url", self._url)["link"]
+        founder = {} if has_link else self._result("people", "add", plan.founder, "--url", self._url)
+        own_link = founder.get("link", "")
         self._appoint_founder()
+        if founder:
+            self._give_own_machine(founder["key"])
         # The codes and the advice come first, so that all that has to be copied fits the last screen.
         codes = {
             "volunteers' invite": invite["invite"],
@@ -205,8 +211,25 @@ class Founding(StepRunner):
         except (DCNRError, typer.Exit) as error:
             warn(f"warning: you are no organizer yet ({error}). To retry:  dcnr people organizer {quote(founder)}")
 
+    def _give_own_machine(self, personal_key: str) -> None:
+        """Makes the founder's machine hers, whether it has joined already or not. It is the only trusted one so far."""
+        try:
+            with open_client(ORCHESTRATOR) as net:
+                if self._own_join_key:
+                    net.lend_machine(personal_key, self._own_join_key)
+                for machine in (one.machine for one in net.machines() if one.trusted and not one.owner):
+                    net.propose_machine(machine, self._plan.founder)
+                    net.decide_machine(personal_key, machine)
+        except DCNRError as error:
+            warn(f"warning: your machine is not yours yet ({error}). Propose it to yourself under Organize › Health")
+
     def _own_invite(self, *options: str) -> str:
-        return str(self._invite("--trusted", *options, "--uses", "1", "--days", str(VALID_DAYS))["invite"])
+        """Makes the invite of the founder's machine. Its trust does not expire, because without a trusted PNode nobody answers."""
+        created = self._invite("--trusted", *options, "--uses", "1", "--days", str(VALID_DAYS))
+        with open_client(ORCHESTRATOR) as net:
+            Operator(net).certify(created["id"], DAYS_MOST)
+        self._own_join_key = parse_invite(created["invite"]).join_key
+        return str(created["invite"])
 
     def _invite(self, *options: str) -> Any:
         names = filter(None, (self._plan.domain, self._plan.second_server))
