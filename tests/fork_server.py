@@ -136,6 +136,7 @@ def main():
     def load_services():
         load_orchestrator()
         server._load(*SERVICES)
+        importlib.import_module("tests.markers.tap").install()
 
     def load_everything(portable):
         load_pnode(portable=portable)
