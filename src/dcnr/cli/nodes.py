@@ -51,7 +51,7 @@ def nodes(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """List the PNodes with their states, or drain, propose or block one. It shows their versions and disks; --verbose adds their addresses and resources.
+    """List the PNodes, or drain, propose or block one. It shows their states, versions and disks; --verbose adds their addresses and resources.
 
     States: green (responds), yellow (silent for a moment), unreachable (connected, but clients cannot reach it), gone (lost or ended), leaving (hands over its VNodes), paused (by its
     volunteer or their limits), distrusted (gets no inference requests, because a trusted PNode has contradicted it), quarantined (gets no
