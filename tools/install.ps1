@@ -114,12 +114,12 @@ function Install-Python {
     [Net.ServicePointManager]::SecurityProtocol = [Net.ServicePointManager]::SecurityProtocol -bor [Net.SecurityProtocolType]::Tls12
     $client = New-Object Net.WebClient
     if ($client.Proxy) { $client.Proxy.Credentials = [Net.CredentialCache]::DefaultNetworkCredentials }
-    try { $bytes = $client.DownloadData($PythonUrl) } catch {
+    Add-Type -AssemblyName System.IO.Compression, System.IO.Compression.FileSystem
+    try { $archive = [IO.Compression.ZipArchive]::new([IO.MemoryStream]::new($client.DownloadData($PythonUrl))) } catch {
         throw "The download has failed: $($_.Exception.GetBaseException().Message)`nInstall Python from python.org, then run this again."
     }
-    Add-Type -AssemblyName System.IO.Compression, System.IO.Compression.FileSystem
     $unpacked = New-Name old
-    [IO.Compression.ZipFileExtensions]::ExtractToDirectory([IO.Compression.ZipArchive]::new([IO.MemoryStream]::new($bytes)), $unpacked)
+    [IO.Compression.ZipFileExtensions]::ExtractToDirectory($archive, $unpacked)
     if ([IO.Directory]::Exists($OwnPython)) { [IO.Directory]::Move($OwnPython, (New-Name old)) }
     Invoke-Patiently { [IO.Directory]::Move($unpacked, $OwnPython) }
     Join-Name $OwnPython python.exe

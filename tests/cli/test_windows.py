@@ -209,7 +209,7 @@ $tokens = $null
 $tree = [Management.Automation.Language.Parser]::ParseFile($Installer, [ref]$tokens, [ref]$errors)
 function Get-Refusal($Action) { try { & $Action } catch { "$_" } }
 function Get-Arguments { Invoke-Program $Python (@('-c', 'import json, sys; print(json.dumps(sys.argv[1:]))') + $args) }
-$Root, $PythonUrl = $Folder, (New-Object Uri $Installer).AbsoluteUri
+$Root, $OwnPython, $PythonUrl = $Folder, (Join-Name $Folder python), (New-Object Uri $Installer).AbsoluteUri
 $result = @{
     errors = @($errors | ForEach-Object { "$_" })
     tokens = @($tokens | ForEach-Object { "$($_.Kind)" } | Select-Object -Unique)
@@ -217,7 +217,7 @@ $result = @{
     sources = @('https://a.org/d.git@v1', 'https://a.org/d.whl#sha256=0', 'git@a.org:d.git' | ForEach-Object { Resolve-Source $_ })
     bare = Get-Refusal { Resolve-Source 'no-such-name' }
     failure = Get-Refusal { Invoke-Program $Python '-c', 'raise SystemExit(3)' }
-    forged = Get-Refusal { Install-Python }
+    damaged = Get-Refusal { Install-Python }
 }
 function Invoke-Pip($Environment, $Arguments) { $Arguments[-1] }
 $env:DCNR_TORCH = $null
@@ -253,5 +253,5 @@ def test_powershell_parses_the_installer_and_passes_odd_words_unchanged(tmp_path
     assert found["torch"] == [TORCH]
     assert found["bare"].startswith("found no wheel and no git repository at no-such-name")
     assert found["failure"].endswith("has ended with status 3.")
-    assert found["forged"].startswith("The download has the SHA-256 ")
+    assert found["damaged"].startswith("The download has failed: ")
     assert not (tmp_path / "python").exists()
