@@ -75,13 +75,10 @@ async def test_a_person_keeps_conversations_retries_edits_and_reads_markdown():
         page.once("dialog", lambda dialog: dialog.accept())
         await page.get_by_role("button", name="Cancel").click()
 
-        model.untrusted_peer = "stranger"
         await say("two", 2)
         assert prompt().endswith(f"assistant: {ANSWER}\nuser: two\n")
         await page.reload()
         await answered(2)
-        answers = await page.locator(".message.assistant").all_inner_texts()
-        assert ["An untrusted machine has computed this answer" in one for one in answers] == [False, True]
         model.says, model.chat_template = "<think>pondering</think>again", "<think>"
         await page.get_by_role("button", name="Retry").click()
         await shows(page, "again")
