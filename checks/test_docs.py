@@ -137,6 +137,7 @@ def test_every_option_that_is_named_alone_exists() -> None:
     report(
         f"{at(path, line)}: found `{span}`, expected an option of a command"
         for path in DOCUMENTS
+        if path.name != "CHANGELOG.md"  # It names the options that were removed.
         for line, span in spans(path)
         if span.startswith("--") and span.split()[0].partition("=")[0] not in options
     )

@@ -29,6 +29,7 @@ PURE = (
     "training",
     "message",
     "inference_types",
+    "privacy",
     "json_documents",
     "membership",
     "trust",

@@ -12,6 +12,8 @@ from typing import Any
 
 from dcnr import errors
 
+LEFT_OUT = "may not read the request"
+"""Part of the reason why a model has no replica, if that names PNodes that are left out for the privacy of its requests."""
 _TEXTS: tuple[tuple[str, Callable[[str, str], bool], str], ...] = (
     ("message_too_long", str.startswith, "This model's maximum context length is"),
     ("no_orchestrator", str.startswith, "no orchestrator answers"),
@@ -24,6 +26,7 @@ _TEXTS: tuple[tuple[str, Callable[[str, str], bool], str], ...] = (
         "the previous pipeline stage has sent data that is invalid, or not what it has signed",
     ),
     ("stage_unusable", str.startswith, "a pipeline stage has got data that it cannot use"),
+    ("left_out", contains, LEFT_OUT),
     ("no_torch", contains, "it needs torch, which is not installed on this PNode"),
     ("surplus_link", str.endswith, "it has links to enough others"),
     ("audit_preempted", str.endswith, "other work needs the auditor"),

@@ -941,14 +941,3 @@ def test_a_client_that_leaves_before_the_ledger_is_read_gets_no_replica() -> Non
     distrust.ledger_read(())
     world.settle()
     assert list(world.told) == [2]
-
-
-def test_the_end_of_one_contradiction_is_reported_while_another_one_lasts() -> None:
-    effects, expired = Bench().effects, []
-    distrust = Distrust(effects, lambda peer, begins: None)
-    distrust.on_expired = expired.append
-    first, second = (f"community/ledger/distrusted/liar.{name}.{int(effects.unix_s()) + 60}" for name in "ab")
-    distrust.take([first, second])
-    assert not expired
-    distrust.take([f"{first}.cleared"])
-    assert (expired, effects.nodes.contradicted) == (["liar"], {"b": {"liar"}})

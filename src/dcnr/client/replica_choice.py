@@ -17,7 +17,7 @@ from dcnr.inference.validation import too_long
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.privacy import Audience
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LEFT_OUT
+from dcnr.reason_codes import code_of
 from dcnr.training.recipe import MIN_TOKENS
 
 _LONG_TOKENS = 512
@@ -86,7 +86,7 @@ class ReplicaChooser:
         """The error of a request that has waited in vain for a replica."""
         replicas, privacy = self._replicas, completion.params.privacy
         why = replicas.why_unserved(privacy) or replicas.last_reason
-        if LEFT_OUT in why or (replicas.ready and not replicas.readable(privacy)):
+        if code_of(why) == "left_out" or (replicas.ready and not replicas.readable(privacy)):
             return Unavailable(
                 f"no machine that may read this request serves {self._target!r}: {why or 'none has loaded it'}. "
                 f"{_helpful_machines(completion.params)} would help",

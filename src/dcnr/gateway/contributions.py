@@ -22,7 +22,7 @@ from dcnr.people.corrections import unanswered
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LEFT_OUT
+from dcnr.reason_codes import code_of
 from dcnr.session.release import CURRENT
 
 JSON = "application/json"
@@ -103,7 +103,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "ready": serving.replicas > 0,
         "progress": serving.progress,
         "reason": serving.reason,
-        "left_out": LEFT_OUT in serving.reason,
+        "left_out": code_of(serving.reason) == "left_out",
         "turns": serving.queued,
         "unaudited": serving.unaudited,
         "validates": True,

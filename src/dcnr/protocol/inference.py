@@ -25,8 +25,6 @@ FINGERPRINT_DIGITS = 12
 """Leading digits of a replica's id and of its serving class that make up the fingerprint of its responses."""
 NOT_SERVING = "this PNode does not serve this model, or not yet"
 """Start of the error with which a PNode refuses a request before its engine has seen it. All versions send this text."""
-LEFT_OUT = "may not read the request"
-"""Part of the reason why a model has no replica, if that names PNodes that are left out for the privacy of its requests."""
 UNTRUSTED_SPLIT_GAIN = 1.5
 """Measured speedup over trusted replicas with which a split with untrusted stages is kept, and gets requests."""
 

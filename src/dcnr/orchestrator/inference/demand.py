@@ -13,7 +13,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS
 from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import LEFT_OUT
+from dcnr.reason_codes import LEFT_OUT
 from dcnr.trust.readers import TRUSTED_DATA, Audience, Privacy, Reader, may_read, questions_privacy
 
 _OF_A_MEMBER = "a member's, which only gets her own questions, those that people have opened, and prompts with `--audience members`"

@@ -142,8 +142,8 @@ export default {
       "members' if you allow that under Settings.",
     de:
       "Dafür ist ein vertrauenswürdiger Rechner nötig, und keiner ist bereit. Versuch es später noch einmal oder " +
-      "bitte die Verantwortlichen deiner Community, einen einzuschalten. Im Chat kann dir auch ein Rechner antworten, " +
-      "den du selbst bereitstellst, oder der anderer Mitglieder, wenn du das in den Einstellungen erlaubst.",
+      "bitte die Verantwortlichen deiner Community, einen einzuschalten. Im Chat kann dir auch ein Rechner " +
+      "antworten, den du selbst bereitstellst, oder der anderer Mitglieder, wenn du das in den Einstellungen erlaubst.",
   },
   "failure.failed_check": {
     en: "The answer could not be confirmed by a second machine. Ask again.",

@@ -27,7 +27,8 @@ export function OpenQuestions({ me, onChange }) {
   if (me.charter_audience !== "trusted" || !me.community) return null;
   return html`
     <label class="check">
-      <input type="checkbox" checked=${me.opened_questions} disabled=${busy || Boolean(me.waits_for)} onChange=${open} />
+      <input type="checkbox" checked=${me.opened_questions} disabled=${busy || Boolean(me.waits_for)}
+        onChange=${open} />
       ${t("readers.open")}
     </label>
     <p class="muted note">${t("readers.open_help")}</p>
