@@ -3,7 +3,6 @@
 ``SERVER_MODEL`` and ``SERVER_DOCUMENTS`` name a model and a folder for the measurement of the server's memory.
 """
 
-import asyncio
 import itertools
 import os
 import re
@@ -14,13 +13,15 @@ import pytest
 
 from tests.dashboard.browser import shows
 from tests.e2e import test_tutorials
-from tests.e2e.asking import wait_for_only_replica, wait_for_routes
+from tests.e2e.asking import wait_for_routes
 from tests.e2e.pages import Page
 from tests.e2e.test_tutorials import CLUB, QUESTION, REAL, TUTORIALS, all_reach_all
 from tests.sources import ROOT
 from tests.week.club import DOMAIN, FROM_CACHE, Club
+from tests.week.person import Person
 from tests.week.phone import ask, correct, join, press, visit
 
+PATIENCE_S = 120
 world = test_tutorials.world
 pytestmark = test_tutorials.pytestmark
 
@@ -97,16 +98,17 @@ async def test_a_week_in_a_community(world, tmp_path):
     printed = club.found()
     founder, members = printed["founder"], printed["members"]
     club.start_laptop(printed["own"], threads=2 if REAL else 1)
-    ben.run(printed["volunteer"])
+    organizer = Person(club, founder.partition("#key=")[2], PATIENCE_S)
     page = Page(TUTORIALS["a-week-in-a-community"], {} if REAL else {"--lora": "--lora --steps 8 --lr 0.02"})
     async with club.browser() as tab:
         links = [founder]
         for name in ("Ben", "Cem"):
-            key = await join(tab, members, name)
+            key = await join(tab, members, name, organizer.confirm)
             links.append(f"https://{DOMAIN}/#key={key}")
             await tab.evaluate("localStorage.clear(), sessionStorage.clear()")
             await tab.context.clear_cookies()
             await tab.goto("about:blank")
+        ben.run(Person(club, links[1].partition("#key=")[2], PATIENCE_S).lend())
         club.govern()
         page.run(ana, "dcnr charter propose")
         ana.call(wait_for_routes, 2)
@@ -114,7 +116,7 @@ async def test_a_week_in_a_community(world, tmp_path):
         await correct(tab, "Write a motto.", "We are the Alderbrook chess club.")
 
         ana.run("dcnr pause")
-        await asyncio.to_thread(ana.call, wait_for_only_replica, "current", "ben")
+        await visit(tab, links[1], "Chat")  # Ben's own machine answers him.
         await ask(tab, QUESTION)
         ana.run("dcnr pause --undo")
 

@@ -33,6 +33,10 @@ class Person:
         """As an organizer, lets in somebody who has joined by a link."""
         self.call("organize/people/confirm", name=name)
 
+    def lend(self):
+        """Returns the command with which a computer joins as this person's."""
+        return self.call("me/machines/lend", url=f"https://{DOMAIN}")["commands"]["installed"]
+
     def ask(self, question):
         """Returns the answer to a question, which must have sources in the documents."""
         chat = {"model": "current", "messages": [{"role": "user", "content": question}], "search_documents": True}

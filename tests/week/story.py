@@ -91,7 +91,7 @@ class Story:
             await phase("promotion 1", self._switch, "dcnr model promote", "club-v1")
             await phase("rollback", self._switch, "dcnr model rollback", self._notes["base"])
             await phase("promotion again", self._switch, "dcnr model promote", "club-v1")
-            await phase("volunteer", self._club.ben.run, self._notes["volunteer"])
+            await phase("volunteer", lambda: self._club.ben.run(self._person("Ben").lend()))
             await phase("volunteer loads", self._ask_both_pnodes)
             await phase("corrections 2", self._correct, 2)
             await phase("review 2", self._review)
@@ -280,7 +280,7 @@ class Story:
     def _check_volunteer(self, events):
         """Checks that the volunteer has refused no work and passed all audits, and that no work had to take turns."""
         nodes = map(json.loads, self._ana.run("dcnr nodes --json").output.splitlines())
-        [ben] = {node["peer"] for node in nodes if node["name"] == "ben" and not node["trusted"]}
+        [ben] = {node["peer"] for node in nodes if node["name"] == "ben" and node["standing"] == "member"}
         refusals = [event["data"]["reason"] for event in events("contribution_refused") if event["data"]["peer"] == ben]
         assert not refusals, f"the volunteer has refused to contribute: {refusals}"
         verdicts = [event["data"]["result"] for event in events("audited") if event["data"]["peer"] == ben]

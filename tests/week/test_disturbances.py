@@ -1,5 +1,6 @@
 """After every disturbance, the tutorial's club serves its members again by itself. All its PNodes are behind routers."""
 
+import json
 import os
 import random
 import re
@@ -45,7 +46,8 @@ class BusyClub:
         club.offer_tiny_models(reciting_model.write(folder / "reciting", 2048))
         printed = club.found()
         club.start_laptop(printed["own"], threads=1)
-        club.ben.run(printed["volunteer"])
+        bens_key = json.loads(club.server.run("dcnr people add Ben --json").output)["key"]
+        club.ben.run(Person(club, bens_key, SETTLING_S).lend())
         self._key = printed["founder"].partition("#key=")[2]
         options = "--steps 1000000 --lr 1e-5 --batch-size 16 --microbatches 16 --detach"
         club.ana.run(f"dcnr train current --data examples/club.csv --lora --name {SESSION} {options}")

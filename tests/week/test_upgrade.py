@@ -37,8 +37,9 @@ class OldClub:
         club, server = self.club, self.club.server
         options = f"--documents {self.laptop.folder / 'club'} --domain {DOMAIN} --accept-terms --yes"
         printed = server.run(f"dcnr init --name 'Chess club' --founder Ana {options}").output
-        _, own = re.findall(r"dcnr service install join '.*'", printed)
+        volunteer, own = re.findall(r"dcnr service install join '.*'", printed)
         self.laptop.run(f"{own} --threads 1")
+        club.ben.run(f"{volunteer} --threads 1")
         self.laptop.run(f"dcnr identity new --from {server.folder}/.local/state/dcnr/client/key --replace")
         founder, members = re.findall(rf"https://{DOMAIN}/#\S+", printed)
         ben = Person(club, "", PATIENCE_S).call("join", secret=members.partition("#join=")[2], name="Ben")
@@ -64,7 +65,8 @@ class OldClub:
         return tally["outcome"]
 
     def upgrade(self):
-        """Does what the installer does, in the manual's order."""
+        """Does what the installer does, in the manual's order. Ben's PNode keeps running the old version."""
+        self.laptop.run("dcnr backup before-the-upgrade")
         self._old_version.unlink()
         for service in ("orchestrator", "gateway"):
             self.club.server.run(f"dcnr service restart {service}")
@@ -88,8 +90,8 @@ class OldClub:
         return "".join(choice["delta"].get("content") or "" for event in events for choice in event["choices"])
 
     def versions(self):
-        """Returns the versions that the server, the copy and the PNode report."""
-        return [machine["version"] for machine in self.people["Ana"].call("organize/health")["machines"]]
+        """Returns the versions that the server, the copy and the PNodes report."""
+        return sorted(machine["version"] for machine in self.people["Ana"].call("organize/health")["machines"])
 
     def status(self):
         return json.loads(self.laptop.run("dcnr status --json").output)
@@ -118,14 +120,20 @@ async def test_members_keep_everything_and_the_status_has_no_warning(world, tmp_
         before = old.seen_by_members()
         assert (before["model"], BETTER in before["correction"]) == ("club-v1", True), before
 
-        assert old.versions() == [OLDEST_VERSION] * 3
+        assert old.versions() == [OLDEST_VERSION] * 4
         old.upgrade()
         assert old.seen_by_members() == before
         assert "Tuesday" in await phone.ask(tab, texts.QUESTION)
         await tab.reload()
         assert BETTER in await phone.ask(tab, FEE)
 
-        until(lambda: old.versions() == [VERSION] * 3)
+        until(lambda: old.versions() == [OLDEST_VERSION, *[VERSION] * 3])
+        [guest] = old.status()["guests"]
+        old.laptop.run("dcnr nodes propose ben Ben")
+        old.people["Ben"].call("me/machines/decide", machine=guest, own=True)
+        assert not old.status()["guests"]
+        old.club.ben.run("dcnr service restart join")
+        until(lambda: old.versions() == [VERSION] * 4)
         until(lambda: any("dcnr identity backup FILE" in text for text in old.status()["warnings"]))
         assert "The server has deleted its copy" in old.laptop.run("dcnr identity backup stick/dcnr-key").screen
         until(lambda: not old.status()["warnings"])

@@ -58,7 +58,7 @@ def test_an_unanswered_question_and_exceeded_limits_also_fail_a_continued_run(tm
 
 
 def test_a_volunteer_that_refuses_after_its_first_audit_fails_the_week():
-    nodes = SimpleNamespace(output='{"peer": "b", "name": "ben", "trusted": false}')
+    nodes = SimpleNamespace(output='{"peer": "b", "name": "ben", "standing": "member"}')
     story = SimpleNamespace(_ana=SimpleNamespace(run=lambda command: nodes))
     events = defaultdict(list, audited=[{"data": {"peer": "b", "result": "passed"}}])
     Story._check_volunteer(story, events.__getitem__)

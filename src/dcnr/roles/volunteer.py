@@ -128,8 +128,8 @@ class Narrator:
             if occasional not in self._mentioned:
                 self._mentioned.add(occasional)
                 self._tell(occasional)
-        community = self.security and self.security.community
-        if community and community.operator is not None:
+        community = None if self.security is None else self.security.community
+        if community is not None and community.operator is not None:
             before, self._standing = self._standing, trust(community.operator, community.person)
             if self._standing != before:
                 self._tell(self._standing)
