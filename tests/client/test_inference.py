@@ -137,6 +137,22 @@ async def test_an_answer_goes_on_elsewhere_with_the_same_tokens(after: int, erro
     assert (last.prompt, last.given) == ((*PROMPT, *whole[:after]) if after < 8 else PROMPT, after % 8)
 
 
+async def test_only_requests_of_one_client_privacy_and_salt_share_a_prefix_cache() -> None:
+    network = Network(replica("a"))
+    async with network.client() as client, network.client() as guest:
+        for asker, audience, salt in (
+            (client, "trusted", ""),
+            (client, "trusted", ""),
+            (client, "trusted", "ana"),
+            (client, "public", ""),
+            (guest, "trusted", ""),
+        ):
+            async with asker.answers("it", audience=audience) as answers:
+                await ask(answers, cache_salt=salt)
+    salts = [question.cache_salt for _, question in network.questions]
+    assert [salts.index(salt) for salt in salts] == [0, 0, 2, 3, 4]
+
+
 async def test_the_fingerprint_changes_where_a_pnode_of_another_class_goes_on() -> None:
     network = Network(replica("a"), replica("b", tokens_per_s=5.0, serving_class="d"))
     network.breaks["a"] = [(3, Unreachable("it was killed"))]

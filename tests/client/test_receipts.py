@@ -265,7 +265,9 @@ async def test_the_auditor_hears_of_the_prompt_first_and_pieces_are_shown_while_
     opening, first, *later = network.reports
     assert ResponseReceipt.from_bytes(opening.receipt.body) == ResponseReceipt.from_bytes(first.receipt.body).opening
     assert (first.continues, {one.continues for one in later}) == (False, {True})
-    assert {(one.cache_salt, one.privacy) for one in network.reports} == {("ana", PUBLIC_DATA)}
+    assert {(one.cache_salt, one.privacy) for one in network.reports} == {
+        (network.questions[0][1].cache_salt, PUBLIC_DATA)
+    }
 
 
 async def test_a_wrong_piece_is_never_shown_and_another_replica_continues_after_the_right_ones():

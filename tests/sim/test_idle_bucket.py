@@ -105,7 +105,12 @@ class Club:
             return _Connection(self.world, by_address[address])
 
         toolkit = SimpleNamespace(
-            open_calls=connect, open_data=connect, community="", verify=community.verify, as_machine=False
+            open_calls=connect,
+            open_data=connect,
+            community="",
+            verify=community.verify,
+            as_machine=False,
+            random_bytes=bytes,
         )
         return self.machines.client(",".join(by_address), toolkit, LIMITS)
 

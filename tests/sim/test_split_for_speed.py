@@ -95,7 +95,7 @@ class Club(Stage):
         async def work() -> None:
             link = Connection(self.world, self.orchestrator)
             toolkit = SimpleNamespace(
-                open_calls=lambda _: link, open_data=lambda _: link, community="", as_machine=False
+                open_calls=lambda _: link, open_data=lambda _: link, community="", as_machine=False, random_bytes=bytes
             )
             async with Requests(ORCHESTRATOR, toolkit, LIMITS) as client, client.answers("current") as answers:
                 async for chunk in answers.stream(PROMPT, max_tokens=tokens, seed=7):

@@ -6,6 +6,7 @@ bits (one serving class), it samples the same tokens, because the random numbers
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -65,6 +66,7 @@ class Answers:
         self._chooser = ReplicaChooser(self._replicas, client.limits, target, batch_job=replicas > 0)
         self._streams = ReplicaStreams(client, self._replicas, self._chooser)
         self._failover, self._is_batch_job = FailoverQueue(), replicas > 0
+        self._cache_secret = client.cache_secret
 
     async def __aenter__(self) -> Self:
         return self
@@ -148,6 +150,12 @@ class Answers:
             async for chunk in chunks:
                 yield chunk
 
+    def _secret_salt(self, params: CompletionParams) -> str:
+        """The request's salt for PNodes. Whoever knows it can read cached prompts token by token, from the hits of guesses. A replica
+        learns it, so requests of another privacy have another one."""
+        scope = f"{params.privacy.audience} {params.privacy.person} {params.cache_salt}"
+        return hashlib.blake2b(scope.encode(), key=self._cache_secret, digest_size=16).hexdigest()
+
     async def generate(self, params: CompletionParams) -> AsyncGenerator[TokenChunk]:
         """Streams a completion's tokens, at most until the context is full. Closing the generator aborts the request. The tokens of
         untrusted PNodes come in pieces, each after its audit, unless those PNodes are the asker's own.
@@ -162,6 +170,7 @@ class Answers:
                 constraint=params.constraint and replace(params.constraint, tokenizer=model.tokenizer),
                 privacy=params.believed if params.has_logprobs else params.privacy,  # No audit covers logprobs.
                 exact=params.exact or self._is_batch_job,
+                cache_salt=self._secret_salt(params),
             )
             completion = Completion(params=params, request=params.to_ask(model.context), tokenizer=model.tokenizer)
             while not completion.finish:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -261,3 +262,4 @@ class Toolkit:
     """Id of the community that the client connects to; '' = a network without TLS and identities."""
     as_machine: bool = False
     """Whether the client reads in the name of this machine's PNode, because the charter does not name its user."""
+    random_bytes: Callable[[int], bytes] = secrets.token_bytes

@@ -32,6 +32,8 @@ class InferenceRequests(Protocol):
     """The part of :class:`~dcnr.client.requests.Requests` that inference needs."""
 
     limits: Limits
+    cache_secret: bytes
+    """Key of the client's cache salts."""
 
     @property
     def data(self) -> DataCalls: ...

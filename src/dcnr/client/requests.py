@@ -54,7 +54,7 @@ class Requests:
     def __init__(self, address: str, toolkit: Toolkit, limits: Limits = LIMITS) -> None:
         self.limits = limits
         self._toolkit = toolkit
-        self.as_machine = toolkit.as_machine
+        self.as_machine, self.cache_secret = toolkit.as_machine, toolkit.random_bytes(16)
         self._orchestrators = OrchestratorPool(address, toolkit, limits)
         self._tokenizers: dict[str, Tokenizer] = {}
 

@@ -176,7 +176,12 @@ class Run(Stage):
 
         draw = self._draw
         toolkit: Any = SimpleNamespace(
-            open_calls=connect, open_data=connect, community="", verify=community.verify, as_machine=False
+            open_calls=connect,
+            open_data=connect,
+            community="",
+            verify=community.verify,
+            as_machine=False,
+            random_bytes=bytes,
         )
         async with (
             Requests(ORCHESTRATOR, toolkit, LIMITS) as client,

@@ -107,7 +107,12 @@ class Run:
 
         plan, processes = self.plan, self.world.processes
         toolkit: Any = SimpleNamespace(
-            open_calls=connect, open_data=connect, community="", verify=community.verify, as_machine=False
+            open_calls=connect,
+            open_data=connect,
+            community="",
+            verify=community.verify,
+            as_machine=False,
+            random_bytes=bytes,
         )
         await self._virtual_delay(LIMITS.red_after_s)
         async with (

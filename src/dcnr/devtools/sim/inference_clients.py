@@ -109,6 +109,7 @@ class InferenceClients:
             open_data=lambda address: _Connection(world, processes[address]),
             community="",
             as_machine=False,
+            random_bytes=bytes,
             verify=verify,
         )
         draw = random.Random(f"users {world.random.random()}")
