@@ -106,3 +106,21 @@ def test_a_machine_that_becomes_a_guests_loses_its_replica_its_requests_and_the_
     assert token != bench.told[1].replicas[0].token == next(iter(bench.asked["laptop"].values())).token
     with pytest.raises(Refused, match="this machine may not read"):
         bench.follow(3, privacies=(PUBLIC_DATA,), reporter="ben", reader=GUEST)
+
+
+@pytest.mark.parametrize("meanwhile", ["stays", "leaves", "is followed by another"])
+def test_the_token_of_a_models_only_subscriber_is_revoked_too(meanwhile):
+    bench = club(weights=COMMUNITY_DATA)
+    bench.join("laptop", operator="o")
+    bench.follow(privacies=(TRUSTED_DATA,), reporter="ben", reader=m.Reader(person="ben"))
+    bench.report("laptop")
+    if meanwhile != "stays":
+        bench.models.gone(1)
+    if meanwhile == "is followed by another":
+        bench.follow(2, privacies=(TRUSTED_DATA,))
+    bench.settle()
+    (before,) = bench.asked["laptop"].values()
+    bench.effects.nodes["ben"].person = ""
+    bench.models.standing_changed("ben")
+    bench.settle()
+    assert bench.asked["laptop"][before.serving].token != before.token

@@ -91,6 +91,8 @@ class ServedModels:
         """The PNodes that splits for speed and models without requests must leave to other work, each with the time until which they do."""
         self._changed_until: dict[PeerId, float] = {}
         """The PNodes whose standing has changed, each with the time until which a response that began before could still run."""
+        self._told: set[str] = set()
+        """The peer ids of the clients that have got access tokens for private weights. PNodes accept those beyond the end of a replica set."""
         self._watching = False
         """Whether :meth:`_watch_claims` runs."""
 
@@ -167,15 +169,18 @@ class ServedModels:
         """Acts on a machine's new trust or owner. Its own subscriptions begin again, and clients cancel their requests on it. Unless it is
         trusted now, its replicas end too, because their prefix caches have prompts that it may no longer read."""
         effects, reader, node = self._effects, self._reader(peer), self._effects.nodes[peer]
+        sets = [*self._served.values(), *(served for served, _ in self._lingering.values())]
+        for served in sets:
+            if peer in self._told and not may_read(reader, served.weights.source.privacy):
+                served.replace_tokens()
+        if reader == GUEST:
+            self._told.discard(peer)
         for subscription in list(self._subscriptions.values()):
             for request in [id for id, message in subscription.requests.items() if message.reporter == peer]:
                 if subscription.requests[request].reader != reader:
                     effects.refuse(request, Unavailable("the standing of this machine has changed"))
                     self.gone(request)
-        for served in self._served.values():
-            if peer in served.told and not may_read(reader, served.weights.source.privacy):
-                served.replace_tokens()
-        hosting = [served for served in self._served.values() if any(peer in one.hosts for one in served.offered)]
+        hosting = [served for served in sets if any(peer in one.hosts for one in served.offered)]
         if not (hosting or node.servings):  # As for each PNode that has just connected.
             return
         self._changed_until[peer] = effects.now + effects.limits.response_finish_s
@@ -458,7 +463,8 @@ class ServedModels:
             # The definition and the release only change with the weights.
             new_weights = sent is None or sent[0] != view[0]
             subscription.followers[request] = view
-            served.told.add(asked.reporter)
+            if not may_read(GUEST, weights.source.privacy):
+                self._told.add(asked.reporter)
             update = m.Replicas(
                 target=subscription.name,
                 release=release.id if release is not None and weights.released else "",

@@ -80,8 +80,6 @@ class ReplicaSet:
     """The reason why no further replica could be added."""
     privacies: Sequence[Privacy] = (TRUSTED_DATA,)
     """The privacies of the requests that clients have announced, the strictest first."""
-    told: set[str] = field(default_factory=set)
-    """The peer ids of the clients that know the access tokens of the replicas."""
     current: bool = False
     """Whether clients follow this model version as ``current``."""
     has_due_audits: bool = False
@@ -217,8 +215,7 @@ class ReplicaSet:
 
     def replace_tokens(self) -> None:
         """Revokes the access tokens of all replicas. Subscribers get the new ones."""
-        self.told.clear()
-        for replica in self.offered:
+        for replica in (one for one in self.offered if one.hosts.keys() <= self.effects.nodes.keys()):
             for _ in range(_VALID_TOKENS):
                 replica.token = self.effects.draw_key()
                 replica.lease(self.weights, preemptible=replica not in self.replicas.values(), current=self.current)
