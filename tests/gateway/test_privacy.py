@@ -1,9 +1,14 @@
 """The privacy with which a gateway sends each kind of request to its model."""
 
 from dataclasses import dataclass, replace
+from unittest.mock import AsyncMock
 
 import pytest
 
+from dcnr.answers import plan
+from dcnr.answers.corrections.lookup import Correction, Corrections
+from dcnr.answers.gate.calibration import Calibrations, Threshold
+from dcnr.errors import Unavailable
 from dcnr.protocol import messages as m
 from dcnr.trust.readers import COMMUNITY_DATA, PUBLIC_DATA, TRUSTED_DATA, Audience
 from tests.answers.store import Store
@@ -68,6 +73,28 @@ async def test_a_conversation_is_as_private_as_the_documents_and_a_ballot_stays_
         model.privacies.clear()
         assert (await call("/api/v1/vote/pair", {"question": "When does the pool open?"}))[0] == 200
         assert model.privacies == [TRUSTED_DATA] * 2
+
+
+@pytest.mark.parametrize(("error", "expected"), [(None, OPEN_TO_ALL), (Unavailable("it restarts"), TRUSTED_DATA)])
+@pytest.mark.parametrize("field", ["search_documents", "community_prompt"])
+async def test_a_conversation_may_quote_documents_until_an_orchestrator_says_that_there_are_none(
+    field, error, expected
+):
+    model, store = Model(context=1000), Store()
+    store.error = error
+    async with gateway(model, Club(charter=Audience.PUBLIC, store=store)) as call:
+        assert (await call("/v1/chat/completions", CHAT | {field: True}))[0] == 200
+    assert model.privacies == [expected]
+
+
+async def test_a_correction_stays_private_in_the_gate_also_without_documents(monkeypatch):
+    similar = Correction("c", "When is the pool open?", "At noon.", "2025-01-02", (), is_doubtful=True)
+    monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=similar))
+    monkeypatch.setattr(Calibrations, "threshold", lambda *_: Threshold(0.0))
+    monkeypatch.setattr(plan, "gate_question", gate := AsyncMock(return_value=None))
+    async with gateway(Model(context=1000), Club(charter=Audience.PUBLIC, store=Store())) as call:
+        assert (await call("/v1/chat/completions", CHAT | {"search_documents": True}))[0] == 200
+    assert gate.call_args.args[0].privacy == OPENED
 
 
 @pytest.mark.trial

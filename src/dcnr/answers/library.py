@@ -79,6 +79,11 @@ class Library:
         return len(self._approved or ())
 
     @property
+    def is_empty(self) -> bool:
+        """Whether an orchestrator has said that there are no documents."""
+        return self._listed_at > -math.inf and not self._approved
+
+    @property
     def indexing(self) -> bool:
         return self._updating is not None and not self._updating.done()
 

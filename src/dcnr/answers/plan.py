@@ -12,7 +12,7 @@ from dcnr.answers.gate.question import gate_question
 from dcnr.answers.library import Library
 from dcnr.answers.outcome import AnswerType, Outcome
 from dcnr.answers.ports import TextModel
-from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts
+from dcnr.answers.prompts import ChatPrompt, Conversation, allowed_model, answer_prompts, for_documents
 from dcnr.completions.request import CompletionParams
 from dcnr.documents.content.excerpts import Excerpt
 from dcnr.documents.content.passages import Passage
@@ -86,7 +86,7 @@ class Planner:
         # Gate. An answer passes if the model cannot be asked.
         if not (findings.needs_gate and has_documents):
             return answer
-        if prompt.sources and await _passes_gate(asker, prompt, answer.citable, threshold, default=True):
+        if prompt.sources and await _passes_gate(asker, prompt.conversation, answer.citable, threshold, default=True):
             return answer
         if findings.may_be_general:
             return Outcome(AnswerType.GENERAL, await prompt.conversation.prompt())
@@ -96,22 +96,23 @@ class Planner:
 
     async def _confirms(self, asker: Asker, prompt: ChatPrompt, correction: Correction) -> bool:
         """Whether the model says that the correction of a similar question answers this one. A simple gate cannot tell."""
-        threshold = self.calibrations.threshold(prompt.conversation.model)
+        model = for_documents(prompt.conversation.model, self.library)
+        threshold = self.calibrations.threshold(model)
         if threshold is None or threshold.is_simple:
             return False
         text = f"{correction.question}\n{without_citations(correction.answer)}"
         excerpt = Excerpt(Passage(title="", text=text), tuple(sentences(text)))
         stricter = replace(threshold, score=threshold.score + _CORRECTION_MARGIN)
-        return await _passes_gate(asker, prompt, [excerpt], stricter, default=False)
+        conversation = replace(prompt.conversation, model=model)
+        return await _passes_gate(asker, conversation, [excerpt], stricter, default=False)
 
 
 async def _passes_gate(
-    asker: Asker, prompt: ChatPrompt, excerpts: Sequence[Excerpt], threshold: Threshold | None, *, default: bool
+    asker: Asker, conversation: Conversation, excerpts: Sequence[Excerpt], threshold: Threshold | None, *, default: bool
 ) -> bool:
-    """Whether the model says that ``excerpts`` answer the prompt's question; ``default`` if it cannot be asked."""
+    """Whether the model says that ``excerpts`` answer the last question; ``default`` if it cannot be asked."""
     if threshold is None:
         return default
-    conversation = prompt.conversation
     messages = with_excerpts(conversation.chat.messages, excerpts, conversation.today, threshold.question)
     question = await gate_question(conversation.model, replace(conversation.chat, messages=messages))
     if question is None:

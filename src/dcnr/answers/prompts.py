@@ -80,8 +80,11 @@ def current_date() -> str:
 def allowed_model(model: TextModel, library: Library, sources: Sequence[Source]) -> TextModel:
     """Returns the model, whose requests are also as private as the documents: earlier answers of a conversation quote those even
     without ``sources``. Call it after the search, which refreshes the library's copy of the charter's rule."""
-    if not (sources or library.count):
-        return model
+    return model if library.is_empty and not sources else for_documents(model, library)
+
+
+def for_documents(model: TextModel, library: Library) -> TextModel:
+    """Returns the model for prompts with passages or corrections."""
     return model.with_privacy(strictest(model.privacy, TRUSTED_DATA if library.trusted_only else COMMUNITY_DATA))
 
 

@@ -67,9 +67,8 @@ class Calibrations:
             return None
         due = self._retry_at.get(weights, 0.0) <= asyncio.get_running_loop().time()
         if due and weights not in self._thresholds and weights not in self._running and not self._load(weights):
-            trusted = model.with_privacy(
-                TRUSTED_DATA
-            )  # Audits do not cover logprobs, and the result decides for everybody.
+            # Audits do not cover logprobs, and the result decides for everybody.
+            trusted = model.with_privacy(TRUSTED_DATA)
             self._running[weights] = asyncio.create_task(self._calibrate(trusted, weights), name="calibration")
         return self._thresholds.get(weights)
 
