@@ -23,6 +23,7 @@ from dcnr.model.rewrite import SERVING, TRAINING, rewritten
 from dcnr.model.templates import gpt
 from dcnr.orchestrator.inference import audit_queue, class_mismatches
 from dcnr.orchestrator.inference.auditor_set import AuditorSet
+from dcnr.orchestrator.inference.source import ModelSource
 from dcnr.orchestrator.orchestrator import OrchestratorMachine
 from dcnr.people.directory import key_sha256
 from dcnr.protocol import messages as m
@@ -538,3 +539,11 @@ def test_evidence_that_version_0_6_has_withheld_for_a_vote_quarantines_and_is_on
     assert [privacy_of(objects[key]) for key in objects if re.match(r"community/evidence/.*json", key)] == [
         TRUSTED_DATA
     ]
+
+
+def test_a_guest_gets_no_verdict_on_a_guess_of_what_private_weights_say(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ModelSource, "privacy", COMMUNITY_DATA)
+    village = Village([SMALL], [WHOLE], owner="ana")
+    assert village.verdict(village.response(), reader=m.Reader(person="ana")).result == "checked"
+    (refusal,) = village.report(village.response(), reader=m.Reader())
+    assert "this machine may not read" in refusal.reason

@@ -51,7 +51,7 @@ def test_these_requests_are_stamped():
     expected = {request: ["by"] for request in (*with_key, m.CompareStore, m.DeliverSetAside)}
     expected |= {m.FetchGovernorKey: ["machine"], m.ReleaseGovernorKey: ["by"]}
     expected |= {m.FollowChanges: ["peer"], m.ReportStandby: ["state"]}
-    expected |= {m.ReportAnswer: ["reporter"], m.FollowReplicas: ["reporter", "reader"]}
+    expected |= {m.ReportAnswer: ["reporter", "reader"], m.FollowReplicas: ["reporter", "reader"]}
     expected |= {m.Generate: ["reader"], m.Forward: ["reader"]}
     expected[m.ListPersonalKeys] = ["reader"]
     expected |= {request: ["reader"] for request in (m.SessionQuery, m.FollowSession, m.FollowEvents)}

@@ -60,6 +60,7 @@ class ReportAnswer(Message):
     """The privacy of the request, and so of its second auditors and its evidence; ``None`` = only trusted PNodes may read it."""
     continues: bool = False
     """Whether an earlier piece of the completion was reported, so that this one does not count as a response."""
+    reader: CallerReader = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

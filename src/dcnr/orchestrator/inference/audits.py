@@ -23,6 +23,7 @@ from dcnr.orchestrator.community.distrust import Distrust
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.audit_queue import FULL, AuditQueue, QueuedAudit
 from dcnr.orchestrator.inference.auditor_set import AuditNeeds
+from dcnr.orchestrator.inference.demand import check_asker
 from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.protocol import messages as m
@@ -85,8 +86,9 @@ class ResponseAudits:
     # --- clients --------------------------------------------------------------------------------------------
 
     async def report(self, message: m.ReportAnswer) -> m.AnswerReported:
-        """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong, and
-        :class:`Unavailable` for an unknown model, because after a restart the report may arrive before the client's subscription."""
+        """Takes a client's report of a receipt, and may wait for the verdict. Raises :class:`ProtocolError` if a signature is wrong,
+        :class:`Refused` if the client may not read the weights, and :class:`Unavailable` for an unknown model, because after a restart the
+        report may arrive before the client's subscription."""
         report = sha256_of(message.receipt.body), message.reporter
         if not self._knows(report):
             if not (response := ResponseReceipt.from_bytes(message.receipt.body)).tokens:
@@ -111,6 +113,7 @@ class ResponseAudits:
         model = self._queue.models.get(response.model)
         if model is None or not model.takes_reports:
             raise Unavailable("it is no response of a model that is served here")
+        check_asker(message.reader, model.weights.source)  # A verdict confirms a guess of the model's output.
         return QueuedAudit(
             id=response.id,
             opening=response.opening.id,

@@ -2302,7 +2302,7 @@ class TokenSignature(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., vocabulary: _Optional[int] = ..., nonce: _Optional[bytes] = ..., sample: _Optional[int] = ..., statements: _Optional[_Iterable[_Union[Signed, _Mapping]]] = ...) -> None: ...
 
 class ReportAnswer(_message.Message):
-    __slots__ = ("receipt", "wait", "required", "ballot", "reporter", "interim", "cache_salt", "privacy", "continues")
+    __slots__ = ("receipt", "wait", "required", "ballot", "reporter", "interim", "cache_salt", "privacy", "continues", "reader")
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
     REQUIRED_FIELD_NUMBER: _ClassVar[int]
@@ -2312,6 +2312,7 @@ class ReportAnswer(_message.Message):
     CACHE_SALT_FIELD_NUMBER: _ClassVar[int]
     PRIVACY_FIELD_NUMBER: _ClassVar[int]
     CONTINUES_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
     receipt: Signed
     wait: bool
     required: bool
@@ -2321,7 +2322,8 @@ class ReportAnswer(_message.Message):
     cache_salt: str
     privacy: Privacy
     continues: bool
-    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: bool = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: bool = ...) -> None: ...
+    reader: Reader
+    def __init__(self, receipt: _Optional[_Union[Signed, _Mapping]] = ..., wait: bool = ..., required: bool = ..., ballot: _Optional[str] = ..., reporter: _Optional[str] = ..., interim: bool = ..., cache_salt: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ..., continues: bool = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
 
 class AnswerReported(_message.Message):
     __slots__ = ("result", "reason")
