@@ -8,6 +8,7 @@ import pytest
 
 from dcnr.client import replica_streams
 from dcnr.client.connect import AsyncClient
+from dcnr.client.inference import Answers
 from dcnr.completions.outputs import DECODING
 from dcnr.completions.request import CompletionParams
 from dcnr.errors import NotOwner, ProtocolError, Unavailable, Unreachable, UsageError
@@ -299,6 +300,13 @@ async def test_only_the_askers_own_machines_are_believed_and_compute_logprobs(ow
         (peer,) = {chunk.peer async for chunk in answers.generate(params) if chunk.tokens}
     elsewhere = validated and logprobs == 0
     assert (peer, bool(network.reports)) == (BUSY.peer if elsewhere else FIRST.peer, validated and not elsewhere)
+
+
+@pytest.mark.parametrize(("batch_job", "scorer"), [(0, FIRST), (2, BUSY)])
+async def test_an_evaluation_is_not_scored_by_the_callers_own_machine(batch_job, scorer):
+    network = Audited(replace(FIRST, readers=(m.Reader(person="ana"),)), BUSY, person="ana")
+    async with network.client(LIMITS) as client, Answers(client, "it", replicas=batch_job) as answers:
+        assert {chunk.peer for chunk in await ask(answers, 0, logprobs=1, prompt_logprobs=True)} == {scorer.peer}
 
 
 async def test_a_replica_whose_signature_the_orchestrator_refuses_is_not_asked_again():

@@ -138,7 +138,7 @@ class ReplicaTracker:
         self.unserved = ""
         """The orchestrator's reason why some requests have no replica that may read them, although there are others."""
         self.privacy = Privacy(audience=audience)
-        """The privacy of the client's own prompts. On a member's machine, her machines may read them."""
+        """The privacy of the client's own prompts. On a member's machine, her machines may read them, except those of a batch job."""
         self._announced: dict[Privacy, float] = {}
         """The privacies of other recent requests, each with the loop time until which the orchestrator is told of it."""
         self._changed_standings: dict[PeerId, Reader] = {}
@@ -375,7 +375,9 @@ class ReplicaTracker:
         self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
         self._changed_standings = {one.peer: one.reader for one in update.changed}
-        self.unserved, self.privacy = update.unserved, replace(self.privacy, person=update.person)
+        self.unserved = update.unserved
+        if not self._request.replicas:  # The results of a batch job decide between models, so none is unchecked.
+            self.privacy = replace(self.privacy, person=update.person)
         for one in before:
             if all(one.peer != other.peer for other in self.loading):
                 self._failed_at[one.peer] = max(one.progress, self._failed_at.get(one.peer, 0.0))

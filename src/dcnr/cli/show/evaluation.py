@@ -58,9 +58,6 @@ def print_results(results: Sequence[EvalResult]) -> None:
         warn("the models were scored on different examples, so their figures are not directly comparable")
     elif len({one.tokens for one in results}) > 1:
         warn("the models have different tokens, so compare their bits per byte (lower is better), not their losses")
-    for one in results:
-        if one.untrusted:
-            warn(f"{one.name}: untrusted PNodes scored {one.untrusted:,} of the examples, which was not audited")
 
 
 def _exact(result: EvalResult) -> str:

@@ -180,7 +180,6 @@ async def _evaluate(client: Requests, target: _Target, data: EvalData, options: 
         too_long=too_long + beyond,
         unanswered=unanswered,
         pnodes=dict(sorted(scores.pnodes.items())),
-        untrusted=scores.untrusted,
         samples=samples,
         bits_per_byte=math.fsum(scores.losses) / math.log(2) / max(scored_bytes, 1),
     )

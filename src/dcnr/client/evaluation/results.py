@@ -72,8 +72,8 @@ class EvalResult:
     """Number of conversations that were left out because they have no answer."""
     pnodes: dict[str, int]
     """Number of examples that each PNode has scored, by its id. A model that is split counts for the PNode of its first stage."""
-    untrusted: int
-    """Number of examples that untrusted PNodes have scored. Their results are not audited."""
+    untrusted: int = 0
+    """Number of examples that untrusted PNodes have scored. It is always 0, and stays for programs that read it."""
     samples: tuple[EvalSample, ...] = ()
     bits_per_byte: float = 0.0
     """The summed loss in bits, divided by the UTF-8 bytes of the scored text. Unlike ``loss``, it is comparable between tokenizers."""

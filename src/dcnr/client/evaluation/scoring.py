@@ -29,7 +29,6 @@ class Scores:
     """The summed loss of each example."""
     tokens: int = 0
     exact: int = 0
-    untrusted: int = 0
     pnodes: Counter[str] = field(default_factory=Counter)
 
     @property
@@ -99,5 +98,4 @@ async def _score_example(answers: Answers, example: Example, scores: Scores) -> 
     scores.losses.append(-math.fsum(token.logprob for token in counted))
     scores.tokens += len(counted)
     scores.exact += all(token.top_tokens[:1] == (token.token,) for token in counted)
-    scores.untrusted += any(not chunk.certified for chunk in chunks)
     scores.pnodes[chunks[-1].peer] += 1
