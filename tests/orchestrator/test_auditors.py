@@ -10,12 +10,13 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.flow import Flows
-from dcnr.ids import PeerId, SessionId, Sha256
+from dcnr.ids import Epoch, Instance, PeerId, SessionId, Sha256
 from dcnr.model.analysis import analyse
 from dcnr.model.templates import mlp
 from dcnr.orchestrator.audit import auditors
 from dcnr.orchestrator.audit.auditors import AuditorQuery, Auditors
 from dcnr.orchestrator.audit.pipeline.verdicts import Verdicts
+from dcnr.protocol import messages as m
 from dcnr.session.log import SessionState
 from dcnr.trust.draws import Draw
 from dcnr.trust.readers import PUBLIC_DATA
@@ -47,6 +48,7 @@ class Running:
     def __init__(self, *, audit: Any, auditor: PeerId, then: Any, **named: Any) -> None:
         self.id, self.auditor, self.session, self.then = SessionId(f"audit-{auditor}"), auditor, audit, then
         self.audit = audit
+        self.withdrawal = m.Withdraw(session=self.id, epoch=Epoch(0), before=Instance(1))
 
     def lost(self, reason: str) -> None:
         self.then(AuditorOutcome(auditor=self.auditor, reason=reason))
@@ -102,6 +104,17 @@ def test_an_audit_waits_while_everybody_who_could_is_busy(monkeypatch: pytest.Mo
     assert office.found == []
     office.end(running)
     assert office.found == ["auditor", "auditor"], "nobody has begun with the first one"
+
+
+def test_a_withdrawal_is_repeated_on_each_new_link_until_it_is_confirmed(monkeypatch: pytest.MonkeyPatch) -> None:
+    office, sent = Office(monkeypatch, audited=node(), auditor=node()), []
+    monkeypatch.setattr(office.effects, "send", lambda peer, message: sent.append(message))
+    office.end(running := office.audit("auditor"))
+    office.auditors.link_up(running.auditor)
+    confirmed = m.Withdrawn(session=running.id, epoch=Epoch(0), before=Instance(1))
+    office.auditors.report(running.auditor, running.id, confirmed)
+    office.auditors.link_up(running.auditor)
+    assert sent == [running.withdrawal]
 
 
 def test_an_auditor_needs_the_memory_and_one_that_is_full_bars_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -87,6 +87,8 @@ class Auditors:
         self._stored = ledger
         self._distrust = distrust
         self._running: dict[SessionId, Recomputation] = {}
+        self._unconfirmed: dict[PeerId, m.Withdraw] = {}
+        """The withdrawal of each auditor's last recomputation, until it confirms that."""
         self._searches: list[_Search] = []
         """Audits that wait for a free auditor, the oldest first."""
         self._late: dict[tuple[PeerId, PeerId], Instant] = {}
@@ -275,6 +277,7 @@ class Auditors:
 
         def over(outcome: AuditorOutcome) -> None:
             del self._running[running.id]
+            self._unconfirmed[auditor] = running.withdrawal
             if audit.idle:  # It has blocked no search, and its timeout counts against nobody.
                 then(outcome)
                 return
@@ -315,6 +318,8 @@ class Auditors:
         running = self._running.get(session)
         if running is not None and running.auditor == peer:
             running.report(message)
+        elif isinstance(message, m.Withdrawn) and (last := self._unconfirmed.get(peer)) and last.session == session:
+            del self._unconfirmed[peer]
 
     def stop(self, session: SessionId) -> None:
         """Cancels the recomputations and searches of a session that has ended, or that another orchestrator owns."""
@@ -332,6 +337,8 @@ class Auditors:
 
     def link_up(self, peer: PeerId) -> None:
         """Gives up a reconnected auditor's recomputations, whose messages may be lost. Others can start over, and nobody is blamed."""
+        if peer in self._unconfirmed:
+            self._effects.send(peer, self._unconfirmed[peer])
         for running in [running for running in self._running.values() if running.auditor == peer]:
             running.lost("the link to the auditor broke")
 

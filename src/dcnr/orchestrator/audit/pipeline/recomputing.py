@@ -118,6 +118,11 @@ class Recomputation:
         """The audited session."""
         return self.audit.ticket.session
 
+    @property
+    def withdrawal(self) -> m.Withdraw:
+        """The message at which the auditor drops the recomputation's states."""
+        return m.Withdraw(session=self.id, epoch=Epoch(0), before=Instance(self.audit.interval.instance + 1))
+
     def lost(self, reason: str) -> None:
         """Ends the recomputation without a result: the auditor is gone or unusable, or the result is no longer needed."""
         self._end(AuditorOutcome(auditor=self.auditor, reason=reason))
@@ -130,8 +135,7 @@ class Recomputation:
             outcome = replace(outcome, audit=self.id, stored=self._stored)
         self._over = True
         self._effects.cancel_timers(self.id)
-        before = Instance(self.audit.interval.instance + 1)
-        self._effects.send(self.auditor, m.Withdraw(session=self.id, epoch=Epoch(0), before=before))
+        self._effects.send(self.auditor, self.withdrawal)
         self._then(outcome)
 
     def report(self, message: m.Message) -> None:
