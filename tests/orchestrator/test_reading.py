@@ -4,11 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from dcnr.ids import Incarnation, sha256_of
+from dcnr.ids import AUDIT, Incarnation, sha256_of
 from dcnr.machine import LinkUp, Received, Send
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.session.release import description_key, entry_key, weights_key
+from dcnr.store.names import checked
 from dcnr.training.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.trust import evidence
 from dcnr.trust.read_requests import CheckRead, ReadAllowed, rows_key
@@ -89,6 +90,26 @@ def test_trained_weights_are_as_private_as_the_documents(strict, expected):
     orchestrator = club(replace(CHARTER, trusted_documents=strict))
     assert readers(orchestrator, weights_key(PRIVATE)) == expected
     assert readers(orchestrator, weights_key(PUBLIC)) == ["producer", "member", "guest"]
+
+
+def test_a_public_session_gives_a_guest_no_weights_of_a_deleted_release():
+    orchestrator, deleted, own = club(), "d" * 64, "e" * 64
+    orchestrator.store.objects[weights_key(deleted)] = b""
+    keys = (f"sessions/{AUDIT}public/objects/{sha256}.safetensors" for sha256 in (own, PUBLIC, PRIVATE, deleted))
+    assert ["guest" in readers(orchestrator, key) for key in keys] == [True, True, False, False]
+
+
+@pytest.mark.parametrize("key", ["rows/no id", "datasets/../manifest.json", "community/evidence/no id/x.json"])
+def test_a_malformed_id_does_not_reach_the_store(key, monkeypatch):
+    orchestrator = club()
+    perform = orchestrator.store.perform
+
+    def strictly(effect):
+        checked(getattr(effect, "key", "none"))
+        perform(effect)
+
+    monkeypatch.setattr(orchestrator.store, "perform", strictly)
+    assert "guest" not in readers(orchestrator, key)
 
 
 def test_an_untrusted_pnode_gets_no_order_for_a_piece_of_private_weights():

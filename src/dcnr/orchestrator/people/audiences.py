@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from dcnr.errors import Refused, Unavailable, UnknownName
-from dcnr.ids import DatasetId
+from dcnr.ids import DatasetId, is_sha256
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.submissions import StoredSubmissions
@@ -40,7 +40,8 @@ class Audiences:
         """Reads who may get a dataset. Without a community, everybody may."""
         if (community := self._effects.community) is None:
             return Standing(privacy=PUBLIC_DATA, can_be_public=True)
-        is_marked = await self._effects.read(public_key(dataset)) is not None
+        # The store refuses a malformed key, and the read would be repeated for ever.
+        is_marked = is_sha256(dataset) and await self._effects.read(public_key(dataset)) is not None
         queued = await self._submissions.queued_withdrawals()
         state = await self._read_submissions()
         if (version := state.datasets.get(dataset)) is None:

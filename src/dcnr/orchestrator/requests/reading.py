@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import NotFound, Refused, StoreUnavailable
-from dcnr.ids import SessionId, Sha256, is_temporary
+from dcnr.ids import SessionId, Sha256, is_sha256, is_temporary
 from dcnr.membership.callers import BECOME_A_MEMBERS, STARTING
 from dcnr.membership.community import Community
 from dcnr.orchestrator.effects import Effects
@@ -15,6 +15,7 @@ from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.people.audiences import Audiences
 from dcnr.orchestrator.releases import StoredReleases
 from dcnr.session.record import Record
+from dcnr.session.release import weights_key
 from dcnr.trust.evidence import described, description_key, privacy_of
 from dcnr.trust.read_requests import CheckRead, ReadAllowed
 from dcnr.trust.readers import (
@@ -98,9 +99,9 @@ class ObjectAccess:
                 return await self._of_manifest(dataset, asked)
             case ["releases", "weights"]:
                 return await self._of_weights(sha256) or TRUSTED_DATA
-            case ["sessions", session, _]:
+            case ["sessions", session, _] if is_sha256(sha256):
                 return await self._of_state(SessionId(session), sha256, asked)
-            case ["community", "evidence", id]:
+            case ["community", "evidence", id] if is_sha256(id):
                 return await self._of_evidence(id)
             case _:
                 raise Refused(f"{asked.key!r} is not an object of the data service")
@@ -167,7 +168,9 @@ class ObjectAccess:
     async def _of_state(self, session: SessionId, sha256: Sha256, asked: CheckRead) -> Privacy:
         """The store finds the weights of every release under the key of any session, so the hash decides before the session does."""
         if not may_read(self._reader(asked), self._private):
-            await self._of_weights(sha256)
+            is_unknown = await self._of_weights(sha256) is None
+            if is_unknown and await self.effects.listed(weights_key(sha256)):  # Its release is deleted or unfinished.
+                return self._private
         if (privacy := self.releases.object_privacy(sha256)) is not None:
             return privacy
         if is_temporary(session):  # Auditors upload evidence there, of sessions that they were admitted to.
