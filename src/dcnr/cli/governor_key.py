@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dcnr.cli.show.output import say
+from dcnr.platform.durable import read_file
 from dcnr.platform.shell import quote
-from dcnr.roles.state import client_key, key_offer
+from dcnr.roles.state import client_key, joined_home, key_offer
 
 if TYPE_CHECKING:
     from dcnr.protocol.messages import NodeInfo, Status
@@ -38,6 +39,12 @@ def say_fetched(file: Path | None) -> None:
     say(f"Back it up, as on a USB stick. Then the server deletes its own copy:\n  {BACK_UP}")
 
 
+def runs_here(info: NodeInfo) -> bool:
+    """Whether a PNode is this machine's own, so that the key would not leave by moving to it."""
+    file = joined_home() / "peer_id"
+    return file.exists() and read_file(file).decode().strip() == info.descriptor.peer
+
+
 def warnings(status: Status, nodes: Sequence[NodeInfo], *, is_governor: bool) -> list[str]:
     """Returns the command with which the user goes on, if the server keeps the key. ``is_governor``: the user has a governor's key."""
     from dcnr.membership.names import name_of
@@ -47,9 +54,9 @@ def warnings(status: Status, nodes: Sequence[NodeInfo], *, is_governor: bool) ->
         return []
     if local_key(status.descriptor.peer) == client_key():  # This is not the server.
         return [f"{_STILL_THERE}. It is deleted there once you have made a backup here:  {BACK_UP}"]
-    trusted = [info for info in nodes if info.operator and not info.untrusted]
     if key_offer().exists():
         return [f"{_STILL_THERE}. On your own machine, once it has joined:  {BACK_UP}"]
+    trusted = [info for info in nodes if info.operator and not info.untrusted and not runs_here(info)]
     if len(trusted) == 1:
         machine = trusted[0].descriptor.peer[:12]
         return [f"{_STILL_THERE}. If {name_of(trusted[0])} is your own machine:  dcnr identity move {machine}"]

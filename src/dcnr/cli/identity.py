@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dcnr.cli.connection import open_client
-from dcnr.cli.governor_key import BACK_UP, fetch_key, say_fetched
+from dcnr.cli.governor_key import BACK_UP, fetch_key, runs_here, say_fetched
 from dcnr.cli.options import NetworkOption
 from dcnr.cli.pnode_argument import HELP, identified, named_id
 from dcnr.cli.show.output import say, warn
@@ -141,6 +141,8 @@ def move(machine: Annotated[str, typer.Argument(help=f"{HELP}.")], network: Netw
     open_identity()
     beginning = named_id(machine, nodes)
     match [info for info in nodes if info.descriptor.peer.startswith(beginning)]:
+        case [info] if runs_here(info):
+            raise UsageError(f"{identified(info)} is this server's own PNode: name a trusted one on another machine")
         case [info] if info.operator and not info.untrusted:
             offer(machine=info.descriptor.peer)
             say(f"Only {identified(info)} may fetch the key. Finish there, as with a USB stick:\n  {BACK_UP}")
