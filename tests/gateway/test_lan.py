@@ -19,7 +19,7 @@ from dcnr.roles.metrics.endpoint import MetricsEndpoint
 from dcnr.roles.web import listening, with_https
 from tests.gateway.serving import Model, served
 from tests.gateway.test_people import Watched
-from tests.gateway.test_siblings import EXPOSED
+from tests.gateway.test_siblings import EXPOSED, FIRST, two_servers
 
 KEY = {"Authorization": "Bearer operator"}
 HOME, MOVED = "192.168.1.5", "192.168.178.20"
@@ -189,3 +189,16 @@ async def test_a_communitys_metrics_need_https_beyond_loopback(tmp_path, from_af
 )
 def test_a_public_url_becomes_https_if_it_leads_to_the_gateways_port(url, port, expected):
     assert with_https(url, f"0.0.0.0:{port}") == expected
+
+
+@pytest.mark.parametrize(("headers", "is_in_lan"), [({}, True), ({"X-Forwarded-For": "203.0.113.9"}, False)])
+async def test_the_visitors_of_a_proxy_do_not_learn_the_addresses_in_its_lan(tmp_path, headers, is_in_lan):
+    own, calls = LanHttps(tmp_path, community=True), two_servers(FIRST, f"https://{HOME}:8000")
+    trust = ssl.create_default_context(cadata=own.root("", "127.0.0.1"))
+    async with (
+        served(Model(), EXPOSED, Watched(), calls, own=own) as url,
+        aiohttp.ClientSession() as session,
+        session.get(url.replace("http:", "https:"), headers=headers, ssl=trust) as response,
+    ):
+        page = await response.text()
+    assert (HOME in page, "data-own-certificate" in page) == (is_in_lan, is_in_lan)

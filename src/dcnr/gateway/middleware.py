@@ -74,7 +74,7 @@ class Access:
 
     def needs_key(self, headers: Headers) -> bool:
         """Whether a request needs a key. A proxy connects from this machine, but its clients may be anywhere."""
-        return bool(self.keys or self.later_keys) or any(name.startswith(_FORWARDING) for name in headers)
+        return bool(self.keys or self.later_keys) or is_forwarded(headers)
 
     def is_same_origin(self, headers: Headers) -> bool:
         """Whether a request comes from a page of this gateway, or from a program that is no browser."""
@@ -114,6 +114,11 @@ class Access:
             return name in self.hosts or name == "localhost" or ipaddress.ip_address(name).is_loopback
         except ValueError:
             return False
+
+
+def is_forwarded(headers: Headers) -> bool:
+    """Whether a reverse proxy or a tunnel has marked a request."""
+    return any(name.startswith(_FORWARDING) for name in headers)
 
 
 def _bearer(headers: Headers) -> str:

@@ -11,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from dcnr.gateway import key_cookie, plain_port
+from dcnr.gateway.middleware import is_forwarded
 from dcnr.gateway.personal_models import People
 from dcnr.gateway.plain_port import OwnCertificate
 from dcnr.gateway.routes import ANYONE, Route
@@ -38,7 +39,8 @@ def routes(files: StaticFiles, people: People | None, own: OwnCertificate | None
     library, offline = people.library if people else None, f"{files.folder}/offline.html"
 
     def has_own_certificate(request: Request) -> bool:
-        return own is not None and request.scope["scheme"] == "https"
+        """Whether the browser has seen the gateway's own certificate. The visitors of a proxy see the proxy's."""
+        return own is not None and request.scope["scheme"] == "https" and not is_forwarded(request.headers)
 
     async def siblings(request: Request) -> dict[str, str]:
         known = await people.keys.fresh_siblings() if people else {}
