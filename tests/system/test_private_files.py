@@ -6,6 +6,7 @@ import sys
 import pytest
 
 import dcnr
+from dcnr.roles.https.lan import LanHttps
 from dcnr.roles.state import protect_user_folders
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.store.folder import FolderStore
@@ -40,6 +41,14 @@ def test_old_homes_are_closed_wherever_they_are(old_machines):
     for home in ("ana/dcnr/joined", "server/dcnr/orchestrator", "server/dcnr/gateway"):
         protect_home(old_machines / home)
         assert open_to_others(old_machines / home) == []
+
+
+def test_the_keys_of_a_copied_homes_certificates_are_closed(tmp_path):
+    LanHttps(tmp_path, community=True).root("", "127.0.0.1")
+    for path in (tmp_path, *tmp_path.rglob("*")):
+        path.chmod(0o755)
+    protect_home(tmp_path)
+    assert open_to_others(tmp_path) == []
 
 
 def test_an_old_state_folder_and_cache_are_closed(old_machines, monkeypatch):

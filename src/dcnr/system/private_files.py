@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from dcnr.platform import files
-from dcnr.system.home_cleanup import LOGS, OWN_NAMES, PERSISTED
+from dcnr.system.home_cleanup import LOGS, OWN_NAMES, PERSISTED, SEARCH
 
 _OF_OTHER_ROLES = (
     *("store", "copy", "copy-*-*", "copy-age.json", "downloads", "init", "last-store.json", "commands"),
-    *("search", "gate", "acme", "api-keys", "metrics-keys", "local-access", "founder-advised", "upnp"),
+    *(SEARCH, "gate", "acme", "https", "api-keys", "metrics-keys", "local-access", "founder-advised", "upnp"),
     *("admission.json", "peers.json", "continuation.json", "gpu.json", "[0-9a-f]" * 64 + ".json"),
 )
 """Patterns for the entries of a home that :mod:`~dcnr.system.home_cleanup` does not name."""
