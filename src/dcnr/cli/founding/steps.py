@@ -34,7 +34,7 @@ from dcnr.trust.expiry import VALID_DAYS
 _ADVICE = f"""
 The model answers while a machine that runs it is plugged in, with its lid open.
 Machines can only join if all firewalls allow TCP port {ORCHESTRATOR_PORT} of this one.
-A member lends a computer under Settings on her page. Other volunteers are guests, and read nothing of yours.
+A member's page has Menu › Lend a computer. Other volunteers are guests, and read nothing of yours.
 Your own link has the page "Organize": let in those who have joined by the link for members there.
 `dcnr status` shows what needs attention."""
 
