@@ -34,19 +34,6 @@ def wait_for_a_step(session):
         until(lambda: run.info().step > before)
 
 
-def wait_for_only_replica(model, name):
-    """Waits until the PNode with this name is the only one that serves a model."""
-
-    async def wait():
-        async with dcnr.AsyncClient(find_network(None)) as net, Answers(net, model) as answers:
-            (peer,) = (node.descriptor.peer for node in await net.nodes() if name_of(node) == name)
-            with answers.replicas.used():
-                while [replica.peer for replica in answers.replicas.ready] != [peer]:
-                    await answers.replicas.changed(1.0)
-
-    asyncio.run(wait())
-
-
 def ask_every_replica(model, count, network=None):
     """Has so many PNodes load a model, and asks each once, without the failover that would hide a missing route. Returns their tokens."""
 
@@ -61,7 +48,10 @@ def ask_every_replica(model, count, network=None):
         return [token async for part in net.data.answer(replica.addresses, ask) for token in part.tokens]
 
     async def ask_all():
-        async with dcnr.AsyncClient(find_network(network)) as net, Answers(net, model, replicas=count) as answers:
+        async with (
+            dcnr.AsyncClient(find_network(network)) as net,
+            Answers(net, model, replicas=count, audience="public") as answers,
+        ):
             with answers.replicas.used():
                 while len(answers.replicas.ready) < count:
                     await answers.replicas.changed(1.0)
