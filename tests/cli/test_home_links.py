@@ -193,8 +193,8 @@ def test_organizers_get_both_times_unless_the_only_trusted_pnode_is_too_old():
         client.nodes.return_value, client.release.return_value.release.rewrites = nodes, rewrites
         return asyncio.run(community_training.forecast(client, "current", 300, 250.0))
 
-    others = [laptop(number, untrusted=True) for number in range(1, 8)]
-    offer = forecast(laptop(0), *others, laptop(8, older=True, untrusted=True))
+    others = [laptop(number, untrusted=True, person="ben") for number in range(1, 8)]
+    offer = forecast(laptop(0), *others, laptop(8, older=True, untrusted=True, person="ben"))
     assert offer["home_links"]["total_s"] < offer["expected_s"] / 1.25
     assert (offer["home_links"]["pays"], offer["home_links"]["left_out"]) == (True, 1)
     continued = forecast(laptop(0), *others, rewrites=(LoRA().rewrite,))

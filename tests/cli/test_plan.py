@@ -356,13 +356,13 @@ def test_an_idle_pnode_is_explained_by_the_sessions_that_wait() -> None:
 def test_a_session_is_explained_by_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
     network = MagicMock()
     network.__enter__.return_value.nodes.return_value = ()
-    network.__enter__.return_value.session.side_effect = {"mine": MagicMock(**{"info.return_value": "its state"})}.get
+    network.__enter__.return_value.session.side_effect = {"mine": MagicMock(**{"info.return_value": info()})}.get
     monkeypatch.setattr("dcnr.cli.explain.open_client", lambda given: network)
     monkeypatch.setattr(
-        "dcnr.planning.explanations._explain_vnode", lambda net, session, vnode: {"found": [session, vnode]}
+        "dcnr.planning.explanations._explain_vnode", lambda net, session, vnode: {"found": [session.session, vnode]}
     )
     result = CliRunner().invoke(app, ["explain", "head", "--session", "mine", "--json"])
-    assert json.loads(result.stdout) == {"found": ["its state", "head"]}
+    assert json.loads(result.stdout) == {"found": [info().session, "head"]}
 
 
 def test_no_redundancy_is_planned_where_training_refuses_it(monkeypatch: pytest.MonkeyPatch) -> None:

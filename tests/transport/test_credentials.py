@@ -27,6 +27,7 @@ from dcnr.transport.grpc.data_client import DataClient
 from dcnr.transport.grpc.server import serve
 from dcnr.transport.grpc.status import from_rpc_error
 from dcnr.trust.charter import id_of
+from dcnr.trust.readers import Reader
 from tests.portable import second_loopback
 from tests.transport.community import CHARTER, GOVERNOR, ORCHESTRATOR, PRODUCER, STRANGER, Member, community
 from tests.transport.peers import Peer, beat, frame_of
@@ -159,6 +160,7 @@ class Calls:
 
 class Orchestrator(Member):
     def services(self) -> tuple[Any, Any]:
+        self.community.standing = lambda peer, invite: Reader()
         return Calls(), None
 
 

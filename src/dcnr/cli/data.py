@@ -329,7 +329,10 @@ def publish(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Let every admitted machine read a dataset, as --public does, until it is deleted. Guests' machines join its running sessions."""
+    """Let every admitted machine read a dataset, as --public does.
+
+    Guests' machines join its running sessions. Only deleting the dataset takes that back.
+    """
     with open_client(network) as net:
         dataset = net.publish_data(name)
     print_result(json, {"public": dataset}, f"{dataset} is public")

@@ -125,7 +125,7 @@ def backup(
 
 @app.command("move")
 def move(machine: Annotated[str, typer.Argument(help=f"{HELP}.")], network: NetworkOption = None) -> None:
-    """On a server: move your governor's key to a trusted machine of your own.
+    """Move your governor's key from this server to a trusted machine.
 
     The server keeps its copy until `dcnr identity backup` on that machine has fetched the key and made a backup.
     """

@@ -42,9 +42,7 @@ class TrainOptions(Hyperparameters):
     tokenizer: str | None = option(
         None, DATA, "For text files: bpe:N, bytes or a tokenizer file. Default: bpe of the model's vocabulary."
     )
-    public: bool = option(
-        False, DATA, "Let every admitted machine read the dataset, so that guests' machines train too."
-    )
+    public: bool = option(False, DATA, "Let guests' machines read the dataset, and train.")
     init_from: str = option(
         "",
         MODEL,

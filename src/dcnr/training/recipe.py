@@ -190,9 +190,7 @@ class RecipeOptions:
     ``before``, as does every new field of the recipe or its parts: see :func:`~dcnr.training.options.added`."""
 
     batch_size: int = option(8, LENGTH, "Examples per step.", min=1)
-    microbatches: int = option(
-        4, LENGTH, "Parts of a step that are computed in parallel; must divide --batch-size.", min=1
-    )
+    microbatches: int = option(4, LENGTH, "Parallel parts of a step; must divide --batch-size.", min=1)
     context: int = option(
         0,
         LENGTH,

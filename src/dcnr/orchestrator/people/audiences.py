@@ -112,7 +112,7 @@ class Audiences:
         # An interrupted freeze leaves a dataset that only its name gives away.
         if is_frozen_name(manifest.name) or not (await self.of_dataset(dataset)).can_be_public:
             raise Refused(f"dataset {manifest.name!r} is made of what members have submitted, and cannot be public")
-        await self._effects.write(public_key(dataset), b"")
+        await self._effects.write(public_key(dataset), b"{}")
         for owner in self._sessions.oldest_first():
             await owner.check_access()
         return await self.describe((dataset,))

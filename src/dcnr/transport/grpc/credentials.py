@@ -190,9 +190,8 @@ class Security:
 
     def caller(self, context: Any) -> Caller:
         """Authenticate and rate-limit a caller. Raises :class:`ProtocolError` for an invalid proof, :class:`Refused` for a missing one."""
-        if not transport.is_encrypted(context):  # `LinkHub.check_account` has refused other accounts.
-            return _LOCAL
-        caller = self._proven(context)
+        if (caller := self.authenticate(context)) is _LOCAL:
+            return caller
         now = asyncio.get_running_loop().time()
         if not (
             self._allowances.take(caller.peer, now) if caller.roles else self._non_members.take(_origin(context), now)
@@ -200,7 +199,10 @@ class Security:
             raise Refused("too many calls: wait a moment")
         return caller
 
-    def _proven(self, context: Any) -> Caller:
+    def authenticate(self, context: Any) -> Caller:
+        """Like :meth:`caller`, for a call that has been counted against the rate limit already."""
+        if not transport.is_encrypted(context):  # `LinkHub.check_account` has refused other accounts.
+            return _LOCAL
         data = next((value for key, value in context.invocation_metadata() or () if key == METADATA), None)
         if data is None:
             raise Refused(

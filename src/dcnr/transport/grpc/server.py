@@ -393,8 +393,8 @@ def _join(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitable[An
 def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callable[..., Any]:
     def message_of(request: Any, context: Any) -> Any:
         message = from_proto(request)
-        if identity_fields(message.__class__):  # Authenticating again counts against the caller's rate limit.
-            message = stamped(message, None if security is None else security.caller(context))
+        if identity_fields(message.__class__):
+            message = stamped(message, None if security is None else security.authenticate(context))
         return message
 
     async def unary(request: Any, context: Any) -> Any:
