@@ -94,7 +94,7 @@ def test_a_member_keeps_a_copy_from_its_invite_until_the_charter_drops_it(proces
     assert inodes(home / "serving") == inodes(copy / "store" / WEIGHTS) != {}
 
     removal = f"dcnr charter propose --remove-standby {state.peer[:12]}"
-    assert removal in run("nodes", "block", laptop.peer, *network).stderr
+    run("nodes", "block", laptop.peer, *network)
     run("nodes", "block", laptop.peer, "--undo", *network)
     assert removal in run("invite", "revoke", invite, *network).stderr
     run("charter", "propose", "--name", "renamed", *network)

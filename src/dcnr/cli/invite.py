@@ -266,7 +266,8 @@ def revoke(
         net.revoke_invite(invite, members)
         say(f"invite {invite} is revoked" + (", and the machines that joined by it are excluded" if members else ""))
         tell_mirrored(net, "community")
-        warn_of_lasting_copy(net, info)
+        if not members:
+            warn_of_lasting_copy(net, info)
     if joined and not members:
         warn(
             f"{joined} machine{'s' if joined != 1 else ''} joined by it and can stay. To exclude them too:  dcnr invite revoke {invite} --members"

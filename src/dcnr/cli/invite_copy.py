@@ -70,6 +70,6 @@ def warn_of_lasting_copy(net: Client, invite: InviteInfo) -> None:
     """Says how the role ends that an invite has granted, if the charter still names that copy."""
     if invite.standby and any(state.peer == invite.standby for state in net.status().standbys):
         warn(
-            f"The charter still lets the machine of invite {invite.invite} copy the store. Only this ends that:  "
+            f"The charter still lets the machine of invite {invite.invite} copy the store. To end that:  "
             f"dcnr charter propose --remove-standby {invite.standby[:12]}"
         )

@@ -14,7 +14,6 @@ import typer
 
 from dcnr.cli import pnode_argument
 from dcnr.cli.connection import open_client
-from dcnr.cli.invite_copy import warn_of_lasting_copy
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.guests import standing
@@ -347,9 +346,6 @@ def block(
         if not undo:
             warn("Its invite admits no further machine. Other volunteers need a new one:  dcnr invite")
         tell_mirrored(net, "community")
-        for invite in () if undo else net.invites().invites:
-            if invite.standby and peer_id in net.invites(invite.invite).invites[0].machines:
-                warn_of_lasting_copy(net, invite)
 
 
 def _drained(before: NodeInfo | None, name: str, *, undo: bool) -> str:

@@ -267,7 +267,19 @@ class Admissions:
                     f"PNode {peer[:12]} was excluded with all that had joined by invite {invite}: invite it again with `dcnr invite`"
                 )
         await self.append({"peer": peer, "invite": "", "undo": message.undo})
+        await self._block_copies(lambda invite, machine: machine == peer, undo=message.undo)
         return m.PeerBlocked(peer=peer, undo=message.undo)
+
+    async def _block_copies(self, chosen: Callable[[str, PeerId], bool], *, undo: bool = False) -> None:
+        """Blocks the copies of the store that are ``chosen`` by their invite and their machine. Each has a key of its own."""
+        community = self._community
+        listed = await self._effects.listed(_INVITES) if community.standbys else ()
+        keys = [key for key in listed if key.endswith(".json")]
+        for key, data in zip(keys, await self._read_all(keys), strict=True):
+            invite, copy = key.removeprefix(_INVITES).removesuffix(".json"), _parse_invite(data).standby
+            is_due = copy in community.standbys and (copy in community.blocked) == undo
+            if is_due and any(chosen(invite, machine) for machine in await self.joined_by(invite)):
+                await self.append({"peer": copy, "invite": "", "undo": undo})
 
     # --- invites --------------------------------------------------------------------------------------------
 
@@ -314,12 +326,18 @@ class Admissions:
             )
         if await self._effects.read(invite_key(invite)) is None:
             raise UnknownName(f"unknown invite {invite!r}: `dcnr invite list` shows the ids")
-        await self.append({"peer": "*" if message.members else "", "invite": invite, "undo": False})
+        if message.members:
+            await self.exclude_members(invite)
+        else:
+            await self.append({"peer": "", "invite": invite, "undo": False})
         return m.InviteRevoked(invite=invite)
 
     async def exclude_members(self, invite: str) -> None:
-        """Revokes an invite, and excludes the machines that have joined by it."""
+        """Revokes an invite, and excludes the machines that have joined by it, with their copies."""
         await self.append({"peer": "*", "invite": invite, "undo": False})
+        if self._community.standbys:
+            excluded = [peer for peer in await self.joined_by(invite) if not (await self.member(peer))[0]]
+            await self._block_copies(lambda own, machine: own == invite or machine in excluded)
 
     async def _closed(self) -> frozenset[str]:
         """The invites that admit no further machine: the revoked ones, and those that a blocked machine could use with a new key."""
