@@ -34,6 +34,20 @@ def wait_for_a_step(session):
         until(lambda: run.info().step > before)
 
 
+def keep_loaded(model, count):
+    """Has so many PNodes serve a model until this process ends. Untrusted machines cannot ask for that."""
+
+    async def keep():
+        async with (
+            dcnr.AsyncClient(find_network(None)) as net,
+            Answers(net, model, replicas=count, audience="public") as answers,
+        ):
+            with answers.replicas.used():
+                await asyncio.Event().wait()
+
+    asyncio.run(keep())
+
+
 def ask_every_replica(model, count, network=None):
     """Has so many PNodes load a model, and asks each once, without the failover that would hide a missing route. Returns their tokens."""
 

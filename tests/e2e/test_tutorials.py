@@ -18,7 +18,7 @@ from huggingface_hub import constants, hf_hub_download
 from dcnr.cli.default_model import DEFAULT
 from dcnr.planning.recommended import FOR_COMMUNITIES
 from tests import hub_server, small_qwen3
-from tests.e2e.asking import ask_every_replica, wait_for_a_step, wait_for_routes
+from tests.e2e.asking import ask_every_replica, keep_loaded, wait_for_a_step, wait_for_routes
 from tests.e2e.club import Gateway
 from tests.e2e.machines import Machine
 from tests.e2e.namespaces import Internet, require_namespaces
@@ -122,11 +122,13 @@ def join(line, invite, **machines):
 
 
 def all_reach_all(model, pnodes, *clients):
-    """``clients``: machines, each alone or with the address of the network."""
+    """``clients``: machines, each alone or with the address of the network. The first is a producer's."""
+    keeper = clients[0].start_call(keep_loaded, model, pnodes)
     for client in clients:
         machine, *network = client if isinstance(client, tuple) else (client,)
         answers = machine.call(ask_every_replica, model, pnodes, *network)
         assert answers == [answers[0]] * pnodes != [[]] * pnodes
+    keeper.process.kill()
 
 
 def test_every_tutorial_has_a_test():

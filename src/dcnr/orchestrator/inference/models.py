@@ -124,9 +124,10 @@ class ServedModels:
         subscription = self._subscriptions[key]
         demand.check_asker(message.reader, subscription.served.weights.source)
         subscription.followers[request], subscription.requests[request] = None, message
-        if believes_client(self._effects, message.reporter):
-            if message.replicas > 0:
-                subscription.batch_jobs[request] = message.replicas
+        is_believed = believes_client(self._effects, message.reporter)
+        if message.replicas > 0 and (is_believed or (message.reader is not None and message.reader.trusted)):
+            subscription.batch_jobs[request] = message.replicas
+        if is_believed:
             subscription.loads[request] = max(message.load, 0)
             subscription.served.mark_unreachable(message.unreachable)
         if message.preemptible:
