@@ -239,12 +239,12 @@ class Security:
         :class:`Refused` once the caller is blocked, and :class:`Unreachable` once it has lost a right, so that it must ask anew."""
         if not transport.is_encrypted(context):
             return lambda: _LOCAL
-        caller, changes = self._proven(context), self.community.changes
+        caller, changes = self.authenticate(context), self.community.changes
 
         def current() -> Caller:
             nonlocal caller, changes
             if changes != self.community.changes:
-                now = self._proven(context)
+                now = self.authenticate(context)
                 if now.has_lost_rights(caller):
                     raise Unreachable("this machine has lost rights in the community during the call")
                 caller, changes = now, self.community.changes
