@@ -152,6 +152,7 @@ class Disaster:
         [submission] = reply["submissions"]
         copy = copy_home(self._ana.state / "dcnr" / "joined") / "store"
         assert any(copy.glob(f"people/*/{submission}.json"))
+        self._ana.run("dcnr people remove Emil")  # He would raise the quorum of the next vote.
 
     def _check_keys(self):
         """The search that finds the server's own key on its disk does not find the governor's."""
