@@ -154,17 +154,18 @@ def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(
             assert CliRunner().invoke(app, ["trust", "issue", peer, "--network", address]).exit_code == 0
             until(lambda: any(node.operator for node in client.nodes() if node.descriptor.peer == peer))
 
-        start_trusted("host", "--memory", memory)
-        wait_for_nodes(client, 2)
-        if memory == "1G":
-            processes.start("stranger", *joined)
+        start_trusted("trusted", "--memory", memory)
+        stranger = processes.start("stranger", *joined).peer
+        if memory != "1G":  # The trusted PNode audits two stages. The second auditor would hold the whole model.
+            processes.start("host", *joined, "--memory", memory)
+            wait_for_nodes(client, 4)
+            client.drain(stranger)
+        wait_for_nodes(client, 3)
         # Until the first checkpoint is due, a rollback can also undo the steps that were settled before an auditor had joined.
         options = WORK_FOR_ALL if memory == "1G" else {}
         run = train(client, tmp_path, precision=precision, checkpoint_every=ENDLESS, **options)
-        if memory != "1G":  # Auditors with more room come after the placement, or they would hold the whole model.
-            Following(run).until_step(1)
-            processes.start("stranger", *joined)
-            start_trusted("auditor")
+        until(lambda: run.info().placement)
+        client.drain(stranger, on=False)
         until(lambda: audits(client, liar, "failed"))
         failed = audits(client, liar, "failed")[0]
         until(lambda: any(node.quarantine for node in client.nodes()))

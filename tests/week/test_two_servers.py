@@ -139,7 +139,9 @@ async def test_a_server_dies_during_training_and_a_vote(club, lost, left):
         train.finish()
 
         await vote(tab, "What does it cost?", left=18)
-        submitted += submit(person(club, join(club, printed, "Eve", left), left), "After?")
+        eve = join(club, printed, "Eve", left)
+        laptop.run("dcnr people confirm Eve")
+        submitted += submit(person(club, eve, left), "After?")
         reviewer, reviewed = person(club, ben, left), []
         reply = reviewer.call("review", after=0)
         while reply["next"]:
