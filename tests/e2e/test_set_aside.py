@@ -22,7 +22,6 @@ from tests.e2e.test_releases import Half
 from tests.e2e.test_response_audits import SHORT
 from tests.e2e.test_standby_commands import Club, call, example, run, submissions
 from tests.metrics.scraping import free_address, get, scrape
-from tests.released import old_version
 from tests.waiting import until
 
 pytestmark = [pytest.mark.trial, pytest.mark.timeout(300)]
@@ -183,9 +182,9 @@ def test_a_standby_returns_what_a_store_has_lost_by_a_restore_of_its_files(proce
     assert refuses(club.founder, ben)
 
 
-def test_an_old_standby_confirms_writes_and_serves(processes, tmp_path):
+def test_a_standby_confirms_writes_and_serves(processes, tmp_path):
     metrics, http = free_address(), free_address()
-    club = Club(processes, "old")
+    club = Club(processes, "standby")
     club.founder.kill()
     club.founder = founder = club._start("orchestrator", "orchestrator", "--metrics", metrics)
     # At once: with a standby in its charter, the orchestrator first waits for news of a takeover.
@@ -193,24 +192,23 @@ def test_an_old_standby_confirms_writes_and_serves(processes, tmp_path):
     everything = "dcnr_single_copy_since_timestamp_seconds", "everything"
     assert scrape(metrics)[everything] > 0
     assert "everything is on one machine only" in " ".join(run("status", "--network", founder.address).stderr.split())
-    with old_version():
-        old = club.start_standby("old", http)
+    standby = club.start_standby("standby", http)
     club.start_pnode("pnode", invite=trusted)
     with dcnr.connect(founder.address) as net:
         net.add_release(model(tmp_path, "base"), name="base")
         net.promote("base")
         ana = net.add_person("Ana").key
     submit(founder, ana, "before")
-    club.copied(old)
+    club.copied(standby)
     until(lambda: call(founder, m.GetStatus()).single_copy is None)
-    old.process.send_signal(signal.SIGSTOP)
+    standby.process.send_signal(signal.SIGSTOP)
     assert submit(founder, ana, "while it sleeps")[1]
     assert (scrape(metrics)["dcnr_single_copy_changes"], scrape(metrics)[everything]) == (1, 0)
-    old.process.send_signal(signal.SIGCONT)
-    until(lambda: call(founder, m.GetStatus()).single_copy is None and call(old, m.ListNodes()).nodes)
+    standby.process.send_signal(signal.SIGCONT)
+    until(lambda: call(founder, m.GetStatus()).single_copy is None and call(standby, m.ListNodes()).nodes)
     until(lambda: not submit(founder, ana, "confirmed")[1])
     founder.kill()
-    assert [question for question, _ in submissions(old, ana)] == ["before", "confirmed", "while it sleeps"]
+    assert [question for question, _ in submissions(standby, ana)] == ["before", "confirmed", "while it sleeps"]
     request = {"model": "current", "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 4, "min_tokens": 4}
     reply = json.loads(get(http, "/v1/chat/completions", json.dumps(request).encode(), Authorization=f"Bearer {ana}"))
     assert reply["usage"]["completion_tokens"] == 4

@@ -185,6 +185,7 @@ def test_the_copy_at_home_outlasts_the_bucket(club):
     printed, laptop = start(club), club.ana
     until(lambda: json.loads(laptop.run("dcnr status --json").output)["single_copy"] is None)
     ben = join(club, printed, "Ben", SECOND)
+    laptop.run("dcnr people confirm Ben")
     submitted = [submit(person(club, ben, name), f"At {name}?")[0] for name in club.servers]
     club.close_bucket()
     assert "cannot read its store" in laptop.run("dcnr backup club.tar").screen
