@@ -9,6 +9,7 @@ import sys
 from select import select
 
 import dcnr
+from dcnr.cli.trust import Operator
 from dcnr.compute.environment import prepare
 from dcnr.membership.invite import Invite
 from dcnr.session.events import CheckpointCommitted, RecoveryPhase, StepDone
@@ -35,6 +36,7 @@ def main() -> None:
     model = dcnr.templates.gpt(layers=2, dim=64, heads=2, vocab=64, context=CONTEXT)
     with dcnr.connect("127.0.0.1:50050") as net:
         created = net.invite(MEMBERS, 600.0)
+        Operator(net).certify(created.invite, days=1)
         tell(invite=str(Invite(community=created.community, addresses=(orchestrator,), join_key=created.join_key)))
         registered = (event for event in net.events(0, True) if event.kind == "pnode_registered")
         for _ in range(MEMBERS):

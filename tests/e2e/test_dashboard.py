@@ -16,7 +16,7 @@ from tests.dashboard.browser import browser, shows
 from tests.dashboard.crowd import status
 from tests.e2e.forked_command import start_command
 from tests.e2e.processes import wait_for_nodes
-from tests.e2e.test_misbehaving import found_community, processes
+from tests.e2e.test_misbehaving import found_community, processes, trusted_invite
 
 __all__ = ["processes"]
 
@@ -66,7 +66,8 @@ async def test_the_demo_shows_its_kill_and_its_model_answers(monkeypatch):
 
 
 async def test_a_volunteer_sees_pauses_and_changes_their_machine(processes, tmp_path):
-    address, invite = await asyncio.to_thread(found_community, processes)
+    address, _ = await asyncio.to_thread(found_community, processes)
+    invite = await asyncio.to_thread(trusted_invite, address)
     options = ("--home", str(tmp_path / "home"), "--listen", "127.0.0.1:0", "--threads", "1", "--name", "attic")
     async with browser() as page, command("join", invite, *options, "--http", "127.0.0.1:0") as (_, says):
         await page.goto(own := await says(r"http://\S+"))
