@@ -91,8 +91,13 @@ def test_a_host_that_was_trusted_when_it_was_placed_leaves_unchecked_steps(monke
 
 
 def test_a_suspension_waits_for_the_audit_of_its_checkpoint(events):
-    suspension = occasions.fault("stop_resume", "step", 2)
-    assert finished(club(occasions.calm, suspension, steps=8))["unchecked"] == [()]
+    """Nothing moves, because a session whose new tickets a failing disk has refused waits, and is then suspended at once."""
+
+    def change(plan):
+        plan = club(occasions.calm, occasions.fault("stop_resume", "step", 2), steps=8)(plan)
+        return replace(plan, limits=replace(plan.limits, rebalance_every_s=occasions.NEVER_S))
+
+    assert finished(change)["unchecked"] == [()]
     assert reasons(events, "suspended")
     assert not reasons(events, "corrected")
 

@@ -148,7 +148,8 @@ def test_what_a_liar_has_added_without_an_audit_is_computed_again(events):
 
 @pytest.mark.usefixtures("busy_auditors")
 def test_strangers_that_confirm_each_others_lies_prove_nothing(monkeypatch):
-    """Both are convicted in the last step, and the session returns to before their first one."""
+    """The liar is convicted in the last step, and the session returns to before its first one. There are so many microbatches that
+    everybody has a part in that step."""
     counted = ContributorTrust.counted
     monkeypatch.setattr(Ledger, "rate", lambda ledger, peer, trusted: 0.0)
 
@@ -157,7 +158,14 @@ def test_strangers_that_confirm_each_others_lies_prove_nothing(monkeypatch):
         counted(strangers, step, microbatches, dict.fromkeys(everybody, everybody) | dict(passed))
 
     monkeypatch.setattr(ContributorTrust, "counted", confirmed)
-    assert finished(community("scaled"))["wrong"]
+
+    def change(plan):
+        plan = community("scaled")(plan)
+        return replace(plan, recipe=replace(plan.recipe, microbatches=24, batch_size=24))
+
+    stats = finished(change)
+    assert stats["wrong"]
+    assert (len(stats["quarantined"]), stats["corrections"]) == (1, 1)
 
 
 @pytest.mark.usefixtures("rarely_audited")
