@@ -367,7 +367,8 @@ def updaters_are_lost_in_turn(plan: Scenario) -> Scenario:
 
 
 def owner_dies_after_a_verdict(plan: Scenario) -> Scenario:
-    return with_liar(contributing(plan, pnodes=2))
+    """The liar has passed so many audits that some of its wrong sums count before it is caught."""
+    return replace(with_liar(contributing(plan, pnodes=2)), liars_passed=20)
 
 
 def owners_die_while_sums_travel(plan: Scenario) -> Scenario:
