@@ -32,6 +32,7 @@ WITHOUT_A_NETWORK = {
         "training",
         "model",
         "platform",
+        "privacy",
     ),
     *(
         "inference_types",
