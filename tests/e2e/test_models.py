@@ -225,7 +225,7 @@ def test_from_a_session_to_files(
     folder = tmp_path / "bottles"
     told(invoke("model", "export-hf", "bottles", str(folder), "--json"))
     again = read_pretrained(folder)
-    assert (again.licence, again.origin) == ("mit", {"folder": "bottles"})
+    assert (again.licence, again.origin) == ("mit", {"folder": "bottles", "trained": "yes"})
     assert sum(len(data) for _, data in again.weights()) > 0
     assert "--force" in invoke("model", "export-hf", "bottles", str(folder)).stderr
     told(invoke("model", "export-hf", NAME, str(folder), "--force", "--json"))
