@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+from enum import EnumType
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
 
@@ -225,6 +226,8 @@ def _allowed(parameter: Any) -> int | str:
         return __file__
     if get_origin(annotation := parameter.type_descriptor.annotation) is Literal:
         return get_args(annotation)[0]
+    if isinstance(annotation, EnumType):
+        return next(iter(annotation))
     least, most = getattr(parameter, "min", None), getattr(parameter, "max", None)
     return max(min(20, most or 20), least or 0)
 

@@ -106,7 +106,8 @@ async def test_an_upload_without_a_review_refuses_all_but_organizers_at_the_comm
 
         assert await outcome(ORGANIZER, STRANGER) == (403, "wrong_address")
         calls.orchestrator.ask(m.SetOrganizer(name="Ida", organizer=False))  # The gateway has not heard of that.
-        for key in (MEMBER, UNCONFIRMED, FORMER, "operator"):
+        assert await outcome(UNCONFIRMED, origin="") == (403, "unconfirmed")
+        for key in (MEMBER, FORMER, "operator"):
             assert await outcome(key, origin="") == (403, "not_an_organizer"), key
         assert calls.orchestrator.ask(m.SearchSubmissions(documents=True))["submissions"] == []
         assert await outcome(ORGANIZER) == "approved"

@@ -130,8 +130,8 @@ class Narrator:
                 self._tell(occasional)
         community = None if self.security is None else self.security.community
         if community is not None and community.operator is not None:
-            before, self._standing = self._standing, trust(community.operator, community.person)
-            if self._standing != before:
+            told, self._standing = self._standing, trust(community.operator, community.person)
+            if self._standing != told:
                 self._tell(self._standing)
         if self._tell_member is not None:
             for address, computes in activity.members.items():
