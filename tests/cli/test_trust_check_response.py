@@ -49,7 +49,7 @@ async def test_the_wrong_stage_is_named_with_the_weights_of_the_release(tmp_path
     objects = {weights_key(model.states[vnode]): data for vnode, data in model.objects.items()}
     objects[tokenizer_key(DIGITS.tokenizer)] = TOKENIZER
     office = Office(objects, evidence_bytes=100)
-    id = office.archive.keep_answer(evidence, "release", 101)
+    id = office.archive.keep_answer(evidence, 101, lambda id, stored: None)
     office.store.settle()
     async with Network(objects).client() as client:
         content = await client.evidence(id)

@@ -106,8 +106,12 @@ def test_a_model_that_the_charter_does_not_name_is_refused_before_anything_runs(
 
 
 @pytest.mark.trial
-def test_a_session_that_a_new_charter_forbids_is_suspended() -> None:
-    stage = Stage(pnodes=2, certified=1, recipe=Recipe(steps=3000, batch_size=1, microbatches=1, checkpoint_every=0))
+@pytest.mark.parametrize("certified", [2, 1])
+def test_a_session_that_a_new_charter_forbids_is_suspended(certified: int) -> None:
+    """The last steps of an untrusted host are rolled back, because its auditor may no longer compute them."""
+    stage = Stage(
+        pnodes=2, certified=certified, recipe=Recipe(steps=3000, batch_size=1, microbatches=1, checkpoint_every=0)
+    )
     stage.run_until("orchestrator tells: step_done step=3")
     first = simulated.CHARTER
     second = replace(read_charter(first), version=2, previous=(id_of(first),), datasets=("0" * 64,))
@@ -115,17 +119,8 @@ def test_a_session_that_a_new_charter_forbids_is_suspended() -> None:
     stage.run_to_end()
     assert stage.client.ended == "suspended"
     assert any("session_forbidden" in line for line in stage.lines)
-    assert stage.checkers.state.newest().step > 3
-
-
-@pytest.mark.trial
-def test_a_forbidden_session_is_also_suspended_if_its_last_steps_are_rolled_back() -> None:
-    stage = Community(steps=3000)  # Its PNodes cannot sign their receipts.
-    stage.run_until("orchestrator tells: step_done step=3")
-    stage.publish(replace(CHARTER, version=2, previous=(id_of(CHARTER.to_bytes()),), datasets=("0" * 64,)))
-    stage.run_to_end()
-    assert stage.client.ended == "suspended"
-    assert any("tells: corrected" in line for line in stage.lines)
+    assert (stage.checkers.state.newest().step > 3) == (certified == 2)
+    assert any("tells: corrected" in line for line in stage.lines) == (certified == 1)
     assert not any("ticket_refused" in line for line in stage.lines)
 
 

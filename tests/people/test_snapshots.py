@@ -12,7 +12,7 @@ import pytest
 from dcnr.documents.content.editions import Details
 from dcnr.errors import DCNRError
 from dcnr.model.graph import json_bytes
-from dcnr.people import erasure, joining, labels, moderation, organizers, trainings
+from dcnr.people import erasure, joining, labels, machines, moderation, organizers, trainings
 from dcnr.people.directory import Directory, JoinLink, Person, key_sha256
 from dcnr.people.log import SNAPSHOT_FORMAT
 from dcnr.people.submission import Submission
@@ -44,6 +44,10 @@ def about_people(state, rng):
                 rng.choice(["", *state.removed]), rng.choice(["requested", "begun", "erased"])
             ),
             lambda: state.tie(name, key),
+            lambda: machines.lend(state, state.find(name), key),
+            lambda: machines.arrive(state, key, rng.choice(list(state.lendings))) if state.lendings else None,
+            lambda: machines.propose(state, secret, name),
+            lambda: state.open_questions(state.find(name), rng.random() < 0.7),
             lambda: state.consent(state.by_name(name) or state.owner, rng.random() < 0.5),
             lambda: state.announce(key, rng.random() < 0.5),
             lambda: state.announce_server(name, key),
@@ -95,6 +99,7 @@ def about_votes(state, rng):
             [
                 lambda: state.train(name, name, "old", "ada", rng.random(), home_links=name < "n5"),
                 lambda: trainings.bind(trainings.find(state.trainings, number), name),
+                lambda: trainings.restart(training := trainings.find(state.trainings, number), training.session),
                 lambda: trainings.fail(trainings.find(state.trainings, number), "code", "reason"),
                 lambda: state.cancel(number),
                 lambda: state.open(candidate, release("old"), NAMES[:3], 6, rng.random(), rng.choice([0, number])),
