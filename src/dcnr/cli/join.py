@@ -105,7 +105,7 @@ def join(
     folder = home or joined_home()
     if process := user_of(folder):
         raise Unavailable(
-            f"this machine already takes part: process {process} is its PNode, with home {folder}. `dcnr pause` pauses it, "
+            f"this machine already takes part: process {process} is its PNode, with home {folder}. End it before you use another invite. `dcnr pause` pauses it, "
             "`dcnr leave` ends it, and --home with another folder starts a second one"
         )
     kinds = parse_misbehaviors(misbehave)

@@ -159,7 +159,7 @@ def nodes(
             if may_certify
             else "An operator of the community can certify one."
         )
-        warn(f"No PNode is trusted, so nobody answers or trains. {advice}")
+        warn(f"No PNode is trusted and connected, so nothing trains, and machines only answer their owners. {advice}")
 
     def remark(text: str) -> None:
         say(printable(names.in_text(text)))

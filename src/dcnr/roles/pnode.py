@@ -73,7 +73,7 @@ def run_pnode(options: PNodeOptions) -> NoReturn:
             asyncio.run(forgetting_if_refused(joining, folder.path))
             options.joined()
         if tell is not None:
-            tell(f"others see this machine as {options.name or invented(folder.peer)}")
+            tell(f"others see this machine as {options.name or invented(folder.peer)}, with the id {folder.peer[:12]}")
         capabilities = _capabilities(options)
         if tell is not None and not has_torch():
             tell(

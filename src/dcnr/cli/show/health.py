@@ -65,7 +65,7 @@ def _warning(finding: Finding, status: Status) -> str:
         case "no_pnode":
             return "no PNode is connected, so nothing answers. `dcnr invite --trusted` admits a machine of your own"
         case "no_trusted":
-            return f"nothing answers or trains, because {finding.details}"
+            return f"nothing trains, and machines only answer their owners, because {finding.details}"
         case "one_server":
             return (
                 "the community's other server does not run, so it now depends on this one. Start that server, or set it up with:  "

@@ -120,7 +120,7 @@ def _how_to_copy(status: Status) -> str:
     joined = community_of(joined_home())
     is_member = joined is not None and joined.community == status.community
     if is_member and not running_networks() and not copy_home(joined_home()).exists():
-        return 'To keep a copy on this machine, a governor types:  dcnr service install join "$(dcnr invite --copy)"'
+        return 'A copy holds everything. To keep one on this machine, a governor types:  dcnr service install join "$(dcnr invite --copy)"'
     return "For a copy on another machine, type this where a governor's key is:  dcnr invite --copy"
 
 

@@ -44,10 +44,10 @@ export default {
   "lending.proposed_help": {
     en:
       "Only say yes if you are sure: it can then read your questions, and the community's documents. If in doubt, " +
-      "use your command on your computer instead.",
+      "compare its id with the one that your computer shows, or use your command there instead.",
     de:
       "Sag nur Ja, wenn du sicher bist: Er kann dann deine Fragen und die Dokumente der Community lesen. Nimm im " +
-      "Zweifel lieber deinen Befehl auf deinem Rechner.",
+      "Zweifel lieber deinen Befehl auf deinem Rechner, oder vergleiche die Kennung mit der, die er anzeigt.",
   },
   "lending.accept": { en: "Yes, it is mine", de: "Ja, meiner" },
   "lending.decline": { en: "No", de: "Nein" },
