@@ -339,6 +339,8 @@ class PeerSnapshots(Snapshots[PeerSnapshot]):
 
     def admit(self, peer: PeerId) -> None:
         """Sends a PNode the token with which others may read the session's states there, and lets it accept granted uploads."""
+        if self._owner.access.bars(peer):  # The token would also open the states that others keep.
+            return
         self.replica_holders.add(peer)
         state = self._log.state
         self._effects.send(
