@@ -37,7 +37,7 @@ def club(charter=CHARTER):
 
 
 def readers(orchestrator, key, *datasets):
-    """Those of a producer, a member's machine and a guest's that get an object."""
+    """Returns which callers get an object, among a producer, a member's machine and a guest's."""
     asked = CheckRead(key=key, datasets=datasets, peer="", invite="", has_role=True)
     calls = {"producer": asked} | {
         name: replace(asked, peer=peer, has_role=False) for name, peer in (("member", MEMBER), ("guest", GUEST))

@@ -75,7 +75,8 @@ def test_seeds_meet_what_they_are_for() -> None:
     assert sum(stats["marks"] > 0 for stats in all_stats) > 12
     for habit in ("ghosts", "list_lags"):
         assert 8 <= sum(stats[habit] > 0 for stats in all_stats) <= 20, habit
-    assert sum(stats["acquires"] > 2 for stats in all_stats) > 3  # Taken over, and taken over again.
+    further_stats = [outcome.stats for outcome in outcomes(2 * CHUNK)]
+    assert sum(stats["acquires"] > 2 for stats in (*all_stats, *further_stats)) > 5  # Taken over, and taken over again.
     assert sum(scenario(seed).orchestrators > 1 for seed in range(60)) > 30
     assert sum(stats["rollbacks"] for stats in all_stats) > 12
     assert sum(stats["ended"] == "finished" for stats in all_stats) > 26

@@ -374,7 +374,7 @@ class ReplicaTracker:
             self.moved_at = self.updated_at
         self.queued, self.too_large = update.queued, update.too_large
         self.distrusted = frozenset(update.distrusted)
-        self._changed_standings = {one.peer: one.reader for one in update.changed}
+        self._changed_standings = {change.peer: change.reader for change in update.changed}
         self.unserved = update.unserved
         if not self._request.replicas:  # The results of a batch job decide between models, so none is unchecked.
             self.privacy = replace(self.privacy, person=update.person)

@@ -213,7 +213,7 @@ class Requests:
     async def audiences(self, datasets: Sequence[DatasetId]) -> dict[DatasetId, m.DatasetAudience]:
         """Who may read these datasets, by id. It is empty without a community."""
         reply = await self.expect(m.GetAudiences(datasets=tuple(datasets)), m.Audiences)
-        return {one.dataset: one for one in reply.datasets}
+        return {audience.dataset: audience for audience in reply.datasets}
 
     async def publish_data(self, name: str) -> DatasetId:
         """Lets every admitted machine read a dataset, found as by :meth:`dataset`, so that guests' machines can train on it. That lasts

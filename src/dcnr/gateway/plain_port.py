@@ -51,7 +51,7 @@ class PlainPort:
         await respond(scope, receive, send)
 
     def _refusal(self, request: Request) -> Response:
-        """It is no redirect, so that a program which sends its key in clear text fails instead of working unnoticed."""
+        """Returns the error for an API call without TLS. It is no redirect, so that a program which sends its key in clear text fails instead of working unnoticed."""
         plain = request.url.replace(query="")
         url = plain.replace(scheme="https", port=plain.port or 80)
         message = (

@@ -35,7 +35,7 @@ class Callers(Flag):
 ANYONE = ~Callers(0)
 MODERATORS = Callers.ORGANIZER | Callers.OWNER
 MEMBERS = Callers.MEMBER | MODERATORS
-"""Those who may read the community's data."""
+"""The callers who may read the community's data."""
 PEOPLE = Callers.UNCONFIRMED | MEMBERS
 """The callers of the routes that only have a person's own data."""
 MODEL_USERS = MEMBERS | Callers.OTHER_ACCOUNT

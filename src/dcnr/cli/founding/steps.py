@@ -217,7 +217,7 @@ class Founding(StepRunner):
             with open_client(ORCHESTRATOR) as net:
                 if self._own_join_key:
                     net.lend_machine(personal_key, self._own_join_key)
-                for machine in (one.machine for one in net.machines() if one.trusted and not one.owner):
+                for machine in (info.machine for info in net.machines() if info.trusted and not info.owner):
                     net.propose_machine(machine, self._plan.founder)
                     net.decide_machine(personal_key, machine)
         except DCNRError as error:

@@ -113,7 +113,7 @@ class AuditQueue:
     def _add(self, audit: QueuedAudit, then: Callable[[Reply], None]) -> None:
         """Queues an audit. If too many wait, drops the newest one of the member who has most."""
         effects = self._effects
-        own = (each.turn + 1 for each in self._audits if each.reporter == audit.reporter)
+        own = (queued.turn + 1 for queued in self._audits if queued.reporter == audit.reporter)
         audit.turn = max(own, default=min((each.turn for each in self._audits), default=0))
         audit.auditor, audit.queued_at = PeerId(""), effects.awake
         audit.deadline = Instant(effects.awake + effects.limits.auditor_patience_s)

@@ -537,7 +537,7 @@ def _replica_warning(served: ReplicaSet, is_queued: bool) -> str:
 def _for_older_client(update: m.Replicas) -> m.Replicas:
     """Hides the untrusted replicas from a client that would send them any request."""
     usable = tuple(one for one in update.replicas if not one.audited)
-    distrusted = *update.distrusted, *(one.peer for one in update.changed if not one.reader.trusted)
+    distrusted = *update.distrusted, *(change.peer for change in update.changed if not change.reader.trusted)
     update = replace(update, distrusted=distrusted)
     if usable or not update.replicas:
         return replace(update, replicas=usable)

@@ -21,7 +21,7 @@ _ALL = 0xFFFFFFFF
 _REQUEST = struct.Struct("=IHH8x BB2xI 2s2s16s16s4xII")
 """``nlmsghdr`` and ``inet_diag_req_v2``, which ends with an ``inet_diag_sockid``. sock_diag(7) describes them."""
 _REPLY = struct.Struct("=4xH10x xB2x 48x 12xII")
-"""Of ``nlmsghdr`` and ``inet_diag_msg``: the message's type, and the socket's state, user id and inode."""
+"""Layout of the kernel's reply, ``nlmsghdr`` and ``inet_diag_msg``: the message's type, and the socket's state, user id and inode."""
 _TCP_LISTEN = 10
 _UNMAPPED_USER = 65534
 _clients: deque[int] = deque(maxlen=16)
