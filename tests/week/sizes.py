@@ -13,8 +13,6 @@ PROPOSED, PROPOSED_MEMORY_MIB = "HuggingFaceTB/SmolLM3-3B", 5120
 MIB = 1 << 20
 STEPS = 2
 LONGEST_EXAMPLE_TOKENS = 1024
-KEPT_HEADROOM_BYTES = 40 * MIB
-"""The part of the PNode's headroom that a tiny model's limit keeps: during an audited training, its six interpreters need that."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +50,7 @@ def real(name):
 def tiny(folder):
     model, _ = open_model(folder, "")
     # The headroom for the PNode's own process would have room for a second tiny model, but not for a real one.
-    memory_bytes = week_bytes(model.network) - LIMITS.pnode_overhead_bytes + KEPT_HEADROOM_BYTES
+    memory_bytes = week_bytes(model.network) - LIMITS.pnode_overhead_bytes
     assert memory_bytes < 2 * LIMITS.serving_overhead_bytes, "a second serving process would fit"
     return Size(
         model=model,
