@@ -1,4 +1,4 @@
-"""A real environment without torch, made of links to all other packages of the one in which the tests run."""
+"""A real environment without torch, made of links to the other packages of the one in which the tests run."""
 
 from __future__ import annotations
 
@@ -13,6 +13,9 @@ import pytest
 
 INSTALL_TORCH = "-m pip install torch==2.16.0 --index-url https://download.pytorch.org/whl/cpu"
 """End of the command that such an environment prints for adding torch."""
+_LEFT_OUT = "torch", "functorch", "boto3"
+"""Prefixes of the packages that the environment lacks. Only the tests install boto3, but securesystemslib imports it if it is there,
+which would add to the measured memory of each process."""
 
 
 def light_python(folder: Path) -> Path:
@@ -21,7 +24,7 @@ def light_python(folder: Path) -> Path:
         venv.create(folder, symlinks=True)
         packages = Path(sysconfig.get_path("purelib"))
         for entry in packages.iterdir():
-            if not entry.name.startswith(("torch", "functorch")):
+            if not entry.name.startswith(_LEFT_OUT):
                 (folder / packages.relative_to(sys.prefix) / entry.name).symlink_to(entry)
     return folder / "bin" / "python"
 
