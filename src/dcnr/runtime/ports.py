@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dcnr.ids import Incarnation, PeerId, SessionId, Sha256
 from dcnr.inference_types import TokenSignature
 from dcnr.machine import DrawAgain, Event, GpuGrant, Handle, HomeScanned, ResizeCaches, Serve, TensorRef
-from dcnr.membership.callers import Caller
 from dcnr.model.packed_base import PackedBase
 from dcnr.platform.durable import Content
-from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
 from dcnr.session.pieces import Piece
 from dcnr.training.dataset import Column, Manifest
+
+if TYPE_CHECKING:  # Worker processes import this module, and the protocol would add megabytes to each.
+    from dcnr.membership.callers import Caller
+    from dcnr.protocol.messages import Ask, Message, PartData, RowsRef, Signed, TensorFrame
 
 
 class TensorBackend(Protocol):
