@@ -482,10 +482,9 @@ def test_the_auditor_that_has_prefilled_a_prompt_gets_its_pieces_and_no_member_s
     village = Village([SMALL], [WHOLE])
     village.verdict(village.response())
     held, response = village.hold_audits(), village.response()
-    village.ask(
-        m.ReportAnswer(receipt=m.Signed(body=response.opening.to_bytes(), key=b"", signature=b""), cache_salt="s")
-    )
-    assert [(effect.receipt, effect.cache_salt) for _, effect in held] == [(response.opening.to_bytes(), "s")]
+    opening = m.Signed(body=response.opening.to_bytes(), key=b"", signature=b"")
+    village.ask(m.ReportAnswer(receipt=opening, cache_salt="s", reporter="gateway"))
+    assert [(effect.receipt, effect.cache_salt) for _, effect in held] == [(opening.body, "gateway s")]
     for _ in range(5):
         village.report(village.response(), reporter="greedy")
     village.report(response, reporter="modest")
@@ -507,7 +506,7 @@ def test_only_readers_give_a_second_opinion_and_the_evidence_is_erased_with_the_
     (evidence,) = village.evidence()
     assert [one.peer for one in evidence.others] == [trusted.peer, (bens if opened else trusted).peer]
     first, second = (one.cache_salt for _, _, one in village.sent if isinstance(one, m.AuditAnswer))
-    assert (first, second != first, village.excluded()) == ("s", True, {liar.peer: "quarantined"})
+    assert (first, second != first, village.excluded()) == (" s", True, {liar.peer: "quarantined"})
     objects = village.world.store.objects
     (key,) = (key for key in objects if key.startswith("community/evidence/") and key.endswith(".json"))
     assert privacy_of(objects[key]) == privacy

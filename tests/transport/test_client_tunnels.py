@@ -14,9 +14,10 @@ from dcnr.protocol.messages import Answered, Ask, Sampling
 from dcnr.runtime.keys import PrivateKey
 from dcnr.transport.grpc import tunnels
 from dcnr.transport.grpc.client_tunnels import ClientTunnels
-from dcnr.transport.grpc.codec import to_proto
+from dcnr.transport.grpc.codec import parse, to_proto
 from dcnr.transport.grpc.credentials import Security
 from dcnr.transport.grpc.data_client import DataClient
+from dcnr.transport.grpc.generated import messages_pb2
 from dcnr.transport.grpc.transport import PlainChannels
 from tests.transport.community import ORCHESTRATOR, PRODUCER, STRANGER, Member, community
 from tests.transport.test_relay import attached
@@ -61,6 +62,30 @@ async def client_of(orchestrator, *others, local):
         routes = ClientTunnels(security, LIMITS, address, channels, status)
         yield token
     await routes.close()
+
+
+async def test_callers_of_a_replica_share_no_prefix_cache_whatever_salt_they_send(tmp_path):
+    salts = []
+
+    class Recording(Replica):
+        def ask(self, ask, data):
+            salts.append(parse(messages_pb2.Ask, data).cache_salt)
+            return super().ask(ask, data)
+
+    async with (
+        Member(tmp_path, VOLUNTEER, answers=Recording(5)) as pnode,
+        Member(tmp_path, PRODUCER) as gateway,
+        Member(tmp_path, STRANGER) as guest,
+    ):
+
+        async def ask(caller, salt):
+            async with DataClient(pnode.address, channels=caller.security) as client:
+                assert [part async for part in client.answer([pnode.address], replace(ASK, cache_salt=salt))]
+
+        for caller, salt in (gateway, ""), (gateway, ""), (gateway, "ana"), (guest, ""):
+            await ask(caller, salt)
+        await ask(guest, salts[0])
+    assert [salts.index(salt) for salt in salts] == [0, 0, 2, 3, 4]
 
 
 async def test_a_request_skips_another_machine_that_has_an_address_of_its_pnode(tmp_path):

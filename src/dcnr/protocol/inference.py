@@ -45,6 +45,11 @@ def auditor_id(model: str) -> str:
     return AUDIT + model
 
 
+def callers_salt(caller: str, cache_salt: str) -> str:
+    """The salt under which a PNode caches a text for the client with this peer id. No other client can get hits on it."""
+    return f"{caller} {cache_salt}"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportAnswer(Message):
     """Forwards an untrusted PNode's receipt for a completion so far to an orchestrator, for an audit. Answered by :class:`AnswerReported`."""

@@ -27,7 +27,7 @@ from dcnr.orchestrator.inference.demand import check_asker
 from dcnr.orchestrator.inference.findings import Finding
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.protocol import messages as m
-from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, VERDICT_POLL_S, WRONG
+from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, VERDICT_POLL_S, WRONG, callers_salt
 from dcnr.trust.ledger import SettledWork
 from dcnr.trust.readers import TRUSTED_DATA, Privacy
 from dcnr.trust.responses import ResponseReceipt, WrongResponse
@@ -118,7 +118,7 @@ class ResponseAudits:
             id=response.id,
             opening=response.opening.id,
             receipt=message.receipt.body,
-            cache_salt=message.cache_salt,
+            cache_salt=callers_salt(message.reporter, message.cache_salt),
             privacy=message.privacy or TRUSTED_DATA,
             model=model,
             needs=AuditNeeds.of(response),

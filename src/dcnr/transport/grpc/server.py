@@ -29,6 +29,7 @@ from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
+from dcnr.protocol.inference import callers_salt
 from dcnr.protocol.messages import Refusal, Register
 from dcnr.reason_codes import make_error
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
@@ -181,7 +182,7 @@ async def serve(
     elif objects is not None:
         handlers.append(_handler(_DATA, _object_methods(objects, hub.limits, admit, hub.uplink, watch), admit))
     if answers is not None:
-        handlers.append(_handler(_SERVING, {"Answer": _answer(answers)}, admit))
+        handlers.append(_handler(_SERVING, {"Answer": _answer(answers, watch)}, admit))
     handlers.append(_handler(REACHABILITY, hub.dial_back.methods, admit))
     if relay is not None:
         handlers.append(relay.handler(admit, security))
@@ -421,11 +422,15 @@ def _reply(message: Any) -> Any:
     return to_proto(message)
 
 
-def _answer(answers: InferenceService) -> Callable[[Any, Any], AsyncIterator[Any]]:
-    async def answer(request: messages_pb2.Ask, _context: Any) -> AsyncIterator[Any]:
+def _answer(answers: InferenceService, watch: status.Watch) -> Callable[[Any, Any], AsyncIterator[Any]]:
+    async def answer(request: messages_pb2.Ask, context: Any) -> AsyncIterator[Any]:
+        check_caller = watch(context)
+        if (caller := check_caller()) is not None:
+            request.cache_salt = callers_salt(caller.peer, request.cache_salt)
         ask, tokens = from_proto(request), list[int]()
         async with aclosing(answers.ask(ask, request.SerializeToString())) as parts:
             async for part in parts:
+                check_caller()
                 answered = messages_pb2.Answered.FromString(part)
                 tokens += answered.tokens
                 if ask.signed and answered.tokens:
