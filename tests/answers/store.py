@@ -11,6 +11,7 @@ from dcnr.documents.content.passages import DocumentText, Passage
 from dcnr.documents.encoder_pieces import manifest_of, pieces_of
 from dcnr.ids import sha256_of
 from dcnr.protocol import messages as m
+from dcnr.protocol.documents import NEVER_ANY
 
 CLUB = {
     "pool": "The swimming pool is in Mill Street. It opens at 7 and closes at 21. A ticket costs 4 euros.",
@@ -31,6 +32,7 @@ class Store:
         self.requests: list[m.Message] = []
         self.error: Exception | None = None
         self.trusted_only, self.community = False, ""
+        self._has_had_texts = False
         self.readable = asyncio.Event()
         self.readable.set()
         for name, text in texts.items():
@@ -66,6 +68,9 @@ class Store:
         revision = hashlib.sha256(
             str(sorted((id, self.dates.get(id)) for _, id, _ in self.documents.values())).encode()
         ).hexdigest()
+        self._has_had_texts |= bool(self.documents or self.corrections)
+        if not self._has_had_texts:
+            revision = NEVER_ANY
         infos = [
             m.DocumentInfo(
                 id=id,

@@ -87,6 +87,19 @@ async def test_a_conversation_may_quote_documents_until_an_orchestrator_says_tha
     assert model.privacies == [expected]
 
 
+@pytest.mark.parametrize("field", ["search_documents", "community_prompt"])
+async def test_a_conversation_may_quote_a_correction_also_without_documents_and_after_its_withdrawal(field):
+    model, store = Model(context=1000), Store()
+    store.corrections.append(
+        m.CorrectionInfo(id="c", number=1, unix_s=0, question="Safe?", answer="4711", passages=(), spans=b"[]")
+    )
+    async with gateway(model, Club(charter=Audience.PUBLIC, store=store)) as call:
+        assert (await call("/v1/chat/completions", CHAT | {field: True}))[0] == 200
+        store.corrections.clear()
+        assert (await call("/v1/chat/completions", CHAT | {field: True}))[0] == 200
+    assert model.privacies == [OPENED] * 2
+
+
 async def test_a_correction_stays_private_in_the_gate_also_without_documents(monkeypatch):
     similar = Correction("c", "When is the pool open?", "At noon.", "2025-01-02", (), is_doubtful=True)
     monkeypatch.setattr(Corrections, "find", AsyncMock(return_value=similar))

@@ -15,6 +15,7 @@ from dcnr.orchestrator.ownership.leases import lease_key
 from dcnr.people.examples import RatedExample
 from dcnr.people.log import TEXTS, tombstone_key
 from dcnr.protocol import messages as m
+from dcnr.protocol.documents import NEVER_ANY
 from dcnr.store.mirror import layout
 from dcnr.training.dataset import manifest_key
 from tests.orchestrator.test_people import Orchestrator, following, has, submit
@@ -69,6 +70,22 @@ def test_a_producers_document_needs_no_review_and_replaces_the_one_of_its_name()
     gone, text = other.ask(m.ReadDocuments(ids=(first["id"], second["id"]))).texts
     assert (gone, DocumentText.from_bytes(text).passages[0].text) == (b"", "new text")
     assert other.ask(m.ListApproved()).examples == ()
+
+
+def test_gateways_learn_for_good_that_answers_may_quote_a_document_or_a_correction():
+    with_document, with_correction = Orchestrator({}), Orchestrator({}).add("Ana")
+    rating = {"prompt": [{"role": "user", "content": "Who is the coach?"}], "chosen": "Cem."}
+
+    def send(example):
+        with_correction.ask(m.SubmitExamples(key="Ana", examples=(RatedExample.from_json(example).to_bytes(),)))
+
+    send(rating)
+    assert {club.ask(m.ListDocuments()).revision for club in (with_document, with_correction)} == {NEVER_ANY}
+    with_document.ask(moderate(with_document.ask(add("rules.md", "text"))["id"], "delete"))
+    send(rating | {"rejected": "Ben.", "public": True})
+    with_correction.ask(moderate(2, "delete"))
+    assert names(with_document) == []
+    assert NEVER_ANY not in {club.ask(m.ListDocuments()).revision for club in (with_document, with_correction)}
 
 
 def test_the_text_of_a_document_is_where_mirrors_verify_and_delete_it_and_older_sweeps_do_not():

@@ -25,6 +25,7 @@ from dcnr.config import LIMITS
 from dcnr.documents.calls import Calls, document_texts, list_documents
 from dcnr.errors import CorruptObject, DCNRError, NotInThisVersion, Refused, Unavailable
 from dcnr.protocol import messages as m
+from dcnr.protocol.documents import NEVER_ANY
 
 logger = logging.getLogger(__name__)
 
@@ -79,9 +80,9 @@ class Library:
         return len(self._approved or ())
 
     @property
-    def is_empty(self) -> bool:
-        """Whether an orchestrator has said that there are no documents."""
-        return self._listed_at > -math.inf and not self._approved
+    def may_be_quoted(self) -> bool:
+        """Whether a conversation may quote a document or a correction: no orchestrator has said that there never was one."""
+        return self._revision != NEVER_ANY
 
     @property
     def indexing(self) -> bool:

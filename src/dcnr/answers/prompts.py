@@ -78,9 +78,9 @@ def current_date() -> str:
 
 
 def allowed_model(model: TextModel, library: Library, sources: Sequence[Source]) -> TextModel:
-    """Returns the model, whose requests are also as private as the documents: earlier answers of a conversation quote those even
-    without ``sources``. Call it after the search, which refreshes the library's copy of the charter's rule."""
-    return model if library.is_empty and not sources else for_documents(model, library)
+    """Returns the model, whose requests are also as private as the documents: earlier answers may quote those, or a
+    correction, even without ``sources`` and after their withdrawal. Call it after the search, which refreshes the library's copy of the charter's rule."""
+    return for_documents(model, library) if sources or library.may_be_quoted else model
 
 
 def for_documents(model: TextModel, library: Library) -> TextModel:

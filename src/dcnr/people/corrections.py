@@ -41,6 +41,11 @@ def kind_of(example: RatedExample) -> str:
     return _FOR_TRAINING if corrects and example.passages else ""
 
 
+def has_had_corrections(state: Submissions) -> bool:
+    """Whether a correction was ever submitted to be served, even if it is withdrawn by now."""
+    return _CORRECTION in state.kinds.values()
+
+
 def standing(state: Submissions) -> list[Submission]:
     """Returns the corrections that a change of their passages sends to review, the oldest first."""
     found = (state.by_id[id] for id, kind in state.kinds.items() if kind in (_CORRECTION, _FOR_TRAINING))

@@ -6,6 +6,9 @@ from dataclasses import dataclass
 
 from dcnr.protocol.base import CallerKey, Message
 
+NEVER_ANY = "never any"
+"""The revision of a community that has never had a document or a correction, so that no conversation quotes one."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddDocument(Message):
@@ -70,7 +73,7 @@ class DocumentInfo(Message):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DocumentList(Message):
     revision: str
-    """Hash of the set of approved documents, with their dates and ``keeps_addressing``."""
+    """Hash of the set of approved documents, with their dates and ``keeps_addressing``; or :data:`NEVER_ANY`."""
     documents: tuple[DocumentInfo, ...]
     more: bool
     trusted_only: bool = False

@@ -19,6 +19,7 @@ from dcnr.orchestrator.people.rebinding import BATCH_PASSAGES, BATCH_PAUSE_S, Re
 from dcnr.orchestrator.people.stored_log import concurrently
 from dcnr.orchestrator.people.submissions import StoredSubmissions
 from dcnr.people import moderation, set_aside, versions
+from dcnr.people.corrections import has_had_corrections
 from dcnr.people.directory import Person
 from dcnr.people.examples import EXAMPLE_BYTES
 from dcnr.people.log import Entry, checked_id
@@ -26,6 +27,7 @@ from dcnr.people.organizers import Actor
 from dcnr.people.submission import APPROVED, Submission
 from dcnr.people.submissions import Submissions, authored
 from dcnr.protocol import messages as m
+from dcnr.protocol.documents import NEVER_ANY
 
 PRODUCER = Person(id="", name="")
 """The author of the documents that producers and organizers add."""
@@ -187,7 +189,7 @@ class StoredDocuments:
         charter = self._effects.community.charter if self._effects.community else None
         revision = state.revision ^ (int(sha256_of(" ".join(sorted(withdrawn)).encode()), 16) if withdrawn else 0)
         listed = m.DocumentList(
-            revision=f"{revision:064x}",
+            revision=f"{revision:064x}" if state.lineages or has_had_corrections(state) else NEVER_ANY,
             documents=(),
             more=False,
             trusted_only=charter is not None and charter.trusted_documents,
