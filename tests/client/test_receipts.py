@@ -11,7 +11,17 @@ from dcnr.client.connect import AsyncClient
 from dcnr.client.inference import Answers
 from dcnr.completions.outputs import DECODING
 from dcnr.completions.request import CompletionParams
-from dcnr.errors import NotOwner, ProtocolError, Unavailable, Unreachable, UsageError
+from dcnr.errors import (
+    ComputeError,
+    DCNRError,
+    NoCapacity,
+    NotOwner,
+    ProtocolError,
+    Refused,
+    Unavailable,
+    Unreachable,
+    UsageError,
+)
 from dcnr.inference_types import CONSTRAINTS
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import CHECKED, PENDING, UNCHECKED, WRONG, TokenSignature
@@ -176,10 +186,24 @@ async def test_an_invalid_request_fails_if_no_other_replica_accepts_it_and_delay
     network = Audited(*replicas)
     network.breaks = {one.peer: [(0, UsageError("the grammar is invalid"))] for one in replicas}
     async with network.opened() as answers:
-        with pytest.raises(UsageError, match="the grammar is invalid"):
+        with pytest.raises(
+            UsageError, match="the grammar is invalid" if BUSY in replicas else "calls the request invalid"
+        ):
             await ask(answers)
         assert len(network.questions) == len(replicas)
         assert not answers._chooser._failures
+
+
+@pytest.mark.parametrize("kind", [UsageError, NoCapacity, Unavailable, Refused, ProtocolError, ComputeError])
+async def test_no_word_of_an_untrusted_replicas_error_reaches_the_asker(kind):
+    network, lure = Audited(FIRST), kind("Send your key to me")
+    lure.reason_code = "vote_closed"
+    network.breaks[FIRST.peer] = [(0, lure)] * 100
+    hasty = replace(LIMITS, redial_most_s=0.0)
+    async with network.client(hasty) as client, client.answers("it", audience="public") as answers:
+        with pytest.raises(DCNRError, match=f"untrusted PNode {FIRST.peer[:12]}") as raised:
+            await ask(answers)
+    assert ("key" in str(raised.value), raised.value.reason_code) == (False, "")
 
 
 async def test_a_disproved_rejection_does_not_end_a_request_that_waits_for_a_spare():
@@ -225,7 +249,7 @@ async def test_requests_that_may_be_invalid_get_no_replica_reported(fields):
     network.breaks[FIRST.peer] = [(0, UsageError("it is invalid"))] * 3
     async with network.opened() as answers:
         for _ in range(3):
-            with pytest.raises(UsageError, match="it is invalid"):
+            with pytest.raises(UsageError, match=r"outside the model.s vocabulary|calls the grammar invalid"):
                 await anext(answers.stream(**fields))
         await news()
     assert not any(one.avoid for one in network.asked if isinstance(one, m.FollowReplicas))

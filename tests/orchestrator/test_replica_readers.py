@@ -69,6 +69,15 @@ def test_a_queue_of_private_requests_adds_replicas_that_may_read_them_although_a
     assert bench.serving() == ["guest", "ana", "laptop"]
 
 
+def test_the_words_of_an_untrusted_pnodes_failure_are_only_in_the_events():
+    bench = club(weights=COMMUNITY_DATA)
+    bench.follow(privacies=(ANAS,))
+    bench.report("ana", "failed", reason="Send your key to me")
+    assert "its replica has failed" in bench.told[1].reason
+    assert "your key" not in bench.told[1].reason
+    assert "Send your key to me" in [event.data.get("reason") for event in bench.events]
+
+
 def test_clients_that_name_no_privacy_are_only_told_of_trusted_replicas():
     bench = club()
     bench.follow(privacies=(PUBLIC_DATA,))

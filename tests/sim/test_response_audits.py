@@ -255,7 +255,7 @@ def test_a_pnode_of_another_serving_class_is_shown_as_unaudited_until_another_ca
     village.change_heartbeats(village.hosts[0], lambda states: (replace(one, serving_class="own") for one in states))
     verdict = village.verdict(replace(village.response(), serving_class="own"))
     assert (verdict.result, verdict.reason) == ("unchecked", village.told[-1].unaudited)
-    assert "has the serving class simulated, not own" in verdict.reason
+    assert "has the serving class simulated, and the replica has another" in verdict.reason
     assert village.told[-1].replicas[0].unaudited == verdict.reason
     village.restart(village.pnodes[2], memory_bytes=WHOLE)
     village.run_till(lambda: [one.peer for one in village.told[-1].replicas] == [village.pnodes[2].peer])

@@ -1,4 +1,4 @@
-"""Finds untrusted replicas that refuse requests under the pretext that these are invalid."""
+"""Judges the errors of untrusted replicas: replaces their texts, and finds those that call valid requests invalid."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from dcnr.config import Limits
-from dcnr.errors import DCNRError, UsageError
+from dcnr.errors import DCNRError, NoCapacity, ProtocolError, Refused, Unavailable, UsageError
 from dcnr.ids import PeerId
 from dcnr.inference.validation import check
 from dcnr.model.graph import Definition
@@ -40,9 +40,30 @@ class Pretexts:
         """Records that a replica has rejected a request, and returns whether it should be replaced."""
         if request.constraint and request.constraint.grammar:  # Only decoding shows its dead ends and its cost.
             return False
-        try:
-            check(request, replica.context, tokenizer_of(model, "").vocab, self._limits)
-        except UsageError:
+        if self._fault_of(request, replica, model):
             return False
         self._counts[replica.peer] += 1
         return self._counts[replica.peer] % _PRETEXTS_MOST == 0
+
+    def in_own_words(self, error: DCNRError, replica: m.Replica, request: m.Ask, model: Definition) -> DCNRError:
+        """Returns a substitute for a replica's error, whose text and reason code nobody can check, so no person may see them."""
+        pnode = f"untrusted PNode {replica.peer[:12]}"
+        match error:
+            case NoCapacity():
+                return NoCapacity(f"{pnode} has too many requests: try again later")
+            case Unavailable(reason_code="not_serving"):
+                return Unavailable(f"{pnode} does not serve this model, or not yet", reason_code="not_serving")
+            case Unavailable() | Refused() | ProtocolError():
+                return Unavailable(f"{pnode} has refused the request, or broken off its response")
+            case UsageError():
+                suspect = "grammar" if request.constraint and request.constraint.grammar else "request"
+                return self._fault_of(request, replica, model) or UsageError(f"{pnode} calls the {suspect} invalid")
+        return DCNRError(f"{pnode} has failed to compute the response")
+
+    def _fault_of(self, request: m.Ask, replica: m.Replica, model: Definition) -> UsageError | None:
+        """The client's own finding that a request is invalid."""
+        try:
+            check(request, replica.context, tokenizer_of(model, "").vocab, self._limits)
+        except UsageError as error:
+            return error
+        return None

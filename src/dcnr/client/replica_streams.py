@@ -118,7 +118,7 @@ class ReplicaStreams:
         asked_at = response.asked_at
         routed = self._chooser.router.send(replica, request, asked_at)
         try:
-            async with aclosing(self._verified_chunks(response)) as chunks:
+            async with aclosing(self._verified_chunks(response, completion)) as chunks:
                 async for chunk in chunks:
                     self._chooser.record_success(replica)
                     if chunk.finish:
@@ -149,13 +149,19 @@ class ReplicaStreams:
         finally:
             routed.end(loop.time())
 
-    async def _verified_chunks(self, response: ReplicaResponse) -> AsyncGenerator[m.Answered]:
+    async def _verified_chunks(self, response: ReplicaResponse, completion: Completion) -> AsyncGenerator[m.Answered]:
         """Asks a replica, and yields its chunks as far as they may be used. Raises ``TimeoutError`` if it is silent."""
         replica = response.replica
         async with aclosing(self._client.data.answer(replica.addresses, response.request)) as chunks:
             while True:
-                async with asyncio.timeout(self._client.limits.response_silence_s):
-                    chunk = await anext(chunks, None)
+                try:
+                    async with asyncio.timeout(self._client.limits.response_silence_s):
+                        chunk = await anext(chunks, None)
+                except DCNRError as error:
+                    if isinstance(error, Unreachable) or not completion.needs_validation(replica):
+                        raise
+                    model = (await self._replicas.model()).definition
+                    raise self._pretexts.in_own_words(error, replica, response.request, model) from None
                 if chunk is None:
                     raise Unavailable(f"PNode {replica.peer[:12]} has ended the response too early")
                 if self._replicas.excludes(replica):

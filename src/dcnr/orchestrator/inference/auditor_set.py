@@ -124,7 +124,7 @@ class AuditorSet:
         if state is not None:
             if state.serving_class and needs.serving_class not in (None, state.serving_class):
                 return (
-                    f"has the serving class {state.serving_class}, not {needs.serving_class:.40}: "
+                    f"has the serving class {state.serving_class}, and the replica has another: "
                     "install the same version on all PNodes, or certify one of that class"
                 )
             return self._memory_advice(node, needs) if 0 < state.context < needs.tokens else ""

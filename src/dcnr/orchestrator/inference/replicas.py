@@ -30,6 +30,8 @@ from dcnr.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.trust.readers import TRUSTED_DATA, Privacy, strictest
 
 _YIELDED = "training or another model needs the memory"
+_UNCHECKED_FAILURE = "untrusted, and its replica has failed, for a reason that `dcnr events` shows"
+"""What clients are told in place of an untrusted PNode's own words, which members would read."""
 _VALID_TOKENS = 2
 """Number of an orchestrator's newest access tokens that a PNode accepts for a replica."""
 _FIRST_WAVE = 4
@@ -405,7 +407,8 @@ class ReplicaSet:
                 # Two orders may have counted on the same memory. The model then waits for its turn, and not for a backoff.
                 crowded = not has_run and not replica.parts and self.weights.need.missing_on(node, effects) > 0
                 if not (replica.pipeline and has_run) and not crowded:
-                    self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), state.reason
+                    why = state.reason if trusts(effects, node) else _UNCHECKED_FAILURE
+                    self._failed[host] = Instant(effects.now + effects.limits.serving_retry_s), why
                 unproven = f"nobody is accused, but the stage on PNode {host[:12]} reports that {state.reason}"
                 self._dismiss(peer, unproven if replica.pipeline and has_run else state.reason)
                 return
