@@ -1,11 +1,14 @@
 """A machine becomes a member's only by her own act, and stops being one when she leaves."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from dcnr.errors import Refused
 from dcnr.membership.callers import ACCESS, ANYBODY, MEMBER, Caller, authorize
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import invite_id
+from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.protocol import messages as m
 from dcnr.runtime.keys import PrivateKey
@@ -111,6 +114,19 @@ def test_her_removal_ends_her_machines_rights_and_the_admissions_that_she_has_gr
     assert club.community.reader(machine(2), shared.invite) == GUEST
     assert club.community.revoked == {invite_id(HERS)}
     assert club.join(1, HERS).kind == "NotAdmitted"
+
+
+def test_access_tokens_are_revoked_when_a_machine_without_a_pnode_loses_its_owner(monkeypatch):
+    monkeypatch.setattr(ServedModels, "revoke_tokens", revoke_tokens := Mock())
+    club = Club({}).add("Ana")
+    revoke_tokens.reset_mock()
+    club.join(1, club.invite().join_key)
+    club.ask(m.ProposeMachine(machine=machine(1), name="Ana"))
+    club.ask(m.DecideMachine(key="Ana", machine=machine(1), own=True))
+    club.add("Ben")
+    assert revoke_tokens.call_count == 0
+    club.ask(m.ChangePerson(action="remove", name="Ana"))
+    assert revoke_tokens.call_count == 1
 
 
 def test_a_blocked_machine_cannot_return_by_its_invite_with_a_new_key():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -109,6 +110,7 @@ def test_a_machine_that_becomes_a_guests_loses_its_replica_its_requests_and_the_
     token = bench.told[2].replicas[0].token
     bench.effects.nodes["ben"].person = ""
     bench.models.standing_changed("ben")
+    bench.models.revoke_tokens()
     bench.settle()
     assert (bench.serving(), len(bench.refused)) == (["laptop"], 1)
     assert bench.told[1].changed == (m.ChangedStanding(peer="ben", reader=GUEST),)
@@ -129,7 +131,15 @@ def test_the_token_of_a_models_only_subscriber_is_revoked_too(meanwhile):
         bench.follow(2, privacies=(TRUSTED_DATA,))
     bench.settle()
     (before,) = bench.asked["laptop"].values()
-    bench.effects.nodes["ben"].person = ""
-    bench.models.standing_changed("ben")
+    bench.models.revoke_tokens()
     bench.settle()
     assert bench.asked["laptop"][before.serving].token != before.token
+
+
+@pytest.mark.parametrize(("weights", "tokens"), [(COMMUNITY_DATA, 2), (PUBLIC_DATA, 1)])
+def test_a_new_private_replica_displaces_the_token_that_its_pnode_may_have_kept(weights, tokens):
+    bench = club(weights=weights)
+    bench.join("laptop", operator="o")
+    bench.effects.send = send = Mock(wraps=bench.effects.send)
+    bench.follow()
+    assert len({call.args[1].token for call in send.call_args_list}) == tokens

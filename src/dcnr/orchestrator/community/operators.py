@@ -51,12 +51,16 @@ class Owners(Protocol):
 
     def owner_of(self, peer: PeerId) -> str: ...
 
+    def owned(self) -> set[tuple[str, str]]:
+        """The id of each member's machine, with that of its owner."""
+
 
 class Operators:
     """Stores the certificates of operators, and derives from them and from ``owners`` the standing of each machine."""
 
     def __init__(self, effects: Effects, community: Community, admissions: Admissions, owners: Owners) -> None:
         self._owners, self._owners_position = owners, 0
+        self._owned: set[tuple[str, str]] = set()
         self._effects = effects
         self._community = community
         self._admissions = admissions
@@ -64,6 +68,8 @@ class Operators:
         self.on_standing_changed: list[Callable[[PeerId], None]] = []
         """Called for a PNode whose trust or owner has changed, or has become known."""
         self.on_owners_changed: Callable[[], None] = lambda: None
+        self.on_demotion: Callable[[], None] = lambda: None
+        """Called when a machine may have lost its trust, a role or its owner, even one that is not connected."""
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._poll = Poll(effects.pace)
         self.complete = False
@@ -91,7 +97,8 @@ class Operators:
         """Applies the directory's changes since the last call, so that a removal takes effect before it is acknowledged."""
         if self.complete and self._owners_position != self._owners.position:
             self._owners_position = self._owners.position
-            self.judge()
+            owned_before, self._owned = self._owned, self._owners.owned()
+            self.judge(may_demote=not owned_before <= self._owned)
             self.on_owners_changed()
 
     def _standing(self, peer: PeerId, invite: str) -> Reader:
@@ -146,12 +153,14 @@ class Operators:
         operators, now_unix_s = self._community.charter.operators, self._effects.unix_s()
         return bool(key and self._certificates.operator_of(peer, invite, operators, now_unix_s))
 
-    def judge(self) -> None:
+    def judge(self, *, may_demote: bool = True) -> None:
         """Recomputes the standing of machines: after a certificate or revocation, when one expires, for a new owner or charter."""
         self._community.changes += 1
         self._judged_unix_s = self._effects.unix_s()
         self._next_end_unix_s = self._certificates.next_end_unix_s(self._judged_unix_s)
         self._judge([peer for peer, node in self._effects.nodes.items() if node.operator_known])
+        if may_demote:
+            self.on_demotion()
 
     def _judge(self, peers: Iterable[PeerId]) -> None:
         operators, now_unix_s = frozenset(self._community.charter.operators), self._effects.unix_s()

@@ -33,7 +33,7 @@ from dcnr.orchestrator.pace import Poll
 from dcnr.orchestrator.placement.problem import Problem
 from dcnr.protocol import messages as m
 from dcnr.session.release import CURRENT
-from dcnr.trust.readers import GUEST, TRUSTED_DATA, may_read
+from dcnr.trust.readers import GUEST, TRUSTED_DATA
 
 FindVersion = Callable[[str, str], Flow[ModelVersion]]
 """Resolves a name and a precision to the newest model version. Raises :class:`DCNRError`."""
@@ -91,8 +91,6 @@ class ServedModels:
         """The PNodes that splits for speed and models without requests must leave to other work, each with the time until which they do."""
         self._changed_until: dict[PeerId, float] = {}
         """The PNodes whose standing has changed, each with the time until which a response that began before could still run."""
-        self._told: set[str] = set()
-        """The peer ids of the clients that have got access tokens for private weights. PNodes accept those beyond the end of a replica set."""
         self._watching = False
         """Whether :meth:`_watch_claims` runs."""
 
@@ -170,18 +168,12 @@ class ServedModels:
         """Acts on a machine's new trust or owner. Its own subscriptions begin again, and clients cancel their requests on it. Unless it is
         trusted now, its replicas end too, because their prefix caches have prompts that it may no longer read."""
         effects, reader, node = self._effects, self._reader(peer), self._effects.nodes[peer]
-        sets = [*self._served.values(), *(served for served, _ in self._lingering.values())]
-        for served in sets:
-            if peer in self._told and not may_read(reader, served.weights.source.privacy):
-                served.replace_tokens()
-        if reader == GUEST:
-            self._told.discard(peer)
         for subscription in list(self._subscriptions.values()):
             for request in [id for id, message in subscription.requests.items() if message.reporter == peer]:
                 if subscription.requests[request].reader != reader:
                     effects.refuse(request, Unavailable("the standing of this machine has changed"))
                     self.gone(request)
-        hosting = [served for served in sets if any(peer in one.hosts for one in served.offered)]
+        hosting = [served for served in self._loaded_sets() if any(peer in one.hosts for one in served.offered)]
         if not (hosting or node.servings):  # As for each PNode that has just connected.
             return
         self._changed_until[peer] = effects.now + effects.limits.response_finish_s
@@ -189,6 +181,19 @@ class ServedModels:
             for served in hosting:
                 served.reject(peer, "its standing in the community has changed", effects.limits.stage_silence_s)
         self.reconcile()
+
+    def revoke_tokens(self) -> None:
+        """Replaces the access tokens for private weights, because a machine may have lost the right to read them. It may have
+        got a token at any time, also without a PNode."""
+        private = [served for served in self._loaded_sets() if served.is_private]
+        for served in private:
+            served.replace_tokens()
+        if private:
+            self.reconcile()
+
+    def _loaded_sets(self) -> list[ReplicaSet]:
+        """The replica sets with subscribers, and those whose replicas PNodes may still keep."""
+        return [*self._served.values(), *(served for served, _ in self._lingering.values())]
 
     def _reader(self, peer: PeerId) -> m.Reader:
         node = self._effects.nodes.get(peer)
@@ -464,8 +469,6 @@ class ServedModels:
             # The definition and the release only change with the weights.
             new_weights = sent is None or sent[0] != view[0]
             subscription.followers[request] = view
-            if not may_read(GUEST, weights.source.privacy):
-                self._told.add(asked.reporter)
             update = m.Replicas(
                 target=subscription.name,
                 release=release.id if release is not None and weights.released else "",

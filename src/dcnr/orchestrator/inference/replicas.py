@@ -27,7 +27,7 @@ from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
 from dcnr.trust.expiry import NO_TRUSTED_PNODE
-from dcnr.trust.readers import TRUSTED_DATA, Privacy, strictest
+from dcnr.trust.readers import GUEST, TRUSTED_DATA, Privacy, may_read, strictest
 
 _YIELDED = "training or another model needs the memory"
 _UNCHECKED_FAILURE = "untrusted, and its replica has failed, for a reason that `dcnr events` shows"
@@ -170,6 +170,11 @@ class ReplicaSet:
         return next((replica.unaudited for replica in self.offered if replica.unaudited), "")
 
     @property
+    def is_private(self) -> bool:
+        """Whether some machines of a community may not ask these replicas."""
+        return self.effects.community is not None and not may_read(GUEST, self.weights.source.privacy)
+
+    @property
     def failing(self) -> bool:
         """Whether this model version has no replica after recent failures, for example because its weights were deleted."""
         return not self.replicas and bool(self._failed)
@@ -219,8 +224,11 @@ class ReplicaSet:
         """Revokes the access tokens of all replicas. Subscribers get the new ones."""
         for replica in (one for one in self.offered if one.hosts.keys() <= self.effects.nodes.keys()):
             for _ in range(_VALID_TOKENS):
-                replica.token = self.effects.draw_key()
-                replica.lease(self.weights, preemptible=replica not in self.replicas.values(), current=self.current)
+                self._lease_with_new_token(replica)
+
+    def _lease_with_new_token(self, replica: Replica) -> None:
+        replica.token, is_preemptible = self.effects.draw_key(), replica not in self.replicas.values()
+        replica.lease(self.weights, batch_job=self.batch_replicas > 0, preemptible=is_preemptible, current=self.current)
 
     def yield_memory(self, peers: Collection[PeerId], *, idle: bool) -> None:
         """Keeps the split for speed off these PNodes until the next call, and all replicas if the model is ``idle``."""
@@ -611,6 +619,8 @@ class ReplicaSet:
         replica = new_replica(self.weights, candidate)
         self.replicas[replica.peer] = replica
         replica.lease(self.weights, batch_job=self.batch_replicas > 0, current=self.current)
+        if self.is_private:  # A PNode that has kept the model still accepts its last token, perhaps a revoked one.
+            self._lease_with_new_token(replica)
 
     # --- messages -------------------------------------------------------------------------------------------
 

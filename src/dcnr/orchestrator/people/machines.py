@@ -50,6 +50,9 @@ class Machines:
     def owner_of(self, peer: PeerId) -> str:
         return machines.owner_of(self.directory.state, peer)
 
+    def owned(self) -> set[tuple[str, str]]:
+        return {(peer, owner) for peer in self.directory.state.machines if (owner := self.owner_of(PeerId(peer)))}
+
     async def exclude_removed(self) -> None:
         """Excludes the machines that a removed person has admitted, unless they have become trusted or another person's."""
         directory = self.directory.state
