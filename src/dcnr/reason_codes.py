@@ -14,6 +14,8 @@ from dcnr import errors
 
 LEFT_OUT = "may not read the request"
 """Part of the reason why a model has no replica, if that names PNodes that are left out for the privacy of its requests."""
+AUDITED_MEMBERS = "a trusted PNode could audit the machines of members"
+"""Part of that reason if a wider audience would give the requests a replica."""
 _TEXTS: tuple[tuple[str, Callable[[str, str], bool], str], ...] = (
     ("message_too_long", str.startswith, "This model's maximum context length is"),
     ("no_orchestrator", str.startswith, "no orchestrator answers"),
@@ -26,6 +28,7 @@ _TEXTS: tuple[tuple[str, Callable[[str, str], bool], str], ...] = (
         "the previous pipeline stage has sent data that is invalid, or not what it has signed",
     ),
     ("stage_unusable", str.startswith, "a pipeline stage has got data that it cannot use"),
+    ("members_left_out", contains, AUDITED_MEMBERS),
     ("left_out", contains, LEFT_OUT),
     ("no_torch", contains, "it needs torch, which is not installed on this PNode"),
     ("surplus_link", str.endswith, "it has links to enough others"),

@@ -26,6 +26,7 @@ from dcnr.model.graph import canonical_json
 from dcnr.model.templates import gpt
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import NOT_SERVING
+from dcnr.reason_codes import AUDITED_MEMBERS, LEFT_OUT
 from dcnr.roles.text_models import CachedGenerator, TextModel, TextModels
 from dcnr.trust.readers import TRUSTED_DATA
 from tests import small_qwen3
@@ -748,6 +749,28 @@ async def test_a_request_waits_for_a_machine_that_may_read_it_and_never_fails_ov
                 network.tell(*others)
     assert [name for name, _ in network.questions] == ["busy"]
     assert network.asked[-1].privacies == (TRUSTED_DATA, question.privacy)
+
+
+@pytest.mark.parametrize(
+    ("reason", "person", "logprobs", "code"),
+    [
+        (AUDITED_MEMBERS, "ana", -1, "closed_questions"),
+        (AUDITED_MEMBERS, "ana", 0, "no_own_machine"),
+        (LEFT_OUT, "ana", -1, "no_own_machine"),
+        (AUDITED_MEMBERS, "", -1, "no_trusted_machine"),  # A chat under `--trusted-documents`.
+    ],
+)
+async def test_a_person_is_only_advised_to_open_her_questions_if_that_helps(reason, person, logprobs, code):
+    privacy = replace(TRUSTED_DATA, person=person)
+    question = CompletionParams(
+        prompt=PROMPT, max_tokens=8, sampling=m.Sampling(), seed=3, logprobs=logprobs, privacy=privacy
+    )
+    network = Network(reason=reason)
+    network.replicas = replace(network.replicas, too_large=True)  # The request does not wait.
+    async with network.client() as client, client.answers("it") as answers:
+        with pytest.raises(Unavailable, match="`dcnr invite --trusted`") as raised:
+            await anext(answers.generate(question))
+    assert (raised.value.reason_code, "opening" in str(raised.value)) == (code, code == "closed_questions")
 
 
 async def test_a_response_goes_on_elsewhere_as_soon_as_its_machine_is_no_longer_trusted():

@@ -9,6 +9,7 @@ import pytest
 
 from dcnr.errors import Refused
 from dcnr.protocol import messages as m
+from dcnr.reason_codes import code_of
 from dcnr.trust.readers import COMMUNITY_DATA, GUEST, PUBLIC_DATA, TRUSTED_DATA
 from tests.orchestrator.test_replicas import LIMITS, Bench
 from tests.transport.community import community
@@ -77,6 +78,19 @@ def test_the_words_of_an_untrusted_pnodes_failure_are_only_in_the_events():
     assert "its replica has failed" in bench.told[1].reason
     assert "your key" not in bench.told[1].reason
     assert "Send your key to me" in [event.data.get("reason") for event in bench.events]
+
+
+@pytest.mark.parametrize(
+    ("auditor", "person", "code"),
+    [(False, "ben", "left_out"), (True, "", "left_out"), (True, "ben", "members_left_out")],
+)
+def test_a_wider_audience_is_only_proposed_with_a_members_machine_and_an_auditor(auditor, person, code):
+    bench = Bench(community=community())
+    bench.join("desktop", person=person)
+    if auditor:
+        bench.join("laptop", operator="o", memory_bytes=1)
+    bench.follow(privacies=(TRUSTED_DATA,))
+    assert code_of(bench.told[1].reason) == code
 
 
 def test_clients_that_name_no_privacy_are_only_told_of_trusted_replicas():

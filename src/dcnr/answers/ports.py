@@ -21,6 +21,8 @@ class ServingState:
     """Share of the weights that the fastest loading replica has."""
     reason: str = ""
     """Why no replica is ready or loading."""
+    reason_code: str = "no_machine"
+    """The code with which a request would fail for that reason."""
     queued: bool = False
     """Whether the model waits for its turn on PNodes whose memory other work has."""
     weights: str = ""

@@ -9,15 +9,12 @@ from dataclasses import dataclass
 from dcnr.client.completion import Completion
 from dcnr.client.replicas import ReplicaTracker
 from dcnr.client.routing import Router, identity
-from dcnr.completions.request import CompletionParams
 from dcnr.config import Limits
 from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, Unavailable, Unreachable
 from dcnr.ids import PeerId
 from dcnr.inference.validation import too_long
 from dcnr.inference_types import CONSTRAINTS
-from dcnr.privacy import Audience
 from dcnr.protocol import messages as m
-from dcnr.reason_codes import code_of
 from dcnr.training.recipe import MIN_TOKENS
 
 _LONG_TOKENS = 512
@@ -29,6 +26,13 @@ _LOADING_PATIENCE_S = 3600.0
 _TURN_PATIENCE_S = 3 * 3600.0
 """Time for which a request waits for its model's turn. A session first finishes up to three steps and their audits, and each can take
 half an hour on a laptop."""
+_TRUSTED_PNODE = "A trusted PNode (`dcnr invite --trusted`)"
+_REMEDIES = {
+    "no_trusted_machine": _TRUSTED_PNODE,
+    "no_own_machine": f"{_TRUSTED_PNODE} or one of your own machines",
+    "closed_questions": f"{_TRUSTED_PNODE}, one of your own machines, or opening your questions to those of members",
+}
+"""What would help a request that no replica may read, by its reason code."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,14 +90,18 @@ class ReplicaChooser:
         """The error of a request that has waited in vain for a replica."""
         replicas, privacy = self._replicas, completion.params.privacy
         why = replicas.why_unserved(privacy) or replicas.last_reason
-        if code_of(why) == "left_out" or (replicas.ready and not replicas.readable(privacy)):
-            return Unavailable(
-                f"no machine that may read this request serves {self._target!r}: {why or 'none has loaded it'}. "
-                f"{_helpful_machines(completion.params)} would help",
-                reason_code="no_trusted_machine",
-            )
-        why = why or str(completion.lost or "the PNodes do not finish loading the model")
-        return Unavailable(f"no replica serves {self._target!r}: {why}", reason_code="no_machine")
+        code = replicas.unserved_code(privacy)
+        if code == "no_machine":
+            why = why or str(completion.lost or "the PNodes do not finish loading the model")
+            return Unavailable(f"no replica serves {self._target!r}: {why}", reason_code=code)
+        why = why or "none has loaded it"
+        if completion.params.has_logprobs:
+            why += ". No audit covers logprobs"
+            code = "no_own_machine" if privacy.person else "no_trusted_machine"
+        return Unavailable(
+            f"no machine that may read this request serves {self._target!r}: {why}. {_REMEDIES[code]} would help",
+            reason_code=code,
+        )
 
     def record_success(self, replica: m.Replica) -> None:
         self._failures.pop(identity(replica), None)
@@ -182,18 +190,6 @@ class ReplicaChooser:
         """The loop time from which a replica gets a request that no other one can take. A long backoff would outlast its cause."""
         failure = self._failures.get(identity(replica))
         return 0.0 if failure is None else min(failure.until, failure.at + self._limits.response_silence_s)
-
-
-def _helpful_machines(params: CompletionParams) -> str:
-    """Names the machines that may read a request."""
-    privacy = params.privacy
-    if params.has_logprobs:
-        return "No audit covers logprobs, so only a trusted PNode"
-    if privacy.audience is not Audience.TRUSTED:
-        return "A trusted PNode, or a member's machine,"
-    return (
-        "A trusted PNode, or one of your own machines," if privacy.person else "A trusted PNode, or a wider audience,"
-    )
 
 
 def _obstacle(replica: m.Replica, completion: Completion) -> str:

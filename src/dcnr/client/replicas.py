@@ -20,6 +20,7 @@ from dcnr.model.kv_cache_support import precision_for, why_no_kv_cache
 from dcnr.model.network import Network
 from dcnr.model.positions import declared_length
 from dcnr.protocol import messages as m
+from dcnr.reason_codes import code_of
 from dcnr.session.release import Release
 from dcnr.training.recipe import LONG_CONTEXT
 from dcnr.trust.readers import Audience, Privacy, Reader, may_read
@@ -245,6 +246,19 @@ class ReplicaTracker:
     def why_unserved(self, privacy: Privacy) -> str:
         """Why no ready or loading replica may read a request; '' = one may, or the orchestrator has not said why."""
         return "" if self.readable(privacy) else self.reason or self.unserved
+
+    def unserved_code(self, privacy: Privacy) -> str:
+        """The reason code for a request that has no replica. It says which machines would help."""
+        cause = code_of(self.why_unserved(privacy) or self.last_reason)
+        if cause not in ("left_out", "members_left_out") and (not self.ready or self.readable(privacy)):
+            reason_code = "no_machine"
+        elif not privacy.person:  # As for a chat under a charter that keeps documents on trusted machines.
+            reason_code = "no_trusted_machine"
+        elif cause == "members_left_out" and privacy.audience is Audience.TRUSTED:
+            reason_code = "closed_questions"
+        else:
+            reason_code = "no_own_machine"
+        return reason_code
 
     def announce(self, privacy: Privacy) -> None:
         """Tells the orchestrator of a request, so that it loads the model on machines that may read it. That lasts for ``serving_ttl_s``."""

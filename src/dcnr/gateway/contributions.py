@@ -22,7 +22,6 @@ from dcnr.people.corrections import unanswered
 from dcnr.people.examples import BATCH_BYTES, BATCH_EXAMPLES, EXAMPLE_BYTES, RatedExample, check_batch
 from dcnr.people.provenance import contributions
 from dcnr.protocol import messages as m
-from dcnr.reason_codes import code_of
 from dcnr.session.release import CURRENT
 
 JSON = "application/json"
@@ -103,7 +102,7 @@ async def _serving(request: Request, fields: Fields) -> dict[str, Any]:
         "ready": serving.replicas > 0,
         "progress": serving.progress,
         "reason": serving.reason,
-        "left_out": code_of(serving.reason) == "left_out",
+        "reason_code": serving.reason_code,
         "turns": serving.queued,
         "unaudited": serving.unaudited,
         "validates": True,

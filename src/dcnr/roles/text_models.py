@@ -127,6 +127,7 @@ class TextModel(ChatModel):
             replicas=len(known) - len(loading),
             progress=max((replica.progress for replica in loading), default=0.0),
             reason=replicas.why_unserved(self.privacy),
+            reason_code=replicas.unserved_code(self.privacy),
             queued=replicas.queued and not known,
             weights=known[0].serving[:FINGERPRINT_DIGITS] if known else "",
             constraints=any(CONSTRAINTS in replica.features for replica in known),

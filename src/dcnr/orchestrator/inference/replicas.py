@@ -20,12 +20,19 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.demand import left_out
 from dcnr.orchestrator.inference.model_version import ModelVersion
 from dcnr.orchestrator.inference.replica import Replica, new_replica
-from dcnr.orchestrator.inference.replica_placement import UNREADABLE_WEIGHTS, answer_speeds, choose_pnode, room_on
+from dcnr.orchestrator.inference.replica_placement import (
+    UNREADABLE_WEIGHTS,
+    answer_speeds,
+    choose_pnode,
+    room_on,
+    unfit,
+)
 from dcnr.orchestrator.inference.speed_split import SpeedSplit
 from dcnr.orchestrator.inference.splitting import Split, beside_stages, divide, same_stages, stage_rooms
 from dcnr.orchestrator.inference.untrusted_split import UntrustedSplits
 from dcnr.protocol import messages as m
 from dcnr.protocol.inference import FINGERPRINT_DIGITS, auditor_id
+from dcnr.reason_codes import AUDITED_MEMBERS
 from dcnr.trust.expiry import NO_TRUSTED_PNODE
 from dcnr.trust.readers import GUEST, TRUSTED_DATA, Privacy, may_read, strictest
 
@@ -593,9 +600,20 @@ class ReplicaSet:
         if isinstance(candidate, Node) or not splits:
             return candidate
         former = self.former.get(need.model)
-        if not any(node.usable and node.operator for node in effects.nodes.values()):
+        if not any(node.usable and node.operator and not node.leaving for node in effects.nodes.values()):
             candidate = f"{candidate}; {NO_TRUSTED_PNODE}"
+        elif self._members_could_serve(closed):
+            candidate = f"{candidate}; {AUDITED_MEMBERS}"
         return self.untrusted.place({*omitted, *closed}, former.replica.parts if former else ()) or candidate
+
+    def _members_could_serve(self, closed: Collection[PeerId]) -> bool:
+        """Whether one of these PNodes, which may not read some requests, is a member's that could serve under audit."""
+        need, effects = self.weights.need, self.effects
+        able = [
+            node for node in effects.nodes.values() if node.usable and not unfit(need, effects, node, trusted=False)
+        ]
+        has_auditor = any(trusts(effects, node) for node in able) and not self.unaudited
+        return has_auditor and any(node.person and node.descriptor.peer in closed for node in able)
 
     def _split_like_others(self, free: Mapping[PeerId, int]) -> Split | None:
         """The stages of another replica of the same base, if this one fits beside them: equal stages map the same weights."""

@@ -138,12 +138,26 @@ export default {
   "failure.no_trusted_machine": {
     en:
       "This needs one of the community's trusted machines, and none is ready. Try again later, or ask whoever runs " +
-      "your community to switch one on. In the chat, a computer that you lend can answer you too, and so can other " +
-      "members' if you allow that under Settings.",
+      "your community to switch one on.",
     de:
       "Dafür ist ein vertrauenswürdiger Rechner nötig, und keiner ist bereit. Versuch es später noch einmal oder " +
-      "bitte die Verantwortlichen deiner Community, einen einzuschalten. Im Chat kann dir auch ein Rechner " +
-      "antworten, den du selbst bereitstellst, oder der anderer Mitglieder, wenn du das in den Einstellungen erlaubst.",
+      "bitte die Verantwortlichen deiner Community, einen einzuschalten.",
+  },
+  "failure.no_own_machine": {
+    en:
+      "None of the community's trusted machines is ready. Ask whoever runs your community to switch one on. A " +
+      "computer that you lend can answer you too.",
+    de:
+      "Kein vertrauenswürdiger Rechner ist bereit. Bitte die Verantwortlichen deiner Community, einen " +
+      "einzuschalten. Auch ein Rechner, den du selbst bereitstellst, kann dir antworten.",
+  },
+  "failure.closed_questions": {
+    en:
+      "None of the community's trusted machines can answer now. Other members' machines can, if you allow that " +
+      "under Settings, and so can a computer that you lend.",
+    de:
+      "Gerade kann kein vertrauenswürdiger Rechner antworten. Die Rechner anderer Mitglieder können es, wenn du " +
+      "das in den Einstellungen erlaubst, und auch einer, den du selbst bereitstellst.",
   },
   "failure.failed_check": {
     en: "The answer could not be confirmed by a second machine. Ask again.",

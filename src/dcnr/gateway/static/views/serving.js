@@ -41,12 +41,11 @@ export function QueuePlace() {
   return place > 0 && html`${" "}<b>${placeText(place)}</b>`;
 }
 
-export function Serving({ serving: { ready, error, reason, left_out, turns, progress = 0, place, gate }, waiting }) {
+export function Serving({ serving: { ready, error, reason, reason_code, turns, progress = 0, place, gate }, waiting }) {
   const advice = waiting ? t("serving.keep_open") : t("serving.type_already");
   if (turns) return html`<p class="muted">${t("serving.turns")} ${advice}</p>`;
   if (error?.reason === "offline") return null; // The page's banner says that.
-  if (left_out) return html`<${Failure} tone="warning" error=${failure("no_trusted_machine", reason)} />`;
-  if (error || reason) return html`<${Failure} tone="warning" error=${error ?? failure("no_machine", reason)} />`;
+  if (error || reason) return html`<${Failure} tone="warning" error=${error ?? failure(reason_code, reason)} />`;
   const queued = waiting && place > 0 && html`<p><b>${placeText(place)}</b></p>`;
   if (ready === false)
     return html`
