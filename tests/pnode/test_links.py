@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dcnr.config import LIMITS
-from dcnr.ids import PeerId
+from dcnr.ids import PeerId, SessionId
 from dcnr.machine import Dial, Emit, LinkDown, LinkUp, Send
 from dcnr.pnode.links import LinkManager
 from dcnr.protocol import messages as m
-from tests.pnode.lab import ADDRESS, BOOT, ORCHESTRATOR, OTHER, Lab
+from tests.pnode.lab import ADDRESS, BOOT, ORCHESTRATOR, OTHER, SESSION, Lab, tickets
 
 
 def pauses_after_a_break(lab: Lab, tries: int) -> list[float]:
@@ -163,3 +163,14 @@ def test_each_reason_for_which_an_orchestrator_cannot_be_joined_is_logged_once()
         lab.do(LinkDown(peer=PeerId(""), reason=reason, address=ADDRESS))
     logged = [event.data["reason"] for event in lab.take(Emit) if event.kind == "orchestrator_away"]
     assert logged == ["no answer", "too old", *countdown[:6]]
+
+
+def test_an_audit_ends_with_the_link_to_its_orchestrator() -> None:
+    """After a crash, nobody would withdraw it, and its memory would be missing for the next owner's audits."""
+    lab, audit = Lab().link(), SessionId("audit-1")
+    lab.accept(tickets())
+    lab.accept(replace(tickets(), session=audit, time_to_live_s=300.0))
+    lab.do(LinkDown(peer=OTHER, reason="reset"))
+    assert set(lab.machine.activity().hosted) == {SESSION, audit}
+    lab.do(LinkDown(peer=ORCHESTRATOR, reason="reset"))
+    assert set(lab.machine.activity().hosted) == {SESSION}

@@ -253,6 +253,7 @@ class PNodeMachine:
             case LinkDown():
                 self._links.down(now, event)
                 self._weights.link_down(event.peer)
+                self._hosts.drop_audits_of(event.peer)
                 if not event.peer and event.reason_code == "excluded":  # An orchestrator has refused the registration.
                     self._excluded()
             case Computed() | ComputeFailed():

@@ -428,6 +428,11 @@ class Hosts(dict[SessionId, Host]):
             self.drop(host)
             self._answer(host.owner, host.tickets, PREEMPTED)
 
+    def drop_audits_of(self, orchestrator: PeerId) -> None:
+        """Frees the memory of the audits of an orchestrator whose link has closed. It gives them up, or has crashed and forgotten them."""
+        for host in [host for host in self.values() if host.auditing and host.owner == orchestrator]:
+            self.drop(host)
+
     def release_retired(self) -> None:
         """Releases the memory of the dropped hosts that have no running task."""
         busy = self._worker.busy()
