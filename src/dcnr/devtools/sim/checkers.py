@@ -240,7 +240,7 @@ class WorldChecker:
             case Emit(kind="move_given_up", session=session) if session is not None:
                 self._liveness.move_given_up(session)
             case Respond(message=m.EventRecord(kind="step_done") as record):
-                self.of(record.session).on_step_reported(int(json.loads(record.data)["step"]))
+                self.of(record.session).on_step_reported(process, int(json.loads(record.data)["step"]))
 
     def _quarantined(self, peer: str, reason: str) -> None:
         """Check Honest: only a PNode that misbehaves is quarantined."""
@@ -531,7 +531,9 @@ class SessionChecker:
             holders = [p for p in self._world.processes if key in p.snapshots or key in p.guarded]
             # A removal may overtake the entry that names its PNode.
             holders += [p for p in self._world.processes if p.peer in self._parent.readers.doomed]
-            if vnode in self._oracle.kernels.updated and not holders:
+            # So may the power failures of all keepers.
+            destroyed = any(key in process.destroyed for process in self._world.processes)
+            if vnode in self._oracle.kernels.updated and not holders and not destroyed:
                 raise Violation("CheckpointAtomic", f"nobody keeps the state of {vnode} of base {base}")
             keepers = {(keeper.peer, keeper.incarnation) for keeper in self.state.keepers.get(vnode, ())}
             for process in self._world.live_processes():
@@ -627,9 +629,11 @@ class SessionChecker:
                 if len(done) == len(self._done_before):
                     del self._open[message.step, message.microbatch]
 
-    def on_step_reported(self, step: int) -> None:
+    def on_step_reported(self, orchestrator: Process, step: int) -> None:
         """Check ClientView: a step is only reported to a client after all VNodes have applied its update."""
-        self._reported_step = max(self._reported_step, step)
+        # The owner cannot know what a deposed one still reports.
+        if self.state.owner is not None and self.state.owner.peer == orchestrator.peer:
+            self._reported_step = max(self._reported_step, step)
         behind = [v for v in self._oracle.kernels.updated if self.versions.get(v, 0) < step]
         if behind:
             raise Violation("ClientView", f"StepDone({step}) while {behind} have not updated")

@@ -82,6 +82,8 @@ class Process:
     snapshots: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
     guarded: dict[tuple[SessionId, Sha256], bytes] = field(default_factory=dict)
     """The snapshot store: states that this PNode keeps as replica holder for others."""
+    destroyed: set[tuple[SessionId, Sha256]] = field(default_factory=set)
+    """The snapshots that power failures have destroyed."""
     weights: dict[Sha256, bytes] = field(default_factory=dict)
     """The weight cache, the least recently used object first."""
     pieces: dict[Sha256, dict[Piece, bytes]] = field(default_factory=dict)

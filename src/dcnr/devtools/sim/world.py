@@ -98,6 +98,7 @@ class World(Driver):
             for kept in (process.snapshots, process.guarded):
                 for key in [key for key in kept if self.random.random() < 0.5]:
                     del kept[key]
+                    process.destroyed.add(key)
         super().stop(process, reason, slow, flush)
 
     def _died(self, process: Process, slow: bool) -> None:
