@@ -219,6 +219,12 @@ def test_the_simulator_rejects_a_wrong_step_outside_the_marks(monkeypatch):
     assert run_seed(1, change=club(occasions.calm, liars=LIAR)).invariant == "NoWrongStep"
 
 
+def test_a_session_fails_if_its_only_trusted_pnode_fails_twice():
+    """The other PNode has room for it, but no auditor: it would wait, and meet the same failure every hour."""
+    outcome = run_seed(1, change=club(occasions.calm, classes=2, not_finite=True))
+    assert (outcome.violation, outcome.stats["ended"]) == ("", "failed")
+
+
 def test_training_waits_for_lagging_audits(monkeypatch):
     """``Audits.lagging`` keeps the steps within the intervals whose tensors the hosts retain."""
     audit, done, queued = Audits._audit, Audits.done, []

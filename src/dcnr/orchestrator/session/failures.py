@@ -107,10 +107,11 @@ class Failures:
         self._placing.roll_back()
 
     async def _place_elsewhere(self, host: PeerId, step: int, vnode: VNodeId, reason: str) -> None:
-        """Place the session without a ``host`` that has failed twice. If the other PNodes have no room, the session fails."""
+        """Place the session without a ``host`` that has failed twice. If the others cannot train it, the session fails."""
         session, steps = self._session, self._session.steps
         self._deciding = steps
-        answer = await plan(session.effects, self._placing.problem(last_resort=True, together=True))
+        problem = self._placing.problem(last_resort=True, together=True)
+        answer = await session.audits.trusted.permitted(problem, await plan(session.effects, problem))
         self._deciding = None
         if isinstance(answer, str):
             session.excluded.discard(host)
