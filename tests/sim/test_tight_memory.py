@@ -34,6 +34,11 @@ PLANTED: dict[str, tuple[int, str, Edit]] = {
         "Finishes",
         (Turns._interrupt, "max(turn.steps.setdefault(owner.id, owner.done_step()), base_step + 1)", "0"),
     ),
+    "a session yields before its newest checkpoint is audited": (
+        13,
+        "KeepsSteps",
+        (Turns._interrupt, "owner.audits.is_settling(ENDLESS)", "False"),
+    ),
     "no promise": (107, "Finishes", (Turns.advance, "!= nodes.promised, promised", "!= nodes.promised, {}")),
     "an auditor gets no turn": (106, "Answers", (AuditorSet._yielding_bytes, "return size_bytes", "return 0")),
     "a session does not claim its auditor's memory": (

@@ -19,6 +19,7 @@ from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.inference.claims import OngoingSessions
 from dcnr.orchestrator.inference.replica import Replica
 from dcnr.orchestrator.owner import Owner
+from dcnr.session.audit_facts import ENDLESS
 
 UNLOAD_S: Final = 15.0
 """Longest wait for a PNode to begin unloading a replica. It does not if another orchestrator leases that too."""
@@ -87,6 +88,8 @@ class Turns:
         """The waiters whose last turn was in vain, each with the time until which it gets no other."""
         self._ended: dict[tuple[PeerId, str], Instant] = {}
         """The replicas that were told to end, each with the time until which its PNode may not have reported that."""
+        self._settling: set[SessionId] = set()
+        """The sessions that have the checkpoint with which they yield, and wait for the audits of their untrusted hosts."""
 
     def is_queued(self, id: str) -> bool:
         return id in self._queue
@@ -179,8 +182,11 @@ class Turns:
                 turn.loading_at = turn.busy_at = turn.blocked_at = turn.trusted_at = now
             promised = dict.fromkeys(missing, waiter.id) | promised
         changed, nodes.promised = promised != nodes.promised, promised
+        self._settling = set()
         for waiter, missing in first_in_line:
             self._make_room(waiter, missing)
+        for owner in self._ongoing().values():
+            owner.hold_steps(owner.id in self._settling)
         if changed:
             for owner in self._ongoing().values():
                 owner.placing.place_if_waiting()
@@ -239,8 +245,12 @@ class Turns:
         if not owner.running or self._effects.now - since < self._effects.limits.turn_least_s:
             return
         step = owner.checkpoints.needed_step = max(turn.steps.setdefault(owner.id, owner.done_step()), base_step + 1)
-        # An evaluation would not be repeated, and an audit might find no memory later.
-        if owner.evaluations.busy or owner.audits.is_open(step):
+        # Saved steps are undone if their audit finds no memory later. Further steps would only add audits.
+        if step <= owner.state.newest().step and owner.audits.is_settling(ENDLESS):
+            self._settling.add(owner.id)
+            return
+        # An evaluation would not be repeated, and a commit queues further audits.
+        if owner.evaluations.busy or owner.checkpoints.committing or owner.audits.is_open(step):
             return
         # After its last step, a session ends by itself. A full store would keep questions waiting for as long as it is full.
         if step <= owner.state.newest().step < owner.recipe.steps or owner.checkpoints.full:

@@ -80,6 +80,7 @@ class Session(ABC):
         """Whether this orchestrator has ever acquired the session while it ran, so that the ledger may lack some of its work."""
         self.yielding: dict[SessionId, Callable[[str], None]] = {}
         """Evaluations and forward passes that use memory beside the session's hosts, each with the function that ends it for a reason."""
+        self._holds_steps = False
         self.flows = Flows(beside=effects.flows)
         """Runner of the coroutine that acquires or places the session. At most one runs at a time, and ``interrupt`` cancels it."""
         self.log = log = SessionLog(effects=effects, id=id, state=state, superseded=self._step_down)
@@ -205,9 +206,15 @@ class Session(ABC):
         self.times = self.steps.times
         return self.steps
 
+    def hold_steps(self, hold: bool) -> None:
+        """Pauses or resumes the beginning of steps. A session that is to yield its memory pauses until its audits are over."""
+        was_held, self._holds_steps = self._holds_steps, hold
+        if was_held and not hold and self.running:
+            self.advance()
+
     def may_begin(self, step: int) -> bool:
         """Whether a step may begin. If a snapshot is due after it, all hosts must have acknowledged that first."""
-        if self.audits.lagging:
+        if self._holds_steps or self.audits.lagging:
             return False
         # Request the state once: as a peer snapshot or as a checkpoint.
         if self.peer_snapshots.step_in_flight != step and not self.checkpoints.gate(step):
