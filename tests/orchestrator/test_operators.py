@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from dcnr.errors import Refused
+from dcnr.ids import SessionId, Sha256
 from dcnr.membership.identity import sign
 from dcnr.orchestrator.community.admissions import invite_key
 from dcnr.orchestrator.community.charter_log import charter_key
@@ -18,6 +20,7 @@ from dcnr.protocol import messages as m
 from dcnr.roles import volunteer
 from dcnr.roles.metrics.orchestrator import OrchestratorMetrics
 from dcnr.runtime.keys import PrivateKey
+from dcnr.session.log import object_key
 from dcnr.system.charter_files import seal
 from dcnr.trust.charter import id_of
 from dcnr.trust.operators import CERTIFICATE, OperatorCertificate
@@ -72,6 +75,22 @@ class Trusting(Community):
 @pytest.fixture
 def stage() -> Trusting:
     return Trusting()
+
+
+def test_other_pnodes_learn_who_may_read_also_if_that_machine_is_away(stage: Trusting) -> None:
+    holder, reader = stage.pnodes
+
+    def read() -> None:
+        stage.run_for(WITHIN_S)
+        known = holder.machine.community  # type: ignore[union-attr]
+        known.peer_reads.check(known.charter, reader.peer, INVITE, object_key(SessionId("s"), Sha256("")), "")
+
+    stage.certify(certificate(INVITE))
+    read()
+    stage.world.stop(reader, "it hides from the orchestrators")
+    stage.certify(certificate(reader.peer, until_unix_s=0))
+    with pytest.raises(Refused, match="may not read"):
+        read()
 
 
 def test_a_pnode_is_trusted_until_that_is_revoked(stage: Trusting) -> None:

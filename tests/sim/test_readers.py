@@ -5,6 +5,7 @@ import pytest
 from dcnr.devtools.sim import run_seed
 from dcnr.devtools.sim.readers import ReadersChecker
 from dcnr.devtools.sim.scenario import Only
+from dcnr.errors import Refused
 from tests.sim import occasions
 from tests.sim.test_untrusted import finished
 
@@ -19,6 +20,17 @@ def test_a_guest_only_helps_with_a_public_dataset(monkeypatch, community, public
     finished(lambda plan: community(plan, public=public))
     assert {"pnode-2", "pnode-3"} <= helpers
     assert ("pnode-1" in helpers) == public
+
+
+def test_no_pnode_would_give_states_to_the_machine_of_a_removed_person(monkeypatch):
+    removed, gone = ReadersChecker.removed, []
+    monkeypatch.setattr(ReadersChecker, "removed", lambda *given: (gone.append(given[:2]), removed(*given)))
+    finished(occasions.a_contributor_is_removed)
+    ((checker, machine),) = gone
+    for pnode in (process for process in checker._world.processes if process.role == "pnode"):
+        known = pnode.machine.community
+        with pytest.raises(Refused, match="may not read"):
+            known.peer_reads.check(known.charter, machine.peer, "", "sessions/any/objects/any", "")
 
 
 def test_the_host_of_a_removed_person_leaves_and_deletes_its_states(monkeypatch):

@@ -36,6 +36,7 @@ from dcnr.membership.identity import (
     read_record,
     sign,
 )
+from dcnr.membership.peer_reads import PeerReads
 from dcnr.model.graph import json_bytes
 from dcnr.protocol import messages as m
 from dcnr.trust.charter import Charter, Charters
@@ -97,6 +98,8 @@ class Community:
         """On an orchestrator that has read its store: finds the standing of a machine from its id and its invite."""
         self.trusted_until_unix_s = 0
         """On a PNode: when the trust in it expires or has expired; 0 = it has no certificate, or that is not known."""
+        self.peer_reads = PeerReads()
+        """On a PNode: who may read its objects."""
 
     @property
     def id(self) -> str:
@@ -208,6 +211,11 @@ class Community:
     def check_call(self, caller: Caller, call: str) -> None:
         """Raises :class:`Refused` if the caller may not make this call."""
         authorize(caller, call, self.charter)
+
+    def check_peer_read(self, caller: Caller, key: str, token: str) -> None:
+        """On a PNode: raises :class:`Refused` if the caller may not read the object with this key now, whatever its token allows."""
+        if caller.roles.isdisjoint(READ_EVERYTHING):
+            self.peer_reads.check(self.charter, caller.peer, caller.invite, key, token)
 
     def refuses(self, network: str, dataset: str) -> str:
         """Returns why the charter does not allow this model with this dataset (empty = none); '' = it does."""

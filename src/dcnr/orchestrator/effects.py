@@ -91,6 +91,8 @@ class Effects:
         """Returns the name under which a session's model was imported; '' = it was not imported."""
         self.session_standing: Callable[[Record], Flow[Standing]] = _trusted_only
         """Reads from the store who may take part in a session."""
+        self.on_session_privacy: Callable[[], None] = lambda: None
+        """Called when the privacy of a session has been read."""
         self.on_phase: OnPhase = lambda session, old, new: None
         self.may_preempt: Callable[[m.ServingState], bool] = lambda replica: replica.preemptible
         """Returns whether a PNode would end a replica to make room for one that this orchestrator places."""

@@ -311,6 +311,11 @@ class PNodeMachine:
             times.append(self._gossip.deadline())
         return min((time for time in times if time is not None), default=None)
 
+    @property
+    def community(self) -> Community | None:
+        """The community that this PNode has joined; ``None`` = a network without identities."""
+        return self._community
+
     def check_frame(self, peer: PeerId, frame: m.TensorFrame) -> str | None:
         """Returns why an incoming frame's payload is dropped; ``None`` = it is kept. A refused frame is still delivered, with handle 0."""
         status, reason = self._status(peer, frame)
@@ -652,6 +657,8 @@ class PNodeMachine:
         community = self._community
         if community is None:
             return
+        if news.rights is not None and not self._authority.is_standby(peer):  # A standby may have missed a removal.
+            community.peer_reads.hear(peer, news.rights)
         charters = community.charters
         before, rights = charters.frozen, (self._standing(), charters.envelopes)
         try:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dcnr.ids import PeerId
-from dcnr.protocol.base import Message, Signed
+from dcnr.ids import PeerId, SessionId
+from dcnr.protocol.base import Message, Privacy, Reader, Signed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,6 +138,30 @@ class PeerBlocked(Message):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MachineStanding(Message):
+    """The standing of the machine with the id ``subject``, or of the machines of that invite that are not listed themselves."""
+
+    subject: str
+    reader: Reader
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionPrivacy(Message):
+    session: SessionId
+    privacy: Privacy
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadRights(Message):
+    """What a PNode needs to know to decide who may read its objects."""
+
+    machines: tuple[MachineStanding, ...]
+    """The machines and invites that have an owner or a certificate. All others are guests'."""
+    sessions: tuple[SessionPrivacy, ...]
+    """The sender's unfinished sessions whose privacy is not that of the community's documents."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CommunityNews(Message):
     """The community's charters and exclusions, which an orchestrator sends to every linked peer, and again after changes."""
 
@@ -153,6 +177,8 @@ class CommunityNews(Message):
     """When the trust in the PNode expires or has expired; 0 = it has no certificate, or the orchestrator is older."""
     person: str = ""
     """Id of the confirmed person who owns the PNode; '' = nobody does. It is valid together with ``operator``."""
+    rights: ReadRights | None = None
+    """Who may read at PNodes; ``None`` = the orchestrator does not know it yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

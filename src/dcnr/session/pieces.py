@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from dcnr.ids import Sha256, is_sha256
 from dcnr.session import tokens
 
+_PUBLIC = "/public"
 _DIGITS_MOST = 15
 """Most digits of an offset or a size in a key, so that their sum is a valid position in a file."""
 
@@ -44,9 +45,15 @@ def cut(sha256: Sha256, size_bytes: int, piece_bytes: int) -> list[Piece]:
     return [Piece(sha256=sha256, offset=start, size_bytes=min(piece_bytes, size_bytes - start)) for start in starts]
 
 
-def piece_token(secret: bytes, sha256: Sha256) -> str:
-    """Returns the token for the pieces of one object at the PNode with this secret. It is valid until that PNode restarts."""
-    return tokens.mint(secret, f"pieces/{sha256}", 0.0)
+def piece_token(secret: bytes, sha256: Sha256, *, public: bool = False) -> str:
+    """Returns the token for the pieces of one object at the PNode with this secret. It is valid until that PNode restarts.
+    ``public``: every admitted machine may use it, and not only trusted ones."""
+    return tokens.mint(secret, f"pieces/{sha256}{_PUBLIC if public else ''}", 0.0)
+
+
+def is_public_token(token: str) -> bool:
+    """Whether a :func:`piece_token` is for a public object."""
+    return token.partition("|")[0].endswith(_PUBLIC)
 
 
 def check_piece_token(secret: bytes, token: str, sha256: Sha256) -> None:

@@ -25,7 +25,7 @@ from dcnr.ids import SessionId, Sha256
 from dcnr.model.graph import json_bytes
 from dcnr.pnode.audit.misbehavior_names import MISLABELLED, WITHHELD
 from dcnr.session.log import object_key
-from dcnr.session.pieces import Piece, cut, piece_token
+from dcnr.session.pieces import Piece, check_piece_token, cut
 from dcnr.session.release import shared_key, weights_key
 from dcnr.session.tokens import check, writer
 
@@ -467,6 +467,7 @@ class DataService:
                     return "it is not stored here"
                 if not service.access.may_read(session, token):
                     return "the token gives no access"
+                _check_reader(service, process, object_key(session, sha256), token)
                 kept = service.guarded.get((session, sha256)) or service.snapshots.get((session, sha256))
                 return kept or "it is not stored here"
             self._authorize(service, token, f"objects/{session}/read")
@@ -528,9 +529,9 @@ class DataService:
         async def serve(service: Process) -> Any:
             if not effect.address:
                 data = await self._store.read(service, weights_key(piece.sha256))
-            elif effect.token != piece_token(service.machine.secret, piece.sha256):
-                return "the token gives no access"
             else:
+                check_piece_token(service.machine.secret, effect.token, piece.sha256)
+                _check_reader(service, process, piece.key, effect.token)
                 data = service.weights.get(piece.sha256) or service.pieces.get(piece.sha256, {}).get(piece)
             if data is None or service.misbehave == WITHHELD:
                 return "it is not stored here"
@@ -556,6 +557,8 @@ class DataService:
                 return "they are not stored here"
             if not own and not service.access.may_read(effect.session, effect.token):
                 return "the token gives no access"
+            if not own:
+                _check_reader(service, process, object_key(effect.session, Sha256("")), effect.token)
             steps = service.retained.get(effect.session, {}).values()
             kept = {sha256: value for of_step in steps for sha256, value in of_step.items()}
             missing = [tensor.digest for tensor in effect.tensors if tensor.digest not in kept]
@@ -590,3 +593,9 @@ class DataService:
             return e.Fetched(id=effect.id, tensors=tuple(tensors))
 
         self._call(process, effect, serve, end, once=False)
+
+
+def _check_reader(service: Process, reader: Process, key: str, token: str) -> None:
+    """Raises :class:`Refused` if a PNode of a community does not give an object to ``reader``."""
+    if (community := service.machine.community) is not None:
+        community.peer_reads.check(community.charter, reader.peer, "", key, token)

@@ -27,6 +27,7 @@ class SessionAccess:
         if self._effects.community is not None:
             self.standing = await self._effects.session_standing(self._record)
             self.is_known = True
+            self._effects.on_session_privacy()
         return self.standing
 
     def admits(self, peer: PeerId) -> bool:

@@ -130,6 +130,8 @@ class Admissions:
         self._heard = TokenBuckets(_NEWS_PER_S, _NEWS_BURST)
         self._slots: dict[str, list[str]] = {}
         """The machines that are known here to have joined by each invite, in slot order."""
+        self.rights: m.ReadRights | None = None
+        """Who may read at PNodes, as they are told."""
 
     def begin(self) -> None:
         """Reads new exclusions, charters and ledger entries from the store, now and every few seconds."""
@@ -152,12 +154,13 @@ class Admissions:
     # --- news -----------------------------------------------------------------------------------------------
 
     def tell(self, peers: Iterable[PeerId]) -> None:
-        """Sends the community's charters and exclusions to those of ``peers`` that are linked."""
+        """Sends the community's charters, exclusions and read rights to those of ``peers`` that are linked."""
         community = self._community
         news = m.CommunityNews(
             charters=community.charters.envelopes,
             blocked=tuple(sorted(community.blocked)),
             revoked=tuple(sorted(community.revoked)),
+            rights=self.rights,
         )
         for peer in peers:
             node = self._effects.nodes[peer]

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from dcnr.errors import DCNRError, ProtocolError, Refused, Unavailable, UnknownName, UsageError
-from dcnr.ids import PeerId
+from dcnr.ids import PeerId, SessionId
 from dcnr.membership.community import Community
 from dcnr.membership.identity import is_peer_id, is_signed
 from dcnr.membership.roster import Node
@@ -27,7 +27,7 @@ from dcnr.orchestrator.shared_log import SharedLog
 from dcnr.protocol import messages as m
 from dcnr.trust.expiry import charter_warning, trust_warning
 from dcnr.trust.operators import CERTIFICATE, Certificates, OperatorCertificate, check_operator, read_certificate
-from dcnr.trust.readers import Reader
+from dcnr.trust.readers import Privacy, Reader, documents_privacy
 
 
 def certificate_key(number: int) -> str:
@@ -70,6 +70,8 @@ class Operators:
         self.on_owners_changed: Callable[[], None] = lambda: None
         self.on_demotion: Callable[[], None] = lambda: None
         """Called when a machine may have lost its trust, a role or its owner, even one that is not connected."""
+        self.session_privacies: Callable[[], Mapping[SessionId, Privacy]] = dict
+        """Returns the privacy of the unfinished sessions, as far as it is known."""
         self._shared_log = SharedLog(effects, certificate_key, self._take)
         self._poll = Poll(effects.pace)
         self.complete = False
@@ -180,10 +182,31 @@ class Operators:
             node.operator, node.operator_known, node.trusted_until_unix_s = operator, True, until_unix_s
             node.person = person
             news.append(peer)
-        self._admissions.tell(news)
+        self.announce(news)
         for peer in changed:
             for callback in self.on_standing_changed:
                 callback(peer)
+
+    def announce(self, peers: Iterable[PeerId] = ()) -> None:
+        """Sends the community's news to ``peers``, and to all PNodes if it has changed who may read their objects."""
+        if self.complete and (rights := self._rights()) != self._admissions.rights:
+            self._admissions.rights, peers = rights, self._effects.nodes
+        self._admissions.tell(peers)
+
+    def _rights(self) -> m.ReadRights:
+        subjects = {certificate.subject for _, certificate in self._certificates}
+        subjects.update(peer for peer, _ in self._owners.owned())
+        machines = []
+        for subject in map(PeerId, sorted(subjects)):
+            node = self._effects.nodes.get(subject)
+            reader = self._standing(subject, "" if node is None else node.invite)
+            machines.append(m.MachineStanding(subject=subject, reader=reader))
+        sessions = (
+            m.SessionPrivacy(session=session, privacy=privacy)
+            for session, privacy in self.session_privacies().items()
+            if privacy != documents_privacy(self._community.charter)
+        )
+        return m.ReadRights(machines=tuple(machines), sessions=tuple(sessions))
 
     def in_use(self) -> dict[OperatorCertificate, list[PeerId]]:
         """Groups the known PNodes that are not excluded by the certificate with which the trust in them ends."""

@@ -27,6 +27,7 @@ from dcnr.orchestrator.steps.targets import UNCOUNTED, Targets, load_targets
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, SessionState, apply_entry, definition_key, record_key
 from dcnr.session.record import Record, ambiguous
+from dcnr.trust.readers import Privacy
 from dcnr.trust.signatures import is_hexadecimal
 
 NOBODY = PeerId("")
@@ -332,6 +333,10 @@ class Sessions:
     def ongoing(self) -> dict[SessionId, Owner]:
         """The sessions that this or another orchestrator runs or tries to place, the oldest first."""
         return {owner.id: owner for owner in self.oldest_first() if owner.active or owner.id in self._elsewhere}
+
+    def privacies(self) -> dict[SessionId, Privacy]:
+        """The privacy of the sessions that this orchestrator runs, as far as it has been read."""
+        return {owner.id: owner.privacy for owner in self.owners.values() if owner.active and owner.access.is_known}
 
     def place_if_waiting(self) -> None:
         """Retries the placement of all sessions that wait for one, oldest first."""

@@ -97,8 +97,8 @@ class WeightTracker:
             self._effects.flows.start(self._check())
 
     def _decline_private(self, peer: PeerId, cache: _Cache, objects: Iterable[Sha256]) -> None:
-        """Sends an untrusted PNode to the data service for private weights, which checks its standing at each use. A PNode that hands out
-        pieces cannot: it does not know the standing of others, and its tokens do not expire."""
+        """Sends an untrusted PNode to the data service for private weights, which checks its standing at each use. PNodes give private
+        pieces only to trusted ones, and those of 0.6.0 check nothing but a token that does not expire."""
         node = self._effects.nodes.get(peer)
         if node is not None and reads(self._effects, node, TRUSTED_DATA):
             return
@@ -215,6 +215,7 @@ class WeightTracker:
     def _order(self, peer: PeerId, number: int, source: PeerId) -> None:
         piece, digest = self._pieces[number]
         node = None if source == ORIGIN else self._effects.nodes.get(source)
+        is_public = self._releases.object_privacy(piece.sha256) == PUBLIC_DATA
         order = m.FetchPiece(
             sha256=piece.sha256,
             offset=piece.offset,
@@ -222,6 +223,6 @@ class WeightTracker:
             digest=digest,
             source=source,
             addresses=() if node is None else node.descriptor.addresses,
-            token="" if node is None else piece_token(self._caches[source].secret, piece.sha256),
+            token="" if node is None else piece_token(self._caches[source].secret, piece.sha256, public=is_public),
         )
         self._effects.send(peer, order)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any
 
@@ -45,6 +45,14 @@ class DownloadAcks:
             yield services_pb2.GetObject(start=self._position)
 
 
+CheckReader = Callable[[Any, Any], None]
+"""Gets the context of a call to a PNode and its ``GetObject``. Raises :class:`~dcnr.errors.Refused` if the caller may not have it."""
+
+
+def check_nobody(_context: Any, _request: Any) -> None:
+    """The :data:`CheckReader` of an orchestrator, whose data service checks its callers itself."""
+
+
 async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGenerator[bytes]]:
     """Open the object that a ``GetObject`` asks for. Returns its size and chunks; raises :class:`WireError` for a start outside it."""
     if request.start < 0:
@@ -57,13 +65,20 @@ async def open_object(data: ObjectService, request: Any) -> tuple[int, AsyncGene
 
 
 async def serve_read(
-    data: ObjectService, limits: Limits, uplink: Uplink, watch: Watch, _requests: Any, context: Any
+    data: ObjectService,
+    limits: Limits,
+    uplink: Uplink,
+    watch: Watch,
+    _requests: Any,
+    context: Any,
+    check_reader: CheckReader = check_nobody,
 ) -> None:
     """Handle ``Data.ReadObject`` on a PNode: stream an object in pieces, as fast as the reader's acknowledgments allow."""
     request = await transport.read(context)
     if request is transport.EOF:
         return
     check_caller = watch(context)
+    check_reader(context, request)
     size, chunks = await open_object(data, request)
     window = ConnectionWindow(limits, uplink)
     sent = arrived = request.start

@@ -38,7 +38,7 @@ from dcnr.transport.grpc import status, transport
 from dcnr.transport.grpc.channel import call_kind
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
-from dcnr.transport.grpc.downloads import open_object, serve_read
+from dcnr.transport.grpc.downloads import CheckReader, check_nobody, open_object, serve_read
 from dcnr.transport.grpc.generated import link_pb2, messages_pb2, services_pb2
 from dcnr.transport.grpc.links import LinkHub
 from dcnr.transport.grpc.relay import Relay
@@ -157,6 +157,10 @@ async def serve(
         if security is not None:
             security.admit(context, call)
 
+    def check_reader(context: Any, request: services_pb2.GetObject) -> None:
+        if security is not None:
+            security.community.check_peer_read(security.authenticate(context), request.key, request.token)
+
     # A quarter of the descriptors stays for the store, the home, and the connections that this process opens.
     connections = min(machine.descriptor_limit() * 3 // 4, _CONNECTIONS_MOST)
     options = [*transport.server_options(hub.limits), ("grpc.max_allowed_incoming_connections", connections)]
@@ -180,7 +184,8 @@ async def serve(
         methods |= _object_methods(data, hub.limits, admit, None, watch, data.authorize)
         handlers.append(_handler(_DATA, methods, admit))
     elif objects is not None:
-        handlers.append(_handler(_DATA, _object_methods(objects, hub.limits, admit, hub.uplink, watch), admit))
+        methods = _object_methods(objects, hub.limits, admit, hub.uplink, watch, None, check_reader)
+        handlers.append(_handler(_DATA, methods, admit))
     if answers is not None:
         handlers.append(_handler(_SERVING, {"Answer": _answer(answers, watch)}, admit))
     handlers.append(_handler(REACHABILITY, hub.dial_back.methods, admit))
@@ -507,9 +512,10 @@ def _object_methods(
     uplink: Uplink | None = None,
     watch: status.Watch = status.watch_nobody,
     authorize: Callable[[Caller | None, str], Awaitable[bool]] | None = None,
+    check_reader: CheckReader = check_nobody,
 ) -> dict[str, Callable[..., Any]]:
     """Returns the RPC handlers for uploads and downloads of objects. ``uplink``: a PNode's send window; ``None`` for an orchestrator.
-    ``authorize``: as in :class:`~dcnr.runtime.ports.DataService`; ``None`` for a PNode, where tokens alone decide."""
+    ``authorize``: as in :class:`~dcnr.runtime.ports.DataService`; ``None`` for a PNode, which has ``check_reader`` instead."""
 
     async def check(context: Any, key: str) -> None:
         """Authorize an upload: dataset shards need the right to add datasets. A session's token only works for those who may read it."""
@@ -536,6 +542,7 @@ def _object_methods(
 
     async def get_object(request: services_pb2.GetObject, context: Any) -> AsyncIterator[Any]:
         caller = watch(context)
+        check_reader(context, request)
         is_public = authorize is not None and await authorize(caller(), request.key)
         # Nobody checks who uses a presigned URL.
         if (
@@ -560,7 +567,9 @@ def _object_methods(
         "SendObject": receiver.serve,
         "GetObject": get_object,
     }
-    return methods if uplink is None else methods | {"ReadObject": partial(serve_read, data, limits, uplink, watch)}
+    if uplink is None:
+        return methods
+    return methods | {"ReadObject": partial(serve_read, data, limits, uplink, watch, check_reader=check_reader)}
 
 
 async def _uploaded(first: Any, context: Any) -> AsyncGenerator[bytes]:

@@ -313,8 +313,32 @@ class PeerBlocked(_message.Message):
     single_copy: bool
     def __init__(self, peer: _Optional[str] = ..., undo: bool = ..., single_copy: bool = ...) -> None: ...
 
+class MachineStanding(_message.Message):
+    __slots__ = ("subject", "reader")
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
+    READER_FIELD_NUMBER: _ClassVar[int]
+    subject: str
+    reader: Reader
+    def __init__(self, subject: _Optional[str] = ..., reader: _Optional[_Union[Reader, _Mapping]] = ...) -> None: ...
+
+class SessionPrivacy(_message.Message):
+    __slots__ = ("session", "privacy")
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    PRIVACY_FIELD_NUMBER: _ClassVar[int]
+    session: str
+    privacy: Privacy
+    def __init__(self, session: _Optional[str] = ..., privacy: _Optional[_Union[Privacy, _Mapping]] = ...) -> None: ...
+
+class ReadRights(_message.Message):
+    __slots__ = ("machines", "sessions")
+    MACHINES_FIELD_NUMBER: _ClassVar[int]
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    machines: _containers.RepeatedCompositeFieldContainer[MachineStanding]
+    sessions: _containers.RepeatedCompositeFieldContainer[SessionPrivacy]
+    def __init__(self, machines: _Optional[_Iterable[_Union[MachineStanding, _Mapping]]] = ..., sessions: _Optional[_Iterable[_Union[SessionPrivacy, _Mapping]]] = ...) -> None: ...
+
 class CommunityNews(_message.Message):
-    __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known", "trusted_until_unix_s", "person")
+    __slots__ = ("charters", "blocked", "revoked", "operator", "operator_known", "trusted_until_unix_s", "person", "rights")
     CHARTERS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
@@ -322,6 +346,7 @@ class CommunityNews(_message.Message):
     OPERATOR_KNOWN_FIELD_NUMBER: _ClassVar[int]
     TRUSTED_UNTIL_UNIX_S_FIELD_NUMBER: _ClassVar[int]
     PERSON_FIELD_NUMBER: _ClassVar[int]
+    RIGHTS_FIELD_NUMBER: _ClassVar[int]
     charters: _containers.RepeatedScalarFieldContainer[bytes]
     blocked: _containers.RepeatedScalarFieldContainer[str]
     revoked: _containers.RepeatedScalarFieldContainer[str]
@@ -329,7 +354,8 @@ class CommunityNews(_message.Message):
     operator_known: bool
     trusted_until_unix_s: int
     person: str
-    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ..., trusted_until_unix_s: _Optional[int] = ..., person: _Optional[str] = ...) -> None: ...
+    rights: ReadRights
+    def __init__(self, charters: _Optional[_Iterable[bytes]] = ..., blocked: _Optional[_Iterable[str]] = ..., revoked: _Optional[_Iterable[str]] = ..., operator: _Optional[str] = ..., operator_known: bool = ..., trusted_until_unix_s: _Optional[int] = ..., person: _Optional[str] = ..., rights: _Optional[_Union[ReadRights, _Mapping]] = ...) -> None: ...
 
 class PublishCharter(_message.Message):
     __slots__ = ("charters",)
