@@ -138,7 +138,7 @@ def test_a_pipeline_with_trimmed_microbatches_has_the_bits_of_the_oracle_and_pas
         pytest.param("float32", "1G", "the sum of the gradients", id="sum", marks=pytest.mark.trial(long=True)),
         pytest.param("float32", str(ROOM), "between VNodes", id="stage"),
         pytest.param("int8", "1G", "the sum of the gradients", id="sum on int8"),
-        pytest.param("int8", "1100000", "between VNodes", id="stage on int8", marks=pytest.mark.trial(long=True)),
+        pytest.param("int8", "900000", "between VNodes", id="stage on int8", marks=pytest.mark.trial(long=True)),
     ],
 )
 def test_a_liar_is_proven_wrong_by_evidence_that_only_names_the_base(

@@ -61,16 +61,17 @@ def test_lora_with_a_noisy_contributor_has_the_honest_bits(processes: Processes,
 @pytest.mark.trial(long=True)
 @pytest.mark.timeout(400)
 def test_lora_with_a_noisy_stage_has_the_honest_bits(processes: Processes, tmp_path: Path) -> None:
-    """The first lie is in the ninth microbatch of step 3. The auditor is drained at first, so that it gets no stage."""
+    """The first lie is in the ninth microbatch of step 3. The spare is drained at first, so that the liar gets a stage."""
     address, untrusted, trusted = community(processes)
     liar = start_pnode(processes, "liar", untrusted, "--misbehave", "noise", "--memory", ROOM)
-    start_pnode(processes, "trusted", trusted, "--memory", ROOM)
-    auditor = start_pnode(processes, "auditor", trusted, "--memory", ROOM)
+    start_pnode(processes, "host", untrusted, "--memory", ROOM)
+    start_pnode(processes, "auditor", trusted, "--memory", ROOM)
+    spare = start_pnode(processes, "spare", untrusted, "--memory", ROOM)
     with dcnr.connect(address) as client:
-        wait_for_nodes(client, 3)
-        client.drain(auditor.peer)
+        wait_for_nodes(client, 4)
+        client.drain(spare.peer)
         run = train(client, tmp_path, batch_size=9, microbatches=9, checkpoint_every=ENDLESS)
         until(lambda: run.info().placement)
         assert liar.peer in {place.peer for place in run.info().placement}
-        client.drain(auditor.peer, on=False)
+        client.drain(spare.peer, on=False)
         assert_caught_without_a_wrong_bit(client, run, liar.peer)
