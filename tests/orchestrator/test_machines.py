@@ -6,8 +6,10 @@ import pytest
 
 from dcnr.errors import Refused
 from dcnr.membership.callers import ACCESS, ANYBODY, MEMBER, Caller, authorize
-from dcnr.membership.identity import peer_of
+from dcnr.membership.community import PROOF, admit
+from dcnr.membership.identity import peer_of, sign
 from dcnr.membership.invite import invite_id
+from dcnr.model.graph import json_bytes
 from dcnr.orchestrator.inference.models import ServedModels
 from dcnr.people.directory import Directory, key_sha256
 from dcnr.protocol import messages as m
@@ -15,7 +17,7 @@ from dcnr.runtime.keys import PrivateKey
 from dcnr.transport.grpc.generated import link_pb2, reachability_pb2, relay_pb2, services_pb2
 from dcnr.trust.readers import GUEST, TRUSTED, Reader
 from tests.orchestrator.test_people import Orchestrator
-from tests.transport.community import CHARTER
+from tests.transport.community import CHARTER, ORCHESTRATOR, community
 
 HERS, HER_NEXT = "1" * 32, "2" * 32
 
@@ -160,6 +162,17 @@ def test_a_gateway_on_an_untrusted_machine_accepts_only_the_key_of_its_owner():
     club = Club({}).add("Ana", "Ben")
     ana, ben = (one.person for one in club.ask(m.ListPersonalKeys(reader=TRUSTED)).people)
     assert [one.person for one in club.ask(m.ListPersonalKeys(reader=Reader(person=ben))).people] == [ben] != [ana]
+
+
+def test_an_excluded_machine_is_told_to_join_again_and_only_a_person_to_become_a_producer():
+    club, key = community(), PrivateKey(bytes([101]) * 32)
+    club.revoked |= {"hers"}
+    statement = json_bytes({"server": "certificate", "community": club.id, "peer": machine(1)})
+    admission = admit(ORCHESTRATOR, club.id, machine(1), key.key, "hers")
+    for admissions, advice in ((admission,), "`dcnr join INVITE`$"), ((), "--add-producer"):
+        caller = club.caller(m.Proof(proof=sign(key, PROOF, statement), admission=admissions), "certificate")
+        with pytest.raises(Refused, match=advice):
+            club.check_call(caller, "GetStatus")
 
 
 def test_every_rpc_declares_its_callers_and_a_guest_reads_no_document():

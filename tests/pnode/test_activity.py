@@ -137,3 +137,11 @@ def test_throttling_and_too_little_memory_are_named() -> None:
     assert "--memory" not in sentence(small, replace(waits, idle="not used by 'sugar free': its bits would differ"), "")
     full = replace(STATUS, idle="not used by 'run': the disk of its home folder is too full: 1.0 MiB are free")
     assert "--memory" not in sentence(small, full, "")
+
+
+async def test_an_excluded_machine_is_told_neither_to_wait_nor_that_it_helps_as_a_guests() -> None:
+    excluded = replace(ACTIVE, orchestrators=(), hosted={}, excluded=True, away="h:1: its invite was revoked")
+    security = SimpleNamespace(community=SimpleNamespace(operator="", person=""))
+    told: list[str] = []
+    await Narrator(SimpleNamespace(activity=lambda: excluded), told.append, security).update()
+    assert told == ["excluded from the community, whose data is deleted here: h:1: its invite was revoked"]

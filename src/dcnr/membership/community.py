@@ -204,7 +204,14 @@ class Community:
             reader: Reader | None = TRUSTED
         else:
             reader = GUEST if invite is None else self.reader(PeerId(peer), invite)
-        return Caller(peer=PeerId(peer), key=signed.key, roles=roles, invite=invite or "", reader=reader)
+        return Caller(
+            peer=PeerId(peer),
+            key=signed.key,
+            roles=roles,
+            invite=invite or "",
+            has_joined=bool(proof.admission),
+            reader=reader,
+        )
 
     # --- who may do what ------------------------------------------------------------------------------------
 

@@ -23,6 +23,8 @@ class Activity:
     """Addresses of the connected orchestrators."""
     away: str
     """Reason for the last failed attempt to reach an orchestrator."""
+    excluded: bool = False
+    """Whether an orchestrator has refused this PNode as excluded, and none has accepted it since."""
     paused: bool
     drained: bool
     departing: bool
@@ -178,6 +180,8 @@ def _work_sentence(activity: Activity, status: Status | None, reason: str) -> st
         if activity.home_problem:
             text += f", but {_home(activity)}"
         return text
+    if activity.excluded and not activity.linked:
+        return f"excluded from the community, whose data is deleted here: {activity.away}"
     if activity.paused:
         return activity.rest or "paused"
     if not activity.linked:

@@ -338,6 +338,7 @@ class PNodeMachine:
             gpu=process is not None and process.gpu_lanes > 0,
             orchestrators=self._links.linked_addresses(),
             away=self._links.away,
+            excluded=self._home.excluded,
             paused=self._handover.paused,
             rest=self._handover.rest,
             exceeded="memory" if self._shrunk else "disk" if self._hosts and self._home.overflows else "",

@@ -129,7 +129,8 @@ class Narrator:
                 self._mentioned.add(occasional)
                 self._tell(occasional)
         community = None if self.security is None else self.security.community
-        if community is not None and community.operator is not None:
+        # Without a link, the standing may be outdated: a removed person's machine is a guest's just before its exclusion.
+        if activity.linked and community is not None and community.operator is not None:
             told, self._standing = self._standing, trust(community.operator, community.person)
             if self._standing != told:
                 self._tell(self._standing)
@@ -213,7 +214,7 @@ class VolunteerDashboard:
             "name": offered.name or invented(peer),
             "community": community.charter.name,
             "trust": ""
-            if community.operator is None
+            if community.operator is None or activity.excluded
             else _expiry_warning(peer, community) or trust(community.operator, community.person),
             "doing": narrator.doing,
             "doing_unix_s": narrator.since_unix_s,
