@@ -365,6 +365,20 @@ def test_a_session_is_explained_by_its_name(monkeypatch: pytest.MonkeyPatch) -> 
     assert json.loads(result.stdout) == {"found": [info().session, "head"]}
 
 
+@pytest.mark.parametrize("subject", ["mine", "12345678"])
+def test_a_session_says_who_is_left_out_and_why(subject: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    session = replace(info(state="running"), session="12345678abcd", name="mine", left_out="it leaves out a guest")
+    net = MagicMock()
+    net.__enter__.return_value, net.sessions.return_value = net, [session]
+    net.nodes.return_value = [replace(node(), leaving=True)]
+    monkeypatch.setattr("dcnr.cli.explain.open_client", lambda given: net)
+    monkeypatch.setattr("dcnr.planning.explanations.explain_model", lambda net, name: None)
+    monkeypatch.setattr("dcnr.planning.explanations._explain_vnode", MagicMock(side_effect=UnknownName("no VNode")))
+    explained = json.loads(CliRunner().invoke(app, ["explain", subject, "--json"]).stdout)
+    assert (explained["session"], explained["readers"]) == (session.session, session.left_out)
+    assert explained["unused"].startswith(f"{node().descriptor.peer}: it is paused")
+
+
 def test_no_redundancy_is_planned_where_training_refuses_it(monkeypatch: pytest.MonkeyPatch) -> None:
     network = MagicMock()
     network.__enter__.return_value.charters.side_effect = Refused(NO_COMMUNITY)

@@ -44,8 +44,10 @@ def test_a_members_machine_computes_its_share_and_a_guests_joins_when_the_data_i
         assert not node(guest).computed_flops
         assert not list(local.pnodes[2].home.rglob("*.safetensors"))
         model = run.info().network
-        for words in (["status"], ["plan", model, "--data", dataset], ["explain", "1"]):
+        for words in (["status"], ["plan", model, "--data", dataset], ["explain", "1"], ["explain", run.id[:8]]):
             assert f"leaves out {name}, because" in command(*words), words
+        explained = json.loads(command("explain", run.id, "--json"))
+        assert (explained["pnodes"], explained["unused"]) == (", ".join(sorted((trusted, member))), "")
         assert "--public would add it" in command("train", model, "--data", dataset, "--steps", "1", "--detach")
         assert "leaves out" not in command("plan", model, "--data", dataset, "--public")
         assert "only trusted machines and those of members may read" in command("explain", guest)

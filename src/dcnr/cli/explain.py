@@ -1,4 +1,4 @@
-"""``dcnr explain``: why VNodes are where they are, how long a step took, and why a model is split."""
+"""``dcnr explain``: why VNodes are where they are, who works for a session, how long a step took, and why a model is split."""
 
 from __future__ import annotations
 
@@ -13,21 +13,24 @@ from dcnr.cli.connection import open_client
 from dcnr.cli.nodes import gpu_of, group_of, node_state, serving_gpu_of, upload_speed
 from dcnr.cli.options import JsonOption, NetworkOption
 from dcnr.cli.show.output import Verbose, moment, print_fields, print_json, printable, size
-from dcnr.errors import UnknownName
+from dcnr.errors import UnknownName, UsageError
 
 if TYPE_CHECKING:
     from dcnr.client.blocking import Client
-    from dcnr.protocol.messages import NodeInfo
+    from dcnr.protocol.messages import NodeInfo, SessionInfo
 
 _VNODES_SHOWN = 40
 """Most VNodes of a PNode that are listed by name, unless the output is verbose."""
+_SESSION_ID_DIGITS = 8
+"""Digits of a session's id that other commands show."""
 
 
 def explain(
     subject: Annotated[
         str,
         typer.Argument(
-            metavar="VNODE|PNODE|STEP|MODEL", help="A VNode, a PNode's name or id, a step's number, or a served model."
+            metavar="VNODE|PNODE|STEP|SESSION|MODEL",
+            help="A VNode, a PNode's name or id, a step's number, a session's name or id, or a served model.",
         ),
     ],
     session: Annotated[
@@ -37,13 +40,14 @@ def explain(
     network: NetworkOption = None,
     json: JsonOption = False,
 ) -> None:
-    """Explain a VNode, a PNode, a step or a served model.
+    """Explain a VNode, a PNode, a step, a session or a served model.
 
     For a VNode: why it is on its PNode. For a PNode: what it hosts, why, and its memory budget. For a step: where it was computed, and how long it took.
+    For a session: which PNodes work for it, and which are left out, and why.
     For a model: whether it fits into memory, which machines may not read its requests, and while it is served, whether it is split for speed, and the comparison with a whole replica.
     """
     from dcnr.membership.names import Names, name_of
-    from dcnr.planning.explanations import explain_in_session, explain_model
+    from dcnr.planning.explanations import explain_in_session, explain_model, explain_session
 
     with open_client(network) as net:
         every = net.nodes()
@@ -53,8 +57,12 @@ def explain(
             explanation = (
                 _explain_pnode(net, nodes[0]) if len(nodes) == 1 else explain_in_session(net, session, subject)
             )
-        except UnknownName as error:  # Names of machines and models come last, because they can be anything.
-            if len(named) == 1:
+        except UsageError as error:  # Names of machines, sessions and models come last, because they can be anything.
+            if run := _session_named(net, subject):  # Its checkpoint is a model too.
+                explanation = explain_session(net, run) | (explain_model(net, subject) or {})
+            elif not isinstance(error, UnknownName):
+                raise
+            elif len(named) == 1:
                 explanation = _explain_pnode(net, named[0])
             elif model := explain_model(net, subject):
                 explanation = model
@@ -63,7 +71,7 @@ def explain(
             elif net.named_release(subject):  # An older orchestrator only explains the models that are in use.
                 raise UnknownName(f"no gateway or chat uses a model {subject!r}, and {error}") from None
             else:
-                raise UnknownName(f"there is no model {subject!r} to serve, and {error}") from None
+                raise UnknownName(f"there is no PNode, session or model {subject!r}, and {error}") from None
     data_parallel = explanation.pop("data_parallel", False)
     if json:
         print_json(explanation)
@@ -85,6 +93,14 @@ def explain(
                 for name, value in fields.items()
             }
         )
+
+
+def _session_named(net: Client, name: str) -> SessionInfo | None:
+    """Finds a session by its name, or by enough of its id that no step's number is taken for one."""
+    is_id = len(name) >= _SESSION_ID_DIGITS
+    return next(
+        (info for info in net.sessions() if name == info.name or (is_id and info.session.startswith(name))), None
+    )
 
 
 def _explain_pnode(net: Client, info: NodeInfo) -> dict[str, Any]:

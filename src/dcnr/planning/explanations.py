@@ -11,10 +11,11 @@ from typing import Any
 
 from dcnr.client.blocking import Client
 from dcnr.client.description import is_data_parallel
+from dcnr.client.requests import ENDED_STATES
 from dcnr.errors import UnknownName, UsageError
 from dcnr.ids import PeerId, VNodeId
 from dcnr.model.rewrite import computed_in
-from dcnr.model.types import nearest
+from dcnr.model.types import fewer, nearest
 from dcnr.orchestrator.placement.cost import predicted
 from dcnr.orchestrator.placement.problem import LINK_BYTES_PER_S, Problem
 from dcnr.orchestrator.placement.search import solve
@@ -25,6 +26,8 @@ from dcnr.protocol.messages import EventRecord, NodeInfo, SessionInfo
 from dcnr.session.events import StepDone
 from dcnr.session.log import PLACING, Entry, Spot
 from dcnr.session.record import Record
+
+_NOT_NEEDED = "the session does not need it, or it has other work"
 
 
 def explain_in_session(net: Client, session: str | None, subject: str) -> dict[str, Any]:
@@ -39,6 +42,27 @@ def explain_in_session(net: Client, session: str | None, subject: str) -> dict[s
     if chosen.left_out:
         found["readers"] = chosen.left_out
     return found | {"idle": idle_remark(net, chosen)} if found.get("data_parallel") else found
+
+
+def explain_session(net: Client, info: SessionInfo) -> dict[str, Any]:
+    """Says which PNodes work for a session. For an unfinished one, also says which connected ones do not, and why."""
+    explanation: dict[str, Any] = {"session": info.session, "state": _waits(info)}
+    if info.state in ENDED_STATES:
+        return explanation
+    working = {spot.peer for spot in info.placement if info.state != "waiting"} | {twin.twin for twin in info.twins}
+    unused: dict[str, list[str]] = {}
+    for node in readers(net.nodes(), privacy_of(info)):
+        peer = node.descriptor.peer
+        part = next((part for part in node.contributions if part.session == info.session), None)
+        if part is not None and part.computes:
+            working.add(peer)
+        elif peer not in working and node.colour != "gone":
+            unused.setdefault(part.state if part else unfit_reason(node) or node.idle or _NOT_NEEDED, []).append(peer)
+    return explanation | {
+        "pnodes": ", ".join(sorted(working)),
+        "readers": info.left_out or "every connected PNode may read it",
+        "unused": "; ".join(f"{', '.join(fewer(peers))}: {why}" for why, peers in unused.items()),
+    }
 
 
 def explain_model(net: Client, name: str) -> dict[str, Any] | None:
