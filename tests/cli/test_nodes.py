@@ -15,10 +15,14 @@ import pytest
 from dcnr.cli.explain import _explain_pnode
 from dcnr.cli.nodes import _credit, _drained, node_state, nodes
 from dcnr.cli.show.health import warnings
+from dcnr.client.blocking import Client
+from dcnr.errors import Refused
 from dcnr.ids import Incarnation, PeerId, SessionId
 from dcnr.membership.names import invented
+from dcnr.protocol import messages as m
 from dcnr.protocol.messages import Capabilities, ContributorState, Credit, CreditList, Descriptor, NodeInfo, Status
 from tests.cli.test_usage import dcnr
+from tests.client.fake import FakeNetwork
 
 
 def node(peer: str = "p", name: str = "", **changed: Any) -> NodeInfo:
@@ -177,3 +181,15 @@ def test_a_pnode_is_found_by_its_name_unless_another_one_has_it(command: str, mo
     assert f"PNode ana ({'a' * 12})" in dcnr("nodes", command, "ana", "--undo").stdout
     assert "2 PNodes have the name 'ben'" in dcnr("nodes", command, "ben").stderr
     assert asked == ["a" * 40]
+
+
+@pytest.mark.parametrize("is_administrator", [True, False])
+def test_only_an_administrator_sees_whose_a_machine_is(is_administrator: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    network = FakeNetwork()
+    network.answers[m.ListNodes] = m.NodeList(nodes=(node("p", untrusted=True, person="her id"),))
+    hers = m.MachineInfo(machine="p", name="", connected=True, trusted=False, owner="Ana")
+    network.answers[m.ListMachines] = m.MachineList(machines=(hers,)) if is_administrator else Refused("no producer")
+    toolkit = replace(network.toolkit(), open_calls=lambda _: network)
+    monkeypatch.setattr("dcnr.cli.nodes.open_client", lambda _: Client("here:1", toolkit))
+    listed = json.loads(dcnr("nodes", "--json").stdout)
+    assert (listed["standing"], listed["owner"]) == ("member", "Ana" if is_administrator else None)

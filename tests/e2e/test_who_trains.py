@@ -48,6 +48,7 @@ def test_a_members_machine_computes_its_share_and_a_guests_joins_when_the_data_i
             assert f"leaves out {name}, because" in command(*words), words
         explained = json.loads(command("explain", run.id, "--json"))
         assert (explained["pnodes"], explained["unused"]) == (", ".join(sorted((trusted, member))), "")
+        assert "member (Olga)" in command("nodes")
         assert "--public would add it" in command("train", model, "--data", dataset, "--steps", "1", "--detach")
         assert "leaves out" not in command("plan", model, "--data", dataset, "--public")
         assert "only trusted machines and those of members may read" in command("explain", guest)

@@ -16,7 +16,7 @@ from dcnr.cli import pnode_argument
 from dcnr.cli.connection import open_client
 from dcnr.cli.layers import has_subcommand
 from dcnr.cli.options import JsonOption, NetworkOption
-from dcnr.cli.show.guests import standing
+from dcnr.cli.show.guests import owners_of, standing, with_owner
 from dcnr.cli.show.health import print_disks
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import Verbose, moment, print_json, print_table, printable, say, size, warn
@@ -55,7 +55,7 @@ def nodes(
     States: green (responds), yellow (silent for a moment), unreachable (connected, but clients cannot reach it), gone (lost or ended), leaving (hands over its VNodes), paused (by its
     volunteer or their limits), distrusted (gets no inference requests, because a trusted PNode has contradicted it), quarantined (gets no
     work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke --members`).
-    In a community, also shows whether they are trusted (`dcnr trust`), and otherwise a member's or a guest's.
+    In a community, also shows whether they are trusted (`dcnr trust`), and otherwise a member's or a guest's. Producers and governors see the names of their owners.
     """
     if has_subcommand(context):
         return
@@ -71,6 +71,7 @@ def nodes(
             _credit(net, export, json=json)
             return
         infos = net.nodes()
+        owners = owners_of(net, infos)
         present = [info for info in infos if info.colour != "gone" and not info.excluded]
         none_trusted = bool(present) and all(info.untrusted for info in present) and not json
         may_certify = none_trusted and is_operator(net)
@@ -117,6 +118,7 @@ def nodes(
                     "contributions": [asdict(contribution) for contribution in info.contributions],
                     "trusted": not info.untrusted,
                     "standing": standing(info),
+                    "owner": owners.get(info.descriptor.peer),
                     "excluded": info.excluded,
                     "operator": info.operator,
                     "version": info.capabilities.version or None,
@@ -140,7 +142,7 @@ def nodes(
                 name_of(info),
                 node_state(info),
                 len(info.vnodes),
-                *((standing(info),) if community else ()),
+                *((with_owner(standing(info), owners.get(info.descriptor.peer, "")),) if community else ()),
                 in_words(info.descriptor.addresses),
                 info.capabilities.threads,
                 size(info.memory_free_bytes),

@@ -14,6 +14,7 @@ from dcnr.cli import session_export
 from dcnr.cli.connection import open_client
 from dcnr.cli.options import JsonOption, LogDirOption, NetworkOption, SessionArgument
 from dcnr.cli.show.curves import MARKS, draw
+from dcnr.cli.show.guests import owners_of, with_owner
 from dcnr.cli.show.mirror import tell_mirrored
 from dcnr.cli.show.output import (
     EXIT_FAILURE,
@@ -96,7 +97,12 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
         run = net.session(session)
         info, files = run.info(), run.files()
         nodes = () if json else net.nodes()
+        owners = owners_of(net, nodes)
     names = Names(nodes, ids=Verbose.on)
+
+    def machine(peer: str) -> str:
+        return with_owner(names.of(peer[:12]), owners.get(peer, ""))
+
     record = json_module.loads(files.record)
     recorded = Record.from_bytes(files.record).recipe
     recipe = trained(recorded, map(Entry.from_bytes, files.entries)).to_json()
@@ -145,9 +151,9 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
     if info.faults or info.distrusted:
         say("PNodes that have failed; the session continued without them")
     for fault in info.faults:
-        say(printable(f"  {names.of(fault.peer[:12])}: {names.in_text(fault.reason)}"))
+        say(printable(f"  {machine(fault.peer)}: {names.in_text(fault.reason)}"))
     for peer in sorted(set(info.distrusted) - {fault.peer for fault in info.faults}):
-        say(printable(f"  {names.of(peer[:12])}: distrusted, because a trusted PNode got another result"))
+        say(printable(f"  {machine(peer)}: distrusted, because a trusted PNode got another result"))
     if source := Record.from_bytes(files.record).init:
         say(f"started with the weights of {shown_source(source, info.init_release)}")
     say("recipe")
@@ -161,10 +167,10 @@ def show(session: SessionArgument, network: NetworkOption = None, json: JsonOpti
         print_fields({f"  {node}": kind for node, kind in optimizers.items()})
     say("placement")
     for peer in sorted(set(placement.values())):
-        twin = f" and {names.of(twins[peer][:12])}" if peer in twins else ""
+        twin = f" and {machine(twins[peer])}" if peer in twins else ""
         hosted = [vnode for vnode, host in placement.items() if host == peer]
         whole = len(hosted) == len(placement) > 100  # The names of a pretrained model's VNodes would fill the screen.
-        say(f"  {names.of(peer[:12])}{twin}: {f'all {len(hosted)} VNodes' if whole else ' '.join(hosted)}")
+        say(f"  {machine(peer)}{twin}: {f'all {len(hosted)} VNodes' if whole else ' '.join(hosted)}")
 
 
 @app.command("follow")

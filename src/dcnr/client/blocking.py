@@ -267,6 +267,7 @@ class Client(Blocking[AsyncClient]):
     decide_machine = waits(AsyncClient.decide_machine)
     propose_machine = waits(AsyncClient.propose_machine)
     machines = waits(AsyncClient.machines)
+    machine_owners = waits(AsyncClient.machine_owners)
     tie_invite = waits(AsyncClient.tie_invite)
     submission = waits(AsyncClient.submission)
     submissions = iterates(AsyncClient.submissions)

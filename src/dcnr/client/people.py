@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 from collections.abc import AsyncGenerator
 from contextlib import suppress
@@ -10,7 +11,7 @@ from typing import Any
 
 from dcnr.client.documents import DocumentRequests
 from dcnr.client.ports import Progress
-from dcnr.errors import NoCapacity, NotInThisVersion, UnknownName, UsageError
+from dcnr.errors import DCNRError, NoCapacity, NotInThisVersion, UnknownName, UsageError
 from dcnr.ids import PeerId
 from dcnr.membership.invite import SECRET_CHARACTERS
 from dcnr.people.directory import KEY_BYTES, KEY_PREFIX, key_sha256
@@ -20,6 +21,9 @@ from dcnr.people.votes import QUOTA
 from dcnr.protocol import messages as m
 from dcnr.session.checkpoint import checkpoint_named
 from dcnr.session.release import CURRENT, check_release_name
+
+_OWNERS_PATIENCE_S = 3.0
+"""Time for which a list of PNodes waits for the names of their owners, which a standby does not tell."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,6 +137,13 @@ class PeopleRequests(DocumentRequests):
     async def machines(self) -> tuple[m.MachineInfo, ...]:
         """The community's machines, with their owners."""
         return (await self.expect(m.ListMachines(), m.MachineList)).machines
+
+    async def machine_owners(self) -> dict[str, str]:
+        """The name of each machine's owner, by its id; none unless this client is an administrator's, and the store answers."""
+        with suppress(DCNRError, TimeoutError):
+            async with asyncio.timeout(_OWNERS_PATIENCE_S):
+                return {info.machine: info.owner for info in await self.machines() if info.owner}
+        return {}
 
     async def approved_examples(self) -> AsyncGenerator[m.ApprovedList]:
         """Yield the approved submissions in pages, the oldest first. There is at least one page."""

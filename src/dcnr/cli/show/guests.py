@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from dcnr.cli.show.output import printable
+
 if TYPE_CHECKING:
+    from dcnr.client.blocking import Client
     from dcnr.protocol.messages import NodeInfo
 
 ADVICE = (
@@ -20,6 +23,16 @@ def standing(info: NodeInfo) -> str:
     if not info.untrusted:
         return "trusted"
     return "member" if info.person else "guest"
+
+
+def owners_of(net: Client, nodes: Iterable[NodeInfo]) -> dict[str, str]:
+    """Returns the names of the people who own PNodes, by the ids of those. Only administrators learn them."""
+    return net.machine_owners() if any(info.person for info in nodes) else {}
+
+
+def with_owner(text: str, owner: str) -> str:
+    """Adds the name of a machine's owner, if it is known, to a text about that machine."""
+    return f"{text} ({printable(owner)})" if owner else text
 
 
 def members_among(nodes: Iterable[NodeInfo]) -> list[str]:
