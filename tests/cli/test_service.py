@@ -28,8 +28,10 @@ from dcnr.cli.service import lifecycle
 from dcnr.cli.service.definition import THIS_VERSION, Service, installed
 from dcnr.cli.service.unit import unit_text
 from dcnr.errors import UsageError
+from dcnr.membership.community import COMMUNITY
+from dcnr.roles.state import joined_home
 from dcnr.system import settings
-from dcnr.system.home_lock import named_user
+from dcnr.system.home_lock import named_user, user_of
 from dcnr.system.totals import Totals
 from dcnr.transport.grpc import credentials, status
 from tests.children import is_alive
@@ -329,6 +331,22 @@ def test_a_stopped_service_keeps_its_options_and_starts_again() -> None:
     assert "has been started" in run("service", "start", "orchestrator")
     assert named_user(Path(service.home)) not in (0, first)
     assert installed() == [service]
+
+
+@pytest.mark.parametrize(("community", "is_replaced"), [(INVITE.community, True), ("b" * 64, False)])
+def test_a_members_command_replaces_a_pnode_of_her_community_in_a_terminal(community: str, is_replaced: bool) -> None:
+    home = joined_home()
+    home.mkdir(parents=True)
+    (home / COMMUNITY).write_text(json.dumps({"community": community, "addresses": [], "charters": []}))
+    program = (
+        "import pathlib, sys; from dcnr.system.home_lock import lock_home; "
+        "lock_home(pathlib.Path(sys.argv[1])); print(flush=True); sys.stdin.read()"
+    )
+    words = sys.executable, "-c", program, home / "lock"
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as foreground:
+        foreground.stdout.readline()
+        defined("join", str(INVITE))
+        assert user_of(home) == (0 if is_replaced else foreground.pid)
 
 
 def test_a_stopped_unit_does_not_start_at_boot(tmp_path: Path, tools: Path) -> None:

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
 
 _SEARCH_S = 3.0
 """Time to search the local network for communities, which answer in less than a second."""
-_END_S = 30.0
-"""Time that ``dcnr leave`` waits for the PNode to exit, which may take 20 s to hand over its work."""
 
 
 @headings(
@@ -317,9 +315,7 @@ def pause(
 
 def leave(home: PNodeHomeOption = None) -> None:
     """Leave the community. Ends the PNode and deletes the files of its sessions, models and documents; its identity stays in its home folder."""
-    import psutil
-
-    from dcnr.cli.service.lifecycle import remove_services_of
+    from dcnr.cli.service.lifecycle import end_pnode, remove_services_of
     from dcnr.roles.forgetting import forget_documents
     from dcnr.roles.joining import leave as forget
     from dcnr.system.home_cleanup import clear
@@ -328,13 +324,7 @@ def leave(home: PNodeHomeOption = None) -> None:
     folder = home or joined_home()
     community = _joined(folder).community
     remove_services_of(folder)
-    process = user_of(folder)
-    if process:
-        with suppress(ProcessLookupError, psutil.NoSuchProcess, psutil.TimeoutExpired):
-            processes.request_stop(process)
-            psutil.Process(process).wait(_END_S)
-    if user_of(folder):
-        raise Unavailable(f"process {process} has not ended yet: try again")
+    end_pnode(folder)
     forget_documents(folder)
     forget(folder)
     clear(folder)

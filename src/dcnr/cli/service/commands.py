@@ -47,7 +47,7 @@ def install(
     """Start a command as a service, now and at each boot or sign-in.
 
     For a volunteer: `dcnr service install join INVITE`. It uses systemd, launchd or the Task Scheduler, and without them a detached
-    process. Installing it again replaces its options.
+    process. Installing it again replaces its options. It takes the place of a `dcnr join` that runs in a terminal.
     """
     from dcnr.cli.service import lifecycle
     from dcnr.cli.service.awake import report_sleep_test
@@ -75,6 +75,9 @@ def install(
         *map(parsed.params.get, ("listen", "charter", "commands", "insecure"))
     ):
         advise_founder(Path(service.home))
+    if name == "join":
+        invite = parsed.params["invite"]
+        lifecycle.replace_foreground(Path(service.home), read_invite(invite).community if invite else "")
     warn(f"starting `dcnr {name}`")
     lifecycle.install(service)
     say(f"service {service.name} runs ({service.manager}), with home {service.home}")

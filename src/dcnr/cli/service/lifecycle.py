@@ -20,10 +20,11 @@ from dcnr.cli.service.task_scheduler import TaskScheduler
 from dcnr.cli.show.output import say, warn
 from dcnr.errors import Unavailable
 from dcnr.membership.invite import is_invite
-from dcnr.platform import files
+from dcnr.platform import files, processes
 from dcnr.roles.state import orchestrator_store
 from dcnr.store.reserve import release_if_full
-from dcnr.system.home_lock import last_user
+from dcnr.system.home import community_of
+from dcnr.system.home_lock import last_user, user_of
 
 MANAGERS: dict[str, Manager] = {
     "systemd-user": Systemd(system=False),
@@ -93,6 +94,28 @@ def remove_services_of(home: Path) -> None:
             say(f"service {service.name} has ended and is removed")
 
 
+def end_pnode(home: Path) -> None:
+    """Ends the PNode with this home, if one runs and is no service. Raises :class:`Unavailable` if that takes too long."""
+    process, deadline = user_of(home), time.monotonic() + STOP_S
+    if process:
+        with suppress(ProcessLookupError):
+            processes.request_stop(process)
+    while user_of(home):
+        if time.monotonic() > deadline:
+            raise Unavailable(f"process {process} has not ended yet: try again")
+        threading.Event().wait(POLL_S)
+
+
+def replace_foreground(home: Path, community: str) -> None:
+    """Ends a ``dcnr join`` in a terminal, so that a service can have its home. One of another ``community`` than this ('' = any)
+    goes on, because the service could not start."""
+    known, process = community_of(home), user_of(home)
+    is_service = any(Path(service.home) == home and MANAGERS[service.manager].pid(service) for service in installed())
+    if process and not is_service and known is not None and community in ("", known.community):
+        warn(f"ending this machine's PNode, process {process}: the service takes its place")
+        end_pnode(home)
+
+
 def _start(service: Service) -> None:
     """Starts a service and waits until it is ready. Raises :class:`Unavailable` if it ends or hangs before that."""
     manager = MANAGERS[service.manager]
@@ -131,11 +154,11 @@ def _is_ready(service: Service, pid: int, waited_s: float) -> bool:
     home = Path(service.home)
     try:
         first = psutil.Process(pid)
-        processes = {process.pid: process for process in (first, *first.children(recursive=True))}
+        family = {process.pid: process for process in (first, *first.children(recursive=True))}
         if service.command == "up":
-            return any(note.pid in processes for note in running_networks())
+            return any(note.pid in family for note in running_networks())
         # Start times cannot be compared: in a container, a sandboxed unit may see another boot id.
-        if (process := processes.get(last_user(home))) is None:
+        if (process := family.get(last_user(home))) is None:
             return False
         joined = (home / COMMUNITY).exists() if service.command == "standby" else is_member(home)
         if any(word == "--lan" or is_invite(word) for word in service.arguments) and not joined:
