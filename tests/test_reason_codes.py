@@ -26,7 +26,7 @@ RELEASED = {
     "a pipeline stage has got data that it cannot use: expected finite activations for each row": "stage_unusable",
     "not used for 'a': it needs torch, which is not installed on this PNode; for 'b': its disk limit": "no_torch",
     "PNode a: a guest's machine, which may not read the request": "left_out",
-    "a member's machine, which may not read the request; a trusted PNode could audit the machines of members": "members_left_out",
+    "it may not read the request; a trusted PNode could audit the machines of members": "members_left_out",
     "it has links to enough others": "surplus_link",
     "the auditor cannot host it: other work needs the auditor": "audit_preempted",
     "torch 2.9.0 finds no such device": "no_gpu",

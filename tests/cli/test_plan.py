@@ -367,7 +367,7 @@ def test_a_session_is_explained_by_its_name(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.parametrize("subject", ["mine", "12345678"])
 def test_a_session_says_who_is_left_out_and_why(subject: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    session = replace(info(state="running"), session="12345678abcd", name="mine", left_out="it leaves out a guest")
+    session = replace(info(state="running"), session="12345678ab", name="mine", left_out="it leaves out a guest")
     net = MagicMock()
     net.__enter__.return_value, net.sessions.return_value = net, [session]
     net.nodes.return_value = [replace(node(), leaving=True)]

@@ -81,7 +81,7 @@ class Library:
 
     @property
     def may_be_quoted(self) -> bool:
-        """Whether a conversation may quote a document or a correction: no orchestrator has said that there never was one."""
+        """Whether a conversation may quote a document or a correction, as far as orchestrators have told."""
         return self._revision != NEVER_ANY
 
     @property

@@ -79,7 +79,8 @@ def current_date() -> str:
 
 def allowed_model(model: TextModel, library: Library, sources: Sequence[Source]) -> TextModel:
     """Returns the model, whose requests are also as private as the documents: earlier answers may quote those, or a
-    correction, even without ``sources`` and after their withdrawal. Call it after the search, which refreshes the library's copy of the charter's rule."""
+    correction, even without ``sources`` and after their withdrawal. Call it after the search, which refreshes
+    the library's copy of the charter's rule."""
     return for_documents(model, library) if sources or library.may_be_quoted else model
 
 

@@ -1,4 +1,4 @@
-"""``dcnr explain``: why VNodes are where they are, who works for a session, how long a step took, and why a model is split."""
+"""``dcnr explain``: the reasons for a VNode's place, a step's time, a session's PNodes, and a model's split."""
 
 from __future__ import annotations
 

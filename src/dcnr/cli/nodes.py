@@ -55,7 +55,8 @@ def nodes(
     States: green (responds), yellow (silent for a moment), unreachable (connected, but clients cannot reach it), gone (lost or ended), leaving (hands over its VNodes), paused (by its
     volunteer or their limits), distrusted (gets no inference requests, because a trusted PNode has contradicted it), quarantined (gets no
     work, because its results were wrong), excluded (by `dcnr nodes block` or `dcnr invite revoke --members`).
-    In a community, also shows whether they are trusted (`dcnr trust`), and otherwise a member's or a guest's. Producers and governors see the names of their owners.
+    In a community, also shows whether they are trusted (`dcnr trust`), and otherwise a member's or a guest's.
+    Producers and governors see the names of their owners.
     """
     if has_subcommand(context):
         return

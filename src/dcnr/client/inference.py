@@ -151,8 +151,9 @@ class Answers:
                 yield chunk
 
     def _secret_salt(self, params: CompletionParams) -> str:
-        """The request's salt for PNodes. It keeps others from reading cached prompts by the hits of guesses where a PNode does
-        not separate its callers: without a community, and in version 0.6.0. A replica learns it, so it depends on the privacy."""
+        """The request's salt for PNodes. It keeps others from reading cached prompts by the hits of guesses where
+        a PNode does not separate its callers: without a community, and in version 0.6.0. A replica learns it, so
+        it depends on the privacy."""
         scope = f"{params.privacy.audience} {params.privacy.person} {params.cache_salt}"
         return hashlib.blake2b(scope.encode(), key=self._cache_secret, digest_size=16).hexdigest()
 

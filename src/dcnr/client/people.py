@@ -139,7 +139,7 @@ class PeopleRequests(DocumentRequests):
         return (await self.expect(m.ListMachines(), m.MachineList)).machines
 
     async def machine_owners(self) -> dict[str, str]:
-        """The name of each machine's owner, by its id; none unless this client is an administrator's, and the store answers."""
+        """The names of the machines' owners, by machine id. Only administrators get them, and only from the store."""
         with suppress(DCNRError, TimeoutError):
             async with asyncio.timeout(_OWNERS_PATIENCE_S):
                 return {info.machine: info.owner for info in await self.machines() if info.owner}

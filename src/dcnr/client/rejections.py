@@ -46,7 +46,7 @@ class Pretexts:
         return self._counts[replica.peer] % _PRETEXTS_MOST == 0
 
     def in_own_words(self, error: DCNRError, replica: m.Replica, request: m.Ask, model: Definition) -> DCNRError:
-        """Returns a substitute for a replica's error, whose text and reason code nobody can check, so no person may see them."""
+        """Returns a substitute for a replica's error, whose text and reason code nobody can check."""
         pnode = f"untrusted PNode {replica.peer[:12]}"
         match error:
             case NoCapacity():

@@ -32,7 +32,7 @@ class Caller:
     invite: str = ""
     """Id of the invite with which the caller's machine has joined."""
     has_joined: bool = False
-    """Whether the caller has shown an admission, which may have been revoked. It then is a machine, and not a person."""
+    """Whether the caller has shown an admission, even a revoked one. It then is a machine, and not a person."""
     reader: Reader | None = GUEST
     """The caller's standing at the start of the call; ``None`` = the server does not know it yet."""
 
@@ -155,8 +155,9 @@ def _lacks_role(caller: Caller, call: str, access: Access) -> str:
     key = caller.key.hex()
     if call in ("Register", "Link") or (caller.has_joined and not caller.roles):
         return (
-            "this machine is not a member of the community, or was excluded with the invite by which it joined, as when its "
-            "owner is removed. With a new invite it can join: `dcnr leave` ends its PNode if one runs, then `dcnr join INVITE`"
+            "this machine is not a member of the community, or was excluded with the invite by which it joined, "
+            "as when its owner is removed. With a new invite it can join: `dcnr leave` ends its PNode if one runs, "
+            "then `dcnr join INVITE`"
         )
     if access is _GOVERNORS:
         return f"only governors decide about this ({call}), and your key is not one: {key}"

@@ -46,7 +46,7 @@ def auditor_id(model: str) -> str:
 
 
 def callers_salt(caller: str, cache_salt: str) -> str:
-    """The salt under which a PNode caches a text for the client with this peer id. No other client can get hits on it."""
+    """The salt under which a PNode caches a text for the client with this peer id, and for no other."""
     return f"{caller} {cache_salt}"
 
 

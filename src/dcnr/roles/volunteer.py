@@ -129,7 +129,7 @@ class Narrator:
                 self._mentioned.add(occasional)
                 self._tell(occasional)
         community = None if self.security is None else self.security.community
-        # Without a link, the standing may be outdated: a removed person's machine is a guest's just before its exclusion.
+        # Without a link, the standing may be outdated: a machine becomes a guest's just before its exclusion.
         if activity.linked and community is not None and community.operator is not None:
             told, self._standing = self._standing, trust(community.operator, community.person)
             if self._standing != told:

@@ -95,7 +95,7 @@ def remove_services_of(home: Path) -> None:
 
 
 def end_pnode(home: Path) -> None:
-    """Ends the PNode with this home, if one runs and is no service. Raises :class:`Unavailable` if that takes too long."""
+    """Ends the PNode with this home, which is no service, if one runs. Raises :class:`Unavailable` after a timeout."""
     process, deadline = user_of(home), time.monotonic() + STOP_S
     if process:
         with suppress(ProcessLookupError):
@@ -107,8 +107,8 @@ def end_pnode(home: Path) -> None:
 
 
 def replace_foreground(home: Path, community: str) -> None:
-    """Ends a ``dcnr join`` in a terminal, so that a service can have its home. One of another ``community`` than this ('' = any)
-    goes on, because the service could not start."""
+    """Ends a ``dcnr join`` in a terminal, so that a service can have its home. One of another ``community``
+    than this ('' = any) goes on, because the service could not start."""
     known, process = community_of(home), user_of(home)
     is_service = any(Path(service.home) == home and MANAGERS[service.manager].pid(service) for service in installed())
     if process and not is_service and known is not None and community in ("", known.community):

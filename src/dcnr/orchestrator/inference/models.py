@@ -183,8 +183,8 @@ class ServedModels:
         self.reconcile()
 
     def revoke_tokens(self) -> None:
-        """Replaces the access tokens for private weights, because a machine may have lost the right to read them. It may have
-        got a token at any time, also without a PNode."""
+        """Replaces the access tokens for private weights, because a machine may have lost the right to read them.
+        It may have got a token at any time, also without a PNode."""
         private = [served for served in self._loaded_sets() if served.is_private]
         for served in private:
             served.replace_tokens()
