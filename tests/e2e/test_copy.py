@@ -94,8 +94,6 @@ def test_a_member_keeps_a_copy_from_its_invite_until_the_charter_drops_it(proces
     assert inodes(home / "serving") == inodes(copy / "store" / WEIGHTS) != {}
 
     removal = f"dcnr charter propose --remove-standby {state.peer[:12]}"
-    run("nodes", "block", laptop.peer, *network)
-    run("nodes", "block", laptop.peer, "--undo", *network)
     assert removal in run("invite", "revoke", invite, *network).stderr
     run("charter", "propose", "--name", "renamed", *network)
     until(lambda: len(community_of(copy).charters) == 3)
@@ -106,6 +104,22 @@ def test_a_member_keeps_a_copy_from_its_invite_until_the_charter_drops_it(proces
     assert findings(copy) == []
     size_bytes = release.release.size_bytes
     assert size_bytes < Totals.load(home).received_bytes < 2 * size_bytes
+
+
+@pytest.mark.trial
+def test_a_blocked_machine_deletes_its_copy_and_copies_again_once_it_is_admitted(processes):
+    founder = found(processes)
+    network = "--network", founder.address
+    run("people", "add", "Ana", *network)
+    laptop = join(processes, run("invite", "--copy", *network).stdout.strip())
+    people = copy_home(laptop.home) / "store" / "people"
+    await_copy(founder)
+    assert people.exists()
+    run("nodes", "block", laptop.peer, *network)
+    assert "it is excluded" in call(founder, m.GetStatus()).standbys[0].problem
+    until(lambda: not people.exists())
+    run("nodes", "block", laptop.peer, "--undo", *network)
+    until(people.exists)
 
 
 @pytest.mark.trial

@@ -351,23 +351,6 @@ def test_only_the_first_machine_gets_the_secret_of_a_copy_however_often_it_asks(
     assert one.join(10, COPY.join_key) == replace(joined, copy_secret="")
 
 
-@pytest.mark.parametrize("ending", ["block", "its admission", "the copy's invite"])
-def test_a_copy_is_excluded_with_its_machine(ending: str) -> None:
-    office = Office({}, charter=replace(CHARTER, standbys=(bytes(32).hex(),)))
-    admission, for_copy = office.invite(), office.answer(COPY)
-    office.join(10, admission.join_key)
-    office.join(10, COPY.join_key)
-    office.answer(m.BlockPeer(peer=peer_of(PrivateKey(bytes([11]) * 32).key), undo=False))
-    assert office.community.roles(COPY.standby, bytes(32), ())
-    block = m.BlockPeer(peer=peer_of(PrivateKey(bytes([10]) * 32).key), undo=False)
-    revoked = admission if ending == "its admission" else for_copy
-    office.answer(block if ending == "block" else m.RevokeInvite(invite=revoked.invite, members=True))
-    assert not office.community.roles(COPY.standby, bytes(32), ())
-    if ending == "block":
-        office.answer(replace(block, undo=True))
-        assert office.community.roles(COPY.standby, bytes(32), ())
-
-
 def test_a_member_gets_no_copy_by_an_expired_or_revoked_invite() -> None:
     office = Office({})
     office.join(10, office.invite().join_key)

@@ -552,8 +552,8 @@ class OrchestratorMachine:
                 return await admissions.revoke(message)
             case m.ListInvites():
                 return await admissions.list_invites(message.invite)
-            case m.BlockPeer():
-                return await admissions.block(message)
+            case m.BlockPeer() if (machines := self._clients.people.machines) is not None:
+                return await machines.block(message)
             case m.PublishCharter() | m.PublishVoteCharter() | m.PublishAuditCharter():
                 return await admissions.publish(message, self._leases.without_votes)
             case m.Certify():

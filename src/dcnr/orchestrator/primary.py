@@ -23,6 +23,9 @@ from dcnr.people.log import EVIDENCE
 from dcnr.protocol import messages as m
 from dcnr.trust.responses import WrongResponse
 
+_ENDS_RIGHTS = m.BlockPeer | m.RevokeInvite | m.ChangePerson | m.ErasePerson | m.DeliverSetAside | m.AcceptSetAside
+"""The requests that can exclude a machine or remove a person."""
+
 
 class PrimaryRole:
     """The default :class:`~dcnr.orchestrator.role.Role`. Several orchestrators can have it on the same store."""
@@ -45,7 +48,7 @@ class PrimaryRole:
         if parts.operators is not None:
             parts.operators.on_standing_changed.append(self._homes.standing_changed)
         if parts.operators is not None and (machines := parts.clients.people.machines) is not None:
-            parts.operators.on_owners_changed = lambda: parts.effects.flows.start(machines.exclude_removed())
+            parts.operators.on_judged = lambda: parts.effects.flows.start(machines.exclude_lapsed())
         if (audits := parts.response_audits) is not None and parts.ledger is not None:
             withheld = WithheldFindings(parts.effects, parts.distrust, parts.ledger, audits.publish)
             parts.ledger.on_read, audits.evidence_stored = withheld.ledger_read, self._evidence_stored
@@ -82,7 +85,12 @@ class PrimaryRole:
         return False
 
     async def answer(self, request: int, message: m.Message, default: DefaultAnswer) -> m.Message | None:
-        return await default()
+        """Answers a request. If that has ended rights, the reply waits until those that came with them have ended too."""
+        reply, machines = await default(), self._parts.clients.people.machines
+        decision = message.request if isinstance(message, m.AsOrganizer) else message
+        if machines is not None and isinstance(decision, _ENDS_RIGHTS):
+            await machines.exclude_lapsed()
+        return reply
 
     def inventory_reported(self, peer: PeerId, node: Node, inventory: m.Inventory) -> None:
         self._homes.heard(peer, node, inventory)

@@ -6,6 +6,8 @@ that is tied to her proposes all its machines.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from dcnr.errors import NotAdmitted, Refused, UnknownName
 from dcnr.people.directory import DECLINED, OWNED, PROPOSED, Directory, Ownership, Person
 from dcnr.people.log import Entry
@@ -24,6 +26,14 @@ def proposed_to(directory: Directory, machine: str, invite: str) -> str:
     if machine in directory.machines:
         return _person_with(directory, machine, PROPOSED)
     return next((person.id for person in directory.people.values() if invite in person.invites), "")
+
+
+def is_of_removed(directory: Directory, machine: str, invites: Collection[str]) -> bool:
+    """Whether the last person to whom a machine was tied is removed, even if she has never accepted it or has given it up: it may
+    still be in her hands. ``invites``: those that the machine has used."""
+    if (ownership := directory.machines.get(machine)) is not None:
+        return ownership.person in directory.removed
+    return any(invite in person.invites for person in directory.removed.values() for invite in invites)
 
 
 def _person_with(directory: Directory, machine: str, state: str) -> str:

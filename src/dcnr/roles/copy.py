@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import shutil
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -23,7 +24,7 @@ from dcnr.membership.identity import peer_of
 from dcnr.orchestrator.community.charter_log import charter_key
 from dcnr.orchestrator.standby.copy_age import AGE, CopyAge
 from dcnr.platform import processes
-from dcnr.platform.durable import read_file, replace_durably
+from dcnr.platform.durable import read_file, remove, replace_durably
 from dcnr.protocol import messages as m
 from dcnr.roles import flat_memory
 from dcnr.roles.child import open_pipes
@@ -35,7 +36,7 @@ from dcnr.runtime.ports import Store
 from dcnr.session.standby import MirrorCompleted
 from dcnr.store.format import raise_format
 from dcnr.store.mirror import markers
-from dcnr.store.mirror.objects import read
+from dcnr.store.mirror.objects import listed, read
 from dcnr.store.opening import open_store
 from dcnr.store.standby.downloads import Disk, Downloads
 from dcnr.store.standby.follower import Follower
@@ -89,10 +90,10 @@ class _Copy:
         self._unsaved: list[Effect] = []
         self._saved, self._told = b"", ""
         self._charters_read = 0
-        self._restarts = False
+        self._restarts = self._is_excluded = False
 
     async def run(self) -> None:
-        """Copies the store until the follower asks for a new start."""
+        """Copies the store until the follower asks for a new start, or until the copy is excluded, which deletes it."""
         mirror = await open_store(str(self._disk.mirror), {})
         await raise_format(mirror)
         source, served = await markers.source_of(mirror), ServedMirror(mirror)
@@ -113,8 +114,9 @@ class _Copy:
         )
         async with asyncio.TaskGroup() as group:
             tasks = group.create_task(self._follower.run()), group.create_task(self._share_weights())
-            while not self._restarts:
+            while not self._restarts and not (self._is_excluded and await listed(mirror)):
                 await asyncio.sleep(_WATCH_S)
+                self._is_excluded = await self._store_has_excluded()
                 self._tell_status()
                 with suppress(OSError, DCNRError):  # The next round tries again.
                     await self._read_charters()
@@ -122,6 +124,25 @@ class _Copy:
                     await self._find_store()
             for task in tasks:
                 task.cancel()
+        if self._is_excluded:
+            await asyncio.to_thread(self._delete)
+
+    async def _store_has_excluded(self) -> bool:
+        """Whether an orchestrator of the store has refused this copy. A standby may have missed that an exclusion was undone."""
+        for address in sorted(self._follower.excluded_at):
+            with suppress(DCNRError):  # The refusal has dropped what was known of its server.
+                channel = await self._security.open_channel(address, LIMITS.control_bytes)
+                is_store = self._security.is_orchestrator(address)
+                await channel.close()
+                if is_store:
+                    return address in self._follower.excluded_at
+        return False
+
+    def _delete(self) -> None:
+        """Deletes all that was copied. The key stays, so that copying starts anew if the exclusion is undone."""
+        remove(self._home / AGE)
+        shutil.rmtree(self._disk.partial, ignore_errors=True)
+        shutil.rmtree(self._disk.mirror)
 
     async def _share_weights(self) -> None:
         while True:
@@ -153,7 +174,9 @@ class _Copy:
 
     def _tell_status(self) -> None:
         state = self._follower.state()
-        if state.problem:
+        if self._is_excluded:
+            status = "the community has excluded this machine's copy of the store, so its files are deleted"
+        elif state.problem:
             status = f"the copy of the store is behind: {state.problem}"
         elif state.behind_s < 0:
             status = f"copying the community's store to {self._home}"

@@ -80,6 +80,16 @@ class _StoredInvite:
         return self.join_key_sha256 == sha256_of(join_key.encode())
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreCopy:
+    """A copy of the store beside a PNode. It calls with a key of its own, whose id is ``peer``."""
+
+    peer: PeerId
+    invite: str
+    """Id of the invite that has granted the copy."""
+    machine: PeerId
+
+
 def _parse_invite(data: bytes | None) -> _StoredInvite:
     try:
         value = json.loads(data or b"{}")
@@ -132,6 +142,8 @@ class Admissions:
         """The machines that are known here to have joined by each invite, in slot order."""
         self.rights: m.ReadRights | None = None
         """Who may read at PNodes, as they are told."""
+        self._granted: dict[str, PeerId] = {}
+        """The id of the copy that each invite grants, as far as those were read; '' = it grants none."""
 
     def begin(self) -> None:
         """Reads new exclusions, charters and ledger entries from the store, now and every few seconds."""
@@ -270,19 +282,7 @@ class Admissions:
                     f"PNode {peer[:12]} was excluded with all that had joined by invite {invite}: invite it again with `dcnr invite`"
                 )
         await self.append({"peer": peer, "invite": "", "undo": message.undo})
-        await self._block_copies(lambda invite, machine: machine == peer, undo=message.undo)
         return m.PeerBlocked(peer=peer, undo=message.undo)
-
-    async def _block_copies(self, chosen: Callable[[str, PeerId], bool], *, undo: bool = False) -> None:
-        """Blocks the copies of the store that are ``chosen`` by their invite and their machine. Each has a key of its own."""
-        community = self._community
-        listed = await self._effects.listed(_INVITES) if community.standbys else ()
-        keys = [key for key in listed if key.endswith(".json")]
-        for key, data in zip(keys, await self._read_all(keys), strict=True):
-            invite, copy = key.removeprefix(_INVITES).removesuffix(".json"), _parse_invite(data).standby
-            is_due = copy in community.standbys and (copy in community.blocked) == undo
-            if is_due and any(chosen(invite, machine) for machine in await self.joined_by(invite)):
-                await self.append({"peer": copy, "invite": "", "undo": undo})
 
     # --- invites --------------------------------------------------------------------------------------------
 
@@ -329,23 +329,29 @@ class Admissions:
             )
         if await self._effects.read(invite_key(invite)) is None:
             raise UnknownName(f"unknown invite {invite!r}: `dcnr invite list` shows the ids")
-        if message.members:
-            await self.exclude_members(invite)
-        else:
-            await self.append({"peer": "", "invite": invite, "undo": False})
+        await self.append({"peer": "*" if message.members else "", "invite": invite, "undo": False})
         return m.InviteRevoked(invite=invite)
-
-    async def exclude_members(self, invite: str) -> None:
-        """Revokes an invite, and excludes the machines that have joined by it, with their copies."""
-        await self.append({"peer": "*", "invite": invite, "undo": False})
-        if self._community.standbys:
-            excluded = [peer for peer in await self.joined_by(invite) if not (await self.member(peer))[0]]
-            await self._block_copies(lambda own, machine: own == invite or machine in excluded)
 
     async def _closed(self) -> frozenset[str]:
         """The invites that admit no further machine: the revoked ones, and those that a blocked machine could use with a new key."""
         of_blocked = [(await self.member(peer))[1] for peer in sorted(self._community.blocked)]
         return self._community.closed.union(of_blocked)
+
+    async def copies(self) -> list[StoreCopy]:
+        """Returns the copies that the charter names, and whose invites were used."""
+        if not self._community.standbys:
+            return []
+        names = [key.removeprefix(_INVITES) for key in await self._effects.listed(_INVITES)]
+        invites = [name.removesuffix(".json") for name in names if name.endswith(".json")]
+        unread = [invite for invite in invites if invite not in self._granted]
+        for invite, data in zip(unread, await self._read_all(list(map(invite_key, unread))), strict=True):
+            self._granted[invite] = _parse_invite(data).standby
+        return [
+            StoreCopy(peer=self._granted[invite], invite=invite, machine=machine)
+            for invite in invites
+            if self._granted[invite] in self._community.standbys
+            for machine in await self.joined_by(invite)
+        ]
 
     async def joined_by(self, invite: str) -> list[PeerId]:
         """Returns the machines that have used an invite, oldest first."""

@@ -67,7 +67,8 @@ class Operators:
         self._certificates = Certificates()
         self.on_standing_changed: list[Callable[[PeerId], None]] = []
         """Called for a PNode whose trust or owner has changed, or has become known."""
-        self.on_owners_changed: Callable[[], None] = lambda: None
+        self.on_judged: Callable[[], None] = lambda: None
+        """Called whenever the standing of any machine may have changed, also of one that is not connected."""
         self.on_demotion: Callable[[], None] = lambda: None
         """Called when a machine may have lost its trust, a role or its owner, even one that is not connected."""
         self.session_privacies: Callable[[], Mapping[SessionId, Privacy]] = dict
@@ -101,7 +102,6 @@ class Operators:
             self._owners_position = self._owners.position
             owned_before, self._owned = self._owned, self._owners.owned()
             self.judge(may_demote=not owned_before <= self._owned)
-            self.on_owners_changed()
 
     def _standing(self, peer: PeerId, invite: str) -> Reader:
         operator = self._certificates.operator_of(
@@ -163,6 +163,7 @@ class Operators:
         self._judge([peer for peer, node in self._effects.nodes.items() if node.operator_known])
         if may_demote:
             self.on_demotion()
+        self.on_judged()
 
     def _judge(self, peers: Iterable[PeerId]) -> None:
         operators, now_unix_s = frozenset(self._community.charter.operators), self._effects.unix_s()

@@ -13,7 +13,7 @@ from dcnr.membership.community import Community
 from dcnr.membership.identity import is_peer_id
 from dcnr.membership.invite import invite_id
 from dcnr.membership.names import invented, readable
-from dcnr.orchestrator.community.admissions import Admissions
+from dcnr.orchestrator.community.admissions import Admissions, StoreCopy
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.people.stored_log import StoredLog
 from dcnr.people import machines
@@ -53,14 +53,37 @@ class Machines:
     def owned(self) -> set[tuple[str, str]]:
         return {(peer, owner) for peer in self.directory.state.machines if (owner := self.owner_of(PeerId(peer)))}
 
-    async def exclude_removed(self) -> None:
-        """Excludes the machines that a removed person has admitted, unless they have become trusted or another person's."""
+    # --- rights that end with others ------------------------------------------------------------------------
+
+    async def exclude_lapsed(self) -> None:
+        """Excludes the machines that a removed person has admitted, unless they have become trusted or another person's, and the
+        copies of the store that have lapsed. It looks only at the present state, whichever version has made the decisions."""
         directory = self.directory.state
         for invite, lending in list(directory.lendings.items()):
             if not lending.machine or lending.person not in directory.removed or invite in self.community.revoked:
                 continue
             if self.community.reader(PeerId(lending.machine), invite) == GUEST:
-                await self.admissions.exclude_members(invite)
+                await self.admissions.append({"peer": "*", "invite": invite, "undo": False})
+        for copy in await self.admissions.copies():
+            if copy.peer not in self.community.blocked and await self._has_lapsed(copy):
+                await self.admissions.append({"peer": copy.peer, "invite": "", "undo": False})
+
+    async def _has_lapsed(self, copy: StoreCopy) -> bool:
+        """Whether the machine of a copy is excluded, or has been left as a guest's by a removed person."""
+        _, admitted_by = await self.admissions.member(copy.machine)
+        invites = admitted_by, copy.invite
+        if any(self.community.has_excluded(copy.machine, invite) for invite in invites):
+            return True
+        is_guests = self.community.reader(copy.machine, admitted_by) == GUEST
+        return is_guests and machines.is_of_removed(self.directory.state, copy.machine, invites)
+
+    async def block(self, message: m.BlockPeer) -> m.PeerBlocked:
+        """Blocks a machine, or admits it again together with its copy."""
+        reply = await self.admissions.block(message)
+        for copy in await self.admissions.copies() if message.undo else ():
+            if copy.machine == reply.peer and copy.peer in self.community.blocked and not await self._has_lapsed(copy):
+                await self.admissions.append({"peer": copy.peer, "invite": "", "undo": True})
+        return reply
 
     # --- requests -------------------------------------------------------------------------------------------
 
@@ -75,7 +98,10 @@ class Machines:
                 machines.arrive(self.directory.state, message.peer, invite)
                 await self.admissions.take_slot(message)
                 await self.directory.commit(lambda directory: machines.arrive(directory, message.peer, invite))
-        return await self.admissions.join(message)
+        joined = await self.admissions.join(message)
+        if joined.copy_secret:
+            await self.exclude_lapsed()
+        return joined
 
     async def answer(self, message: m.MachineRequest, actor: Actor) -> m.Message:
         match message:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn, Protocol
 
@@ -117,6 +117,8 @@ class Follower:
     foreign: str = ""
     """Why the store that answers is not followed: this standby's charter names another, as after two takeovers, or the mirror
     cannot be rebased on it."""
+    excluded_at: set[str] = field(default_factory=set)
+    """The addresses at which this standby was refused as excluded, since a store has last accepted it."""
 
     def __post_init__(self) -> None:
         self._links: dict[str, StoreLink] = {}
@@ -188,8 +190,10 @@ class Follower:
             async with self.connected(address) as reports, self.connected(address) as connection:
                 link = StoreLink(connection)
                 try:
-                    with suppress(DCNRError):
-                        await self._report(address, reports, link)
+                    await self._report(address, reports, link)
+                except DCNRError as error:
+                    if error.reason_code == "excluded":
+                        self.excluded_at.add(address)
                 finally:
                     self._links.pop(address, None)
                     link.end()
@@ -257,6 +261,7 @@ class Follower:
                 self._refuse_unrelated(address)
             elif self._replicator.done() or await history.is_rolled_back(remote, self.mirror):
                 await self._rebase(address, reply.stores, remote, f"the store at {address} was restored from a backup")
+        self.excluded_at.clear()
         link.epoch = reply.epoch
         self._links[address], self.diverged, self.foreign = link, "", ""
 
