@@ -17,7 +17,16 @@ from dcnr.membership.community import admit
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import Invite
 from dcnr.membership.rate_limit import TokenBuckets
-from dcnr.protocol.messages import CreateInvite, GetStatus, InviteCreated, Join, Message, SessionList, SessionQuery
+from dcnr.protocol.messages import (
+    CreateInvite,
+    GetStatus,
+    InviteCreated,
+    Join,
+    ListPersonalKeys,
+    Message,
+    SessionList,
+    SessionQuery,
+)
 from dcnr.roles.joining import client_security
 from dcnr.runtime.keys import PrivateKey, open_certificate
 from dcnr.system.charter_files import seal
@@ -178,6 +187,38 @@ async def test_the_charter_says_who_may_call_what(tmp_path: Path, key: PrivateKe
                 else:
                     with pytest.raises(Refused, match=f"your key is not one of them: {key.key.hex()}"):
                         await client.call(call)
+
+
+class Forwarder(Member):
+    """A server that passes every call on to ``store``, and whose own directory says that all machines are Ann's."""
+
+    store: OrchestratorClient
+
+    def services(self) -> tuple[Any, Any]:
+        self.community.standing = lambda peer, invite: Reader(person="ann")
+        return self, None
+
+    async def call(self, message: Message, *, local: bool = False) -> Any:
+        return await self.store.call(message)
+
+
+async def test_the_store_judges_a_forwarded_call_by_what_it_knows_of_the_machine(tmp_path: Path) -> None:
+    charter = replace(CHARTER, standbys=(BOB.key.hex(),))
+    ann, producer = (Member(tmp_path, key, in_=community(charter)) for key in (ANN, PRODUCER))
+    async with (
+        Orchestrator(tmp_path, ORCHESTRATOR, role="orchestrator", in_=community(charter)) as store,
+        Forwarder(tmp_path, BOB, role="orchestrator", in_=community(charter)) as standby,
+        OrchestratorClient(store.address, security=standby.security) as standby.store,
+        OrchestratorClient(standby.address, security=ann.security) as machine,
+        OrchestratorClient(standby.address, security=producer.security) as command,
+    ):
+        with pytest.raises(Refused, match="is a guest's"):
+            await machine.call(ListPersonalKeys())
+        await command.call(ListPersonalKeys())
+        await machine.call(SessionQuery())
+        store.community.blocked = frozenset({ann.id})
+        with pytest.raises(Refused, match="was excluded"):
+            await machine.call(SessionQuery())
 
 
 async def test_a_pnode_is_not_taken_for_an_orchestrator(tmp_path: Path) -> None:

@@ -45,6 +45,10 @@ def test_only_a_standby_names_another_reporter(caller, claimed, expected):
     assert stamped(report, caller).reporter == expected
 
 
+def test_a_standby_does_not_lend_its_role_to_a_machine_that_reads_a_session():
+    assert stamped(stamped(m.ReadSession(session="s"), MEMBER), FORWARDER).caller == "member"
+
+
 def test_these_requests_are_stamped():
     with_key = (m.AddDocument, m.KeepAddressing, m.ModerateSubmission, m.SetDocumentDate, m.SetEncoder)
     with_key += (m.ErasePerson, m.ChangePerson, m.RevokeJoinLink, m.SetOrganizer)
@@ -71,8 +75,7 @@ def test_no_request_has_an_undeclared_field_with_the_name_of_an_identity():
         assert names <= identity_fields(request).keys(), request
 
 
-def test_only_a_standby_may_name_another_standing_than_its_own():
+def test_nobody_names_another_standing_than_the_server_knows():
     claim = m.ListPersonalKeys(reader=m.Reader(person="ana"))
-    assert stamped(claim, MEMBER).reader == m.Reader()
-    assert stamped(claim, FORWARDER) == claim
+    assert stamped(claim, MEMBER).reader == stamped(claim, FORWARDER).reader == m.Reader()
     assert stamped(claim, None).reader is None

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from dcnr.ids import DatasetId, Epoch, Instance, LogIndex, NetworkId, PeerId, SessionId, Sha256, VNodeId
 from dcnr.protocol.auditing import AuditTally, Fault, Unaudited
-from dcnr.protocol.base import CallerPeer, CallerReader, Message
+from dcnr.protocol.base import CallerReader, ForwardedPeer, Message
 from dcnr.protocol.hosting import Twin
 from dcnr.protocol.references import Location
 
@@ -189,7 +189,7 @@ class ReadSession(Message):
 
     session: str
     reader: CallerReader = None
-    caller: CallerPeer = PeerId("")
+    caller: ForwardedPeer = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -48,7 +48,7 @@ from dcnr.orchestrator.requests.fit import fit_of_model, fit_of_session
 from dcnr.orchestrator.requests.followers import Followers
 from dcnr.orchestrator.requests.full_store import adds_data, store_full
 from dcnr.orchestrator.requests.inference_targets import InferenceTargets
-from dcnr.orchestrator.requests.reading import ObjectAccess, check_session, reads_session
+from dcnr.orchestrator.requests.reading import ObjectAccess, check_session, reads_session, takes_part
 from dcnr.orchestrator.requests.releases.cleanup import Cleanup
 from dcnr.orchestrator.requests.releases.dispatch import ReleaseRequests
 from dcnr.orchestrator.session_log import read_entries, replay
@@ -427,8 +427,8 @@ class Clients:
         """A session's record and complete log, with access tokens, so that a client can verify or load it. A PNode's machine gets no
         token for the examples of a private session in which it takes no part."""
         await check_session(asked.reader, owner)
-        takes_part = asked.caller in owner.participants() or owner.strategy.computes(asked.caller)
-        gets_rows = has_role(self._effects, asked.caller) or takes_part or await reads_session(GUEST, owner)
+        caller = PeerId(asked.caller)
+        gets_rows = has_role(self._effects, caller) or takes_part(owner, caller) or await reads_session(GUEST, owner)
         entries = await read_entries(self._effects, owner.id, 1)
         try:
             commits = replay(entries).commits

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from dcnr.errors import NotFound, Refused, StoreUnavailable
-from dcnr.ids import SessionId, Sha256, is_sha256, is_temporary
+from dcnr.ids import PeerId, SessionId, Sha256, is_sha256, is_temporary
 from dcnr.membership.callers import BECOME_A_MEMBERS, STARTING
 from dcnr.membership.community import Community
 from dcnr.orchestrator.effects import Effects
@@ -58,6 +58,11 @@ async def check_session(reader: Reader | None, owner: Owner) -> None:
     """Raises :class:`Refused` unless :func:`reads_session`."""
     if not await reads_session(reader, owner):
         check_reader(reader, owner.privacy, f"session {owner.id[:12]}")
+
+
+def takes_part(owner: Owner, peer: PeerId) -> bool:
+    """Whether a PNode computes in a session, and so gets its examples."""
+    return peer in owner.participants() or owner.strategy.computes(peer)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

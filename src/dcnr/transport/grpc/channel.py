@@ -36,7 +36,9 @@ class Channel:
         await self._channel.close()
 
     @contextmanager
-    def call(self, method: MethodDescriptor, *request: Any, raw: bool = False, **options: Any) -> Iterator[Any]:
+    def call(
+        self, method: MethodDescriptor, *request: Any, raw: bool = False, metadata: Metadata = (), **options: Any
+    ) -> Iterator[Any]:
         """Starts a call, and cancels it unless it has ended with the block.
 
         ``raw``: its messages are bytes. ``options`` are those of grpcio, such as ``timeout``.
@@ -44,7 +46,7 @@ class Channel:
         path = f"/{method.containing_service.full_name}/{method.name}"
         codecs = () if raw else (serialize, GetMessageClass(method.output_type).FromString)
         start = getattr(self._channel, call_kind(method))(path, *codecs)
-        call = start(*request, metadata=(*version_gate.METADATA, *self.prove(method.name)), **options)
+        call = start(*request, metadata=(*version_gate.METADATA, *self.prove(method.name), *metadata), **options)
         try:
             yield call
         finally:

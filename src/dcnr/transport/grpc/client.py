@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
+from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
 import grpc
@@ -10,7 +11,7 @@ import grpc
 from dcnr.config import LIMITS, Limits
 from dcnr.errors import DCNRError, Refused, Unreachable
 from dcnr.protocol.messages import Message
-from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc import forwarding, status, transport
 from dcnr.transport.grpc.channel import Channel
 from dcnr.transport.grpc.codec import MESSAGE_CLASSES, from_proto, proto_class, to_proto
 from dcnr.transport.grpc.generated import services_pb2
@@ -27,6 +28,10 @@ _METHODS = {
     if proto_class(message).DESCRIPTOR is method.input_type
 }
 """The RPC of each request class."""
+
+
+def _start(channel: Channel, message: Message, **options: Any) -> AbstractContextManager[Any]:
+    return channel.call(_METHODS[type(message)], to_proto(message), metadata=forwarding.metadata(), **options)
 
 
 class OrchestratorClient:
@@ -57,7 +62,7 @@ class OrchestratorClient:
         """The reply to a unary call; ``timeout_s`` defaults to ``request_timeout_s``."""
         channel, timeout_s = await self._connected(), timeout_s or self._limits.request_timeout_s
         try:
-            with channel.call(_METHODS[type(message)], to_proto(message), timeout=timeout_s) as call:
+            with _start(channel, message, timeout=timeout_s) as call:
                 return from_proto(decoded(await call))
         except grpc.aio.AioRpcError as error:
             raise await self._failed(error) from error
@@ -66,7 +71,7 @@ class OrchestratorClient:
         """The replies of a streaming call, until it ends. Leaving the iteration ends the call (``aclose``)."""
         channel = await self._connected()
         try:
-            with channel.call(_METHODS[type(message)], to_proto(message)) as call:
+            with _start(channel, message) as call:
                 while (record := await transport.read(call)) is not transport.EOF:
                     yield from_proto(decoded(record))
         except grpc.aio.AioRpcError as error:

@@ -13,7 +13,7 @@ import ipaddress
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import grpc
@@ -30,6 +30,7 @@ from dcnr.runtime.keys import Certificate, fingerprint
 from dcnr.transport.grpc import happy_eyeballs, proxy, transport
 from dcnr.transport.grpc.channel import Channel, Metadata
 from dcnr.transport.grpc.codec import from_proto, parse, to_proto
+from dcnr.transport.grpc.forwarding import forwarded_for
 from dcnr.transport.grpc.generated import messages_pb2, services_pb2
 from dcnr.transport.grpc.status import with_privacy_advice
 from dcnr.trust.readers import TRUSTED
@@ -200,7 +201,8 @@ class Security:
         return caller
 
     def authenticate(self, context: Any) -> Caller:
-        """Like :meth:`caller`, for a call that has been counted against the rate limit already."""
+        """Like :meth:`caller`, for a call that has been counted against the rate limit already. A standby that forwards a
+        machine's call has the standing that this process knows for that machine."""
         if not transport.is_encrypted(context):  # `LinkHub.check_account` has refused other accounts.
             return _LOCAL
         data = next((value for key, value in context.invocation_metadata() or () if key == METADATA), None)
@@ -225,6 +227,10 @@ class Security:
                 while len(self._callers) >= _CALLERS_KEPT:
                     del self._callers[next(iter(self._callers))]
                 self._callers[data] = known
+        if STANDBY in known.roles and (machine := forwarded_for(context)) is not None:
+            if self.community.has_excluded(*machine):
+                raise Refused("this machine was excluded from the community")
+            return replace(known, reader=self.community.reader(*machine))
         return known
 
     def admit(self, context: Any, call: str) -> Caller:

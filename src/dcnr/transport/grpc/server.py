@@ -34,7 +34,7 @@ from dcnr.protocol.messages import Refusal, Register
 from dcnr.reason_codes import make_error
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.training.dataset import manifest_key
-from dcnr.transport.grpc import status, transport
+from dcnr.transport.grpc import forwarding, status, transport
 from dcnr.transport.grpc.channel import call_kind
 from dcnr.transport.grpc.codec import from_proto, to_proto
 from dcnr.transport.grpc.dial_back import SERVICE as REACHABILITY
@@ -398,10 +398,10 @@ def _join(hub: LinkHub, calls: ClientCalls) -> Callable[[Any, Any], Awaitable[An
 
 def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callable[..., Any]:
     def message_of(request: Any, context: Any) -> Any:
-        message = from_proto(request)
-        if identity_fields(message.__class__):
-            message = stamped(message, None if security is None else security.authenticate(context))
-        return message
+        message, caller = from_proto(request), None if security is None else security.authenticate(context)
+        if caller is not None:
+            forwarding.act_for(caller)
+        return stamped(message, caller) if identity_fields(message.__class__) else message
 
     async def unary(request: Any, context: Any) -> Any:
         return _reply(await calls.call(message_of(request, context)))

@@ -33,16 +33,14 @@ def stamped(message: Any, caller: Caller | None) -> Any:
         elif hint == CallerKey:
             values[name] = "" if caller is None else caller.key.hex()
         elif hint == CallerReader:
-            values[name] = None if caller is None else _standing(caller, claimed)
+            values[name] = None if caller is None else _standing(caller)
         elif caller is not None:
             forwarded = hint == ForwardedPeer and claimed and STANDBY in caller.roles
             values[name] = claimed if forwarded else caller.peer
     return replace(message, **values)
 
 
-def _standing(caller: Caller, claimed: Reader | None) -> Reader:
-    if claimed is not None and STANDBY in caller.roles:
-        return claimed
+def _standing(caller: Caller) -> Reader:
     if caller.reader is None:
         raise Unavailable(STARTING)
     return caller.reader
