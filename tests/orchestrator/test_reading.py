@@ -13,6 +13,7 @@ from dcnr.store.names import checked
 from dcnr.training.dataset import manifest_key, shard_key, tokenizer_key
 from dcnr.trust import evidence
 from dcnr.trust.read_requests import CheckRead, ReadAllowed, rows_key
+from dcnr.trust.receipts import StepReceipt
 from tests.orchestrator.test_erasure import dataset, freezing
 from tests.orchestrator.test_machines import HERS, Club, machine
 from tests.orchestrator.test_people import submit
@@ -45,12 +46,20 @@ def readers(orchestrator, key, *datasets):
     return [name for name, call in calls.items() if isinstance(orchestrator.ask(call), ReadAllowed)]
 
 
-def evidence_on(orchestrator, id):
+def receipt_of(peer):
+    hashes = {"states": {}, "received": {}, "sent": {}}
+    boot = Incarnation(boot=1, nonce="0" * 32)
+    receipt = StepReceipt(session="s", peer=peer, incarnation=boot, instance=1, step=1, grad_scale=1.0, **hashes)
+    return m.Signed(body=receipt.to_bytes(), key=b"", signature=b"")
+
+
+def evidence_on(orchestrator, id, accused=MEMBER, auditors=()):
     """Stores evidence of a step on a dataset, and returns the key of its examples."""
-    parts = dict.fromkeys(("before", "later", "auditors", "extensions", "draws"), ())
+    parts = dict.fromkeys(("before", "later", "extensions", "draws"), ())
     wrong = evidence.Evidence(
         **parts,
-        receipt=m.Signed(body=b"", key=b"", signature=b""),
+        receipt=receipt_of(accused),
+        auditors=tuple(map(receipt_of, auditors)),
         record=replace(RECORD, dataset=id).to_bytes(),
         definition=b"",
         placement={},
@@ -83,6 +92,13 @@ def test_a_tokenizer_and_evidence_are_as_public_as_their_dataset():
     assert ["guest" in readers(orchestrator, key, id) for key in keys] == [False, False]
     orchestrator.ask(m.PublishDataset(dataset=id))
     assert ["guest" in readers(orchestrator, key, id) for key in keys] == [True, True]
+
+
+def test_a_members_machine_gets_no_evidence_of_a_session_that_is_not_its_own():
+    orchestrator = club()
+    id = dataset(orchestrator.store.objects, "books")
+    assert readers(orchestrator, evidence_on(orchestrator, id, accused=GUEST)) == ["producer"]
+    assert readers(orchestrator, evidence_on(orchestrator, id, GUEST, auditors=[MEMBER])) == ["producer", "member"]
 
 
 @pytest.mark.parametrize(("strict", "expected"), [(False, ["producer", "member"]), (True, ["producer"])])

@@ -107,7 +107,7 @@ class ObjectAccess:
             case ["sessions", session, _] if is_sha256(sha256):
                 return await self._of_state(SessionId(session), sha256, asked)
             case ["community", "evidence", id] if is_sha256(id):
-                return await self._of_evidence(id)
+                return await self._of_evidence(id, asked)
             case _:
                 raise Refused(f"{asked.key!r} is not an object of the data service")
 
@@ -185,7 +185,8 @@ class ObjectAccess:
 
     # --- evidence -------------------------------------------------------------------------------------------
 
-    async def _of_evidence(self, id: str) -> Privacy:
+    async def _of_evidence(self, id: str, asked: CheckRead) -> Privacy:
+        """The evidence of a step has its examples, so a PNode only gets that of public sessions and of its own."""
         if (sealed := await self.effects.read(description_key(id))) is None:
             raise NotFound(f"no evidence {id[:12]} is stored")
         evidence = described(sealed)
@@ -193,4 +194,11 @@ class ObjectAccess:
             return privacy_of(sealed)
         record = Record.from_bytes(evidence.record)
         await self._of_examples(record.dataset)
-        return (await self.audiences.of_session(record)).privacy
+        privacy = (await self.audiences.of_session(record)).privacy
+        if asked.has_role or privacy == PUBLIC_DATA:
+            return privacy
+        has_computed = any(receipt.peer == asked.peer for receipt in (evidence.claim, *evidence.others))
+        owner = self.sessions.owners.get(record.id)
+        if has_computed or (owner is not None and takes_part(owner, asked.peer)):
+            return privacy
+        raise Refused("this evidence has examples of a session, so only producers, governors and its PNodes get it")
