@@ -12,13 +12,14 @@ import pytest
 
 from dcnr.config import LIMITS
 from dcnr.errors import Refused, Unreachable
-from dcnr.ids import PeerId, Sha256
+from dcnr.ids import Incarnation, PeerId, Sha256
 from dcnr.membership.community import admit
 from dcnr.membership.identity import peer_of
 from dcnr.membership.invite import Invite
 from dcnr.membership.rate_limit import TokenBuckets
 from dcnr.protocol.messages import (
     CreateInvite,
+    Descriptor,
     GetStatus,
     InviteCreated,
     Join,
@@ -26,6 +27,8 @@ from dcnr.protocol.messages import (
     Message,
     SessionList,
     SessionQuery,
+    StandbyState,
+    Status,
 )
 from dcnr.roles.joining import client_security
 from dcnr.runtime.keys import PrivateKey, open_certificate
@@ -158,13 +161,34 @@ async def test_dialing_a_frozen_server_times_out() -> None:
             await security.open_channel(f"127.0.0.1:{frozen.getsockname()[1]}", 1000)
 
 
+PUBLIC_STATUS = Status(
+    descriptor=Descriptor(
+        peer="o", incarnation=Incarnation(boot=1, nonce="n"), role="orchestrator", addresses=("o:1",)
+    ),
+    uptime_s=1.0,
+    nodes=1,
+    sessions_running=0,
+    sessions=0,
+    store="",
+    resident_bytes=0,
+    standbys=(StandbyState(peer="s", addresses=("s:1",)),),
+)
+STATUS = replace(
+    PUBLIC_STATUS,
+    store="file:///home/ann/store",
+    unconfirmed_people=2,
+    keeps_governor_key=True,
+    standbys=(replace(PUBLIC_STATUS.standbys[0], waiting=3),),
+)
+
+
 class Calls:
     """The machine of an orchestrator that grants everything."""
 
     async def call(self, message: Message, *, local: bool = False) -> Message:
         if isinstance(message, CreateInvite):
             return InviteCreated(invite="i", join_key="k", community="c", addresses=())
-        return SessionList(sessions=())
+        return STATUS if isinstance(message, GetStatus) else SessionList(sessions=())
 
 
 class Orchestrator(Member):
@@ -187,6 +211,14 @@ async def test_the_charter_says_who_may_call_what(tmp_path: Path, key: PrivateKe
                 else:
                     with pytest.raises(Refused, match=f"your key is not one of them: {key.key.hex()}"):
                         await client.call(call)
+
+
+@pytest.mark.parametrize(("reader", "expected"), [(Reader(), PUBLIC_STATUS), (Reader(person="ann"), STATUS)])
+async def test_a_guests_status_lacks_what_is_the_communitys(tmp_path: Path, reader: Reader, expected: Status) -> None:
+    async with Orchestrator(tmp_path, ORCHESTRATOR, role="orchestrator") as orchestrator:
+        orchestrator.community.standing = lambda peer, invite: reader
+        async with OrchestratorClient(orchestrator.address, security=Member(tmp_path, ANN).security) as client:
+            assert await client.call(GetStatus()) == expected
 
 
 class Forwarder(Member):

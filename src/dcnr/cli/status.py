@@ -99,10 +99,10 @@ def status(network: NetworkOption = None, json: JsonOption = False) -> None:
                 "up for": duration(now.uptime_s),
                 "pnodes": now.nodes,
                 "sessions": "at the store" if now.is_standby else f"{now.sessions}, {now.sessions_running} running",
-                "store": now.store,
+                "store": now.store or "not shown to a guest's machine",
                 "memory": size(now.resident_bytes),
             }
-            | ({} if now.store.startswith("s3:") else {"disk": health.described_disk(now.disk)})
+            | ({"disk": health.described_disk(now.disk)} if now.store and not now.store.startswith("s3:") else {})
             | ({"mirror": f"{now.mirror[0].url}, {lag(now.mirror[0])}"} if now.mirror else {})
             | ({"auditors": ", ".join(map(names.of, auditors))} if auditors else {})
             | ({"members' machines": members} if member_peers else {})

@@ -256,15 +256,15 @@ class Clients:
                 return await self._as_owner(name, partial(self.releases.unchecked.verified, message))
             case m.CollectGarbage(session=name):
                 return await self._as_owner(name, partial(self._collect, message))
-            case m.FollowSession(session=name, after_step=after, evaluations=wanted, reader=reader):
+            case m.FollowSession(session=name, evaluations=wanted, reader=reader):
                 owner = await self._owned(name)
-                await check_session(reader, owner)
                 if wanted:
                     await owner.history.evaluations()
                     owner = await self._owned(name)  # Reading a long log takes time, in which the owner may change.
+                await check_session(reader, owner)
                 with suppress(InvalidData):  # Without the data, the numbers of tokens are too high.
                     await owner.history.count_targets()
-                self._followers.follow(request, owner, after, await owner.history.evaluations() if wanted else ())
+                self._followers.follow(request, owner, message, await owner.history.evaluations() if wanted else ())
             case m.FollowEvents(after=after, follow=follow, reader=reader):
                 self._followers.follow_all(request, after, follow=follow, reader=reader)
             case m.Locate(session=name, vnode=vnode):

@@ -9,15 +9,18 @@ from heapq import merge
 from itertools import takewhile
 from typing import Any
 
+from dcnr.errors import Refused
 from dcnr.ids import SessionId
+from dcnr.membership.guest_view import event_privacy
 from dcnr.orchestrator.effects import Effects
 from dcnr.orchestrator.owner import Owner
 from dcnr.orchestrator.ownership.sessions import Sessions
 from dcnr.orchestrator.phase import Phase
+from dcnr.orchestrator.requests.reading import check_reader
 from dcnr.orchestrator.store_health import RECOVERED, STALLED, StoreHealth
 from dcnr.protocol import messages as m
 from dcnr.session import events
-from dcnr.trust.readers import Reader, documents_privacy, may_read
+from dcnr.trust.readers import PUBLIC_DATA, Reader, documents_privacy, may_read
 
 
 @dataclass(slots=True, kw_only=True)
@@ -44,7 +47,7 @@ class Followers:
         self._followers.pop(request, None)
 
     def follow_all(self, request: int, after: int, *, follow: bool, reader: Reader | None = None) -> None:
-        """Send the stored events after number ``after``, then new ones if ``follow``, except those of sessions that the client may not read."""
+        """Send the stored events after number ``after``, then new ones if ``follow``, except those that the client may not read."""
         effects = self._effects
         stored = merge(effects.events, effects.step_events, key=lambda record: record.sequence)
         records = [record for record in stored if record.sequence > after and self._is_for(reader, record)]
@@ -58,20 +61,38 @@ class Followers:
     def _is_for(self, reader: Reader | None, record: m.EventRecord) -> bool:
         """Whether a client may have an event. Losses and the reasons of failures are derived from a session's examples."""
         community = self._effects.community
-        if reader is None or community is None or not record.session:
+        if reader is None or community is None:
             return True
+        if not record.session:
+            return may_read(reader, event_privacy(record.kind))
         owner = self._sessions.owners.get(SessionId(record.session))
-        is_known = owner is not None and owner.access.is_known
-        return may_read(reader, owner.privacy if owner and is_known else documents_privacy(community.charter))
+        # The privacy of an ended session is not kept current, and a new charter may have narrowed it, unless it is public.
+        if owner is not None and owner.access.is_known and (owner.active or owner.privacy == PUBLIC_DATA):
+            return may_read(reader, owner.privacy)
+        return may_read(reader, documents_privacy(community.charter))
 
-    def follow(self, request: int, owner: Owner, after_step: int, evaluations: Iterable[Mapping[str, Any]]) -> None:
+    def _refuses(self, request: int, follower: Follower, owner: Owner) -> bool:
+        """Ends the stream of a follower that may no longer read its session, and returns whether it has."""
+        try:
+            check_reader(follower.reader, owner.privacy, f"session {owner.id[:12]}")
+        except Refused as error:
+            self.gone(request)
+            self._effects.refuse(request, error)
+            return True
+        return False
+
+    def follow(
+        self, request: int, owner: Owner, asked: m.FollowSession, evaluations: Iterable[Mapping[str, Any]]
+    ) -> None:
         """Send a new follower ``evaluations``, the placement and the steps so far, in order, and then events as they happen. If the
         session has ended, send its end at once."""
+        follower = Follower(session=owner.id, seen=asked.after_step, reader=asked.reader)
+        if self._refuses(request, follower, owner):
+            return
         for result in evaluations:
             self._send(request, owner, events.Evaluated.kind, dict(result))
-        if after_step == 0 and owner.placing.placed is not None:
+        if asked.after_step == 0 and owner.placing.placed is not None:
             self._send(request, owner, owner.placing.placed.kind, owner.placing.placed.data())
-        follower = Follower(session=owner.id, seen=after_step)
         self._catch_up(request, follower, owner)
         if owner.phase is Phase.WAITING:
             waiting = events.Waiting(reason=owner.reason)
@@ -116,7 +137,10 @@ class Followers:
                 if self._is_for(follower.reader, record):
                     self._effects.respond(request, record, last=False)
             elif follower.session == record.session:
-                self._catch_up(request, follower, self._sessions.owners[follower.session])
+                owner = self._sessions.owners[follower.session]
+                if self._refuses(request, follower, owner):
+                    continue
+                self._catch_up(request, follower, owner)
                 if record.kind == "step_done":
                     continue  # The history contains it.
                 self._effects.respond(request, record, last=last)

@@ -27,10 +27,11 @@ from dcnr.machine import Instant
 from dcnr.membership.callers import ACCESS, Caller
 from dcnr.membership.community import NO_COMMUNITY
 from dcnr.membership.connection import PieceSizer
+from dcnr.membership.guest_view import status_for_guest
 from dcnr.membership.reachability import join_address
 from dcnr.platform import machine
 from dcnr.protocol.inference import callers_salt
-from dcnr.protocol.messages import Refusal, Register
+from dcnr.protocol.messages import Refusal, Register, Status
 from dcnr.reason_codes import make_error
 from dcnr.runtime.ports import ClientCalls, DataService, InferenceService, ObjectService
 from dcnr.training.dataset import manifest_key
@@ -48,6 +49,7 @@ from dcnr.transport.grpc.uploads import UploadReceiver
 from dcnr.transport.grpc.version_gate import VersionGate, check_call
 from dcnr.trust.evidence import description_key
 from dcnr.trust.read_requests import rows_key
+from dcnr.trust.readers import COMMUNITY_DATA, GUEST, may_read
 
 if TYPE_CHECKING:
     from dcnr.transport.grpc.credentials import Security
@@ -404,7 +406,11 @@ def _call(calls: ClientCalls, method: Any, security: Security | None) -> Callabl
         return stamped(message, caller) if identity_fields(message.__class__) else message
 
     async def unary(request: Any, context: Any) -> Any:
-        return _reply(await calls.call(message_of(request, context)))
+        reply = await calls.call(message_of(request, context))
+        if isinstance(reply, Status) and security is not None:  # Several layers have added to it by now.
+            reader = security.authenticate(context).reader or GUEST
+            reply = reply if may_read(reader, COMMUNITY_DATA) else status_for_guest(reply)
+        return _reply(reply)
 
     async def stream(request: Any, context: Any) -> AsyncIterator[Any]:
         check_caller = (status.watch_nobody if security is None else security.watch)(context)
