@@ -185,3 +185,23 @@ def test_the_demanded_glibc_suffices_for_the_wheels_that_have_no_alternative():
     for name in ("torch", "llguidance", "llvmlite", "grpcio", "obstore"):
         minors = re.findall(r"manylinux_2_(\d+)", distribution(name).read_text("WHEEL"))
         assert min(map(int, minors), default=0) <= 31, name
+
+
+@pytest.mark.parametrize(
+    ("migrated", "expected"),
+    [("nothing", "old"), ("orchestrator/store/store.json", "new"), ("bucket", "new")],
+)
+def test_a_failed_upgrade_returns_only_to_a_version_that_still_runs(tmp_path, migrated, expected):
+    """The new version migrates a store, and then fails. Like a standby, the old one seems to start on a store in its home."""
+    (tmp_path / "orchestrator" / "store").mkdir(parents=True)
+    (tmp_path / "orchestrator" / "store" / "store.json").write_text("1")
+    for version, script in (("new", f"echo 2 >{migrated}; exit 1"), ("old", "[ ! -f bucket ]")):
+        (tmp_path / f"env.{version}" / "bin").mkdir(parents=True)
+        (program := tmp_path / f"env.{version}" / "bin" / "dcnr").write_text(f"#!/bin/sh\necho {version}; {script}\n")
+        program.chmod(0o755)
+    (tmp_path / "current").symlink_to("env.old")
+    variables = f"python={sys.executable} root=. state=. current=current venv=env.new previous=env.old running=server"
+    done = functions(f"cd {tmp_path}; {variables}; activate", os.environ)
+    assert done.returncode == 1
+    assert (tmp_path / "current").readlink().name == f"env.{expected}"
+    assert done.stdout.split()[-1] == expected

@@ -201,6 +201,29 @@ function Get-OwnService {
         ForEach-Object { ConvertFrom-Json $_ } | Where-Object { $_.program -eq $Dcnr }
 }
 
+# Restarts services with the current version, and returns whether all of them have started.
+function Restart-OwnService($Services) {
+    $started = $true
+    foreach ($service in $Services) {
+        try { Write-Host (Invoke-Program $Dcnr 'service', 'restart', $service.name) } catch { Write-Warning "$_"; $started = $false }
+    }
+    $started
+}
+
+# Returns the identities of the stores in this user's homes, each with its format, as one text.
+function Get-StoreIdentity { @(Find-Item $State '*' | ForEach-Object { Read-Text (Join-Name $_ store store.json) }) -join '' }
+
+# Returns to the previous environment, unless that version cannot run the services either: it refuses a store that the new one has
+# migrated, which may also be in a bucket. $Stores are the identities before the upgrade. Returns whether it has returned.
+function Undo-Upgrade($Environment, $Previous, $Services, $Stores) {
+    if ((Get-StoreIdentity) -ne $Stores) { return $false }
+    Switch-Environment $Previous
+    if (Restart-OwnService $Services) { return $true }
+    Switch-Environment $Environment
+    $null = Restart-OwnService $Services
+    $false
+}
+
 # Adds `bin` to the user's PATH, or removes it. [Environment] would write the other entries back with their %VARIABLES% expanded.
 function Set-UserPath([bool]$Present) {
     $key = [Microsoft.Win32.Registry]::CurrentUser.CreateSubKey('Environment')
@@ -234,17 +257,19 @@ function Install-Dcnr {
         try { $running = @(Get-OwnService | Where-Object { $_.running }) } catch {
             Write-Warning 'The installed version cannot list its services: `dcnr service restart` starts them.'
         }
+        $stores = Get-StoreIdentity
         $switched = $true
         Switch-Environment $environment
-        foreach ($service in $running) { Write-Host (Invoke-Program $Dcnr 'service', 'restart', $service.name) }
+        if (-not (Restart-OwnService $running)) { throw 'A service did not start with the new version.' }
         $done = $true
     } finally { # Unlike catch, this also runs after Ctrl-C.
-        if (-not $done -and $switched -and $previous) {
-            Switch-Environment $previous
-            foreach ($service in $running) { try { $null = Invoke-Program $Dcnr 'service', 'restart', $service.name } catch { Write-Warning "$_" } }
+        if (-not $done -and $switched -and $previous -and -not (Undo-Upgrade $environment $previous $running $stores)) {
+            Write-Host 'The new version stays installed, because the previous one cannot run the services any more.'
+            Write-Host 'Remove the cause, then run:  dcnr service restart NAME'
+        } elseif (-not $done) {
+            Write-Host "The installation has failed.$(if ($previous) { ' The previous version is still installed.' })"
         }
         Remove-Unused
-        if (-not $done) { Write-Host "The installation has failed.$(if ($previous) { ' The previous version is still installed.' })" }
     }
     Write-Host "$version is installed as $Dcnr"
     if (@(Find-Item $Root 'env.*').Count -gt 1) {

@@ -224,6 +224,15 @@ $env:DCNR_TORCH = $null
 $result.torch = @(Install-Torch $Folder 'light,lan'; Install-Torch $Folder 'light,pnode')
 $null = [IO.Directory]::CreateDirectory((Join-Name $Folder Lib site-packages torch))
 $result.torch += @(Install-Torch $Folder 'light,pnode')
+function Switch-Environment($Environment) { $script:current = $Environment }
+function Restart-OwnService($Services) { $Services -contains $script:current }
+$State = Join-Name $Folder state
+$null = [IO.Directory]::CreateDirectory((Join-Name $State standby store))
+[IO.File]::WriteAllText((Join-Name $State standby store store.json), 'format 2')
+$result.kept = foreach ($case in @('old', 'format 2'), @('old', 'format 1'), @('none', 'format 2')) {
+    Switch-Environment new
+    "$(Undo-Upgrade new old $case[0] $case[1]) $script:current"
+}
 [IO.File]::WriteAllText((Join-Name $Folder result), (ConvertTo-Json $result))
 """
 WORDS = ["a,b", "@a", "O'Neil’s $x", 'a\\"b" c\\', "C:\\Zoë\\1.txt", "1kb", "-x:y", ""]
@@ -245,6 +254,7 @@ def test_powershell_parses_the_installer_and_passes_odd_words_unchanged(tmp_path
     assert "Function" in found["tokens"]
     assert newer.isdisjoint(found["tokens"])
     assert json.loads(found["arguments"]) == WORDS
+    assert found["kept"] == ["True old", "False new", "False new"]
     assert found["sources"] == [
         "git+https://a.org/d.git@v1",
         "https://a.org/d.whl#sha256=0",
