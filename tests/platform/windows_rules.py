@@ -84,7 +84,7 @@ class Rules:
         module.os = types.SimpleNamespace(**vars(os), O_NOINHERIT=0)
         module._owner_only = lambda inherited=False: ctypes.c_int()
         module.long_path = self._long_path
-        module.make_private = lambda path: None  # Wine has the access control lists.
+        module.make_private = lambda path, thorough=False: None  # Wine has the access control lists.
         return module
 
     @staticmethod

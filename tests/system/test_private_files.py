@@ -2,14 +2,20 @@
 
 import os
 import sys
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import dcnr
+from dcnr.answers.search.database import transaction
+from dcnr.cli.service.detached import Detached
 from dcnr.roles.https.lan import LanHttps
+from dcnr.roles.process import process_in
 from dcnr.roles.state import protect_user_folders
 from dcnr.runtime.supervisor import LocalNetwork
 from dcnr.store.folder import FolderStore
+from dcnr.system import logs
 from dcnr.system.private_files import protect_home
 from tests import released, small_qwen3
 
@@ -56,6 +62,27 @@ def test_an_old_state_folder_and_cache_are_closed(old_machines, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(old_machines / "ben"))
     protect_user_folders()
     assert open_to_others(old_machines / "server" / "dcnr") == open_to_others(old_machines / "ben" / "dcnr") == []
+
+
+def test_open_files_in_closed_folders_are_closed_when_a_process_starts(old_machines, monkeypatch):
+    for folder in filter(Path.is_dir, old_machines.rglob("*")):
+        folder.chmod(0o700)
+    monkeypatch.setenv("XDG_STATE_HOME", str(old_machines / "server"))
+    monkeypatch.setattr(logs, "configure", lambda *arguments, **options: None)
+    with process_in(home := old_machines / "ana/dcnr/joined"):
+        assert open_to_others(home) == open_to_others(old_machines / "server" / "dcnr") == []
+
+
+async def test_what_a_command_writes_is_closed_whatever_its_umask(tmp_path, monkeypatch):
+    monkeypatch.setattr("subprocess.Popen", lambda *arguments, **options: None)
+    await FolderStore(tmp_path / "store").create("people/text", b"text")
+    (service := tmp_path / "service").mkdir()
+    Detached().start(SimpleNamespace(file=service / "service.json", program=["true"]))
+    with transaction(tmp_path / "search" / "index.sqlite") as index:
+        index.executescript("PRAGMA journal_mode = WAL; CREATE TABLE passages (text)")
+        files = {path.name: path.stat().st_mode & 0o077 for path in tmp_path.rglob("*") if path.is_file()}
+    assert {"text", "output.log", "index.sqlite", "index.sqlite-wal"} <= files.keys()
+    assert not any(files.values())
 
 
 def test_an_old_store_outside_of_a_home_is_closed(old_machines):

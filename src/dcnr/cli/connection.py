@@ -97,7 +97,7 @@ def _record(*own: UpNote) -> None:
     """Rewrites the file of running networks under a lock, replacing this process's note with ``own``, or removing it."""
     path = _file()
     guard = path.with_suffix(".lock")
-    with open_file(guard, "ab", private=True) as file:
+    with open_file(guard, "ab") as file:
         lock(file.fileno(), guard, wait=True)  # Two networks may start or end at the same time.
         notes = [
             {"address": note.address, "pid": note.pid, "process_started": note.started, "home": str(note.home)}

@@ -89,7 +89,7 @@ def write_weights(file: Path, weights: Weights, progress: Progress | None = None
     space = len(encode_header(widest, metadata)) + 8 * len(widest)
     tensors: list[tuple[str, str, Sequence[int]]] = []
     sizes = Counter[str]()
-    with replacing(file, durable=True) as stream, reading(weights, progress) as read:
+    with replacing(file, durable=True, private=False) as stream, reading(weights, progress) as read:
         stream.seek(space)
         for vnode in weights.vnodes:
             for name, array in read(vnode).items():

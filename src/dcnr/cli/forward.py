@@ -92,7 +92,7 @@ def write_npz(path: Path, arrays: Mapping[str, Any]) -> None:
     """Writes arrays to an npz file. ``numpy.savez`` is not used, because an output could have the name of one of its options."""
     import numpy as np
 
-    with replacing(path) as file, zipfile.ZipFile(file, "w") as archive:
+    with replacing(path, private=False) as file, zipfile.ZipFile(file, "w") as archive:
         for name, array in arrays.items():
             with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
                 np.lib.format.write_array(member, np.asarray(array), allow_pickle=False)
@@ -108,7 +108,7 @@ def write_csv(path: Path, arrays: Mapping[str, Any], predicted: Mapping[str, Seq
         for name, rows in flat.items()
         for n in range(rows.shape[1])
     }
-    with replacing(path) as file:
+    with replacing(path, private=False) as file:
         writer = csv.writer(codecs.getwriter("utf-8")(file))
         writer.writerow([*(f"predicted {name}" for name in predicted), *numbers])
         writer.writerows(zip(*predicted.values(), *(map(str, column) for column in numbers.values()), strict=True))

@@ -61,5 +61,5 @@ def save(path: Path, draft: Draft) -> None:
     """Writes a charter file that only its owner can read: whoever shows a signed takeover to the community ends its server."""
     from dcnr.system.charter_files import to_file
 
-    with replacing(path, durable=True, private=True) as file:
+    with replacing(path, durable=True) as file:
         file.write(to_file(draft.envelopes))

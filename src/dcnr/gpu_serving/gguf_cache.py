@@ -44,7 +44,7 @@ def model_file(
             raise ComputeError(f"--cache-limit or the disk limit has no room for a GGUF file of {mb(size_bytes)}")
         if shutil.disk_usage(path.parent).free < size_bytes + LIMITS.cache_spare_bytes:
             raise ComputeError(f"the disk is too full for a GGUF file of {mb(size_bytes)}")
-        with replacing(path, durable=True, same=True, private=True) as file:
+        with replacing(path, durable=True, same=True) as file:
             model.write_weights(file, stored.weights)
     return path
 

@@ -88,7 +88,7 @@ def link(blob: Path, path: Path) -> None:
             make(source)
         if path.exists():
             return
-    with blob.open("rb") as content, replacing(path, same=True) as copy:
+    with blob.open("rb") as content, replacing(path, private=False, same=True) as copy:
         shutil.copyfileobj(content, copy)
 
 

@@ -74,7 +74,7 @@ class EncoderConfig:
 def write_encoder(target: Path, config: EncoderConfig, weights: Mapping[str, Parameter], tokenizer: bytes) -> None:
     """Writes an encoder file atomically. Raises ``OSError``, and :class:`ComputeError` unless the weights are finite."""
     checksum = 0
-    with replacing(target, private=True) as file:
+    with replacing(target) as file:
         for part in _parts(config, weights, tokenizer):
             file.write(part)
             checksum = zlib.crc32(part, checksum)

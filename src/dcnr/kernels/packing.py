@@ -121,7 +121,7 @@ def _write(cache: CacheFile, matrices: Iterator[Matrix]) -> None:
     Raises ``FileExistsError`` as soon as another process has written the file, because only one file lets them share its memory.
     """
     checksum = zlib.crc32(cache.header)
-    with replacing(cache.path, same=True, private=True) as file:
+    with replacing(cache.path, same=True) as file:
         file.write(cache.header)
         for matrix in matrices:
             for array in (*matrix.arrays.values(), matrix.columns):

@@ -35,7 +35,7 @@ def pieces(data: Content) -> Iterator[bytes]:
         yield data[start : start + PIECE_BYTES]
 
 
-def open_file(path: Path, mode: str = "rb", *, private: bool = False) -> BufferedRandom:
+def open_file(path: Path, mode: str = "rb", *, private: bool = True) -> BufferedRandom:
     """Open a binary file that may be renamed or deleted while it is open. If it is new and ``private``, only its owner has access."""
     return cast("BufferedRandom", open(path, mode, opener=partial(files.open_descriptor, private=private)))
 
@@ -106,8 +106,9 @@ def replace_whole(path: Path, data: bytes | memoryview, *, durable: bool = False
 
 
 @contextlib.contextmanager
-def replacing(path: Path, *, durable: bool = False, private: bool = False, same: bool = False) -> Iterator[BinaryIO]:
-    """Yield a temporary file that atomically replaces ``path`` if the block succeeds. ``same``: by :func:`replace_same`."""
+def replacing(path: Path, *, durable: bool = False, private: bool = True, same: bool = False) -> Iterator[BinaryIO]:
+    """Yield a temporary file that atomically replaces ``path`` if the block succeeds. ``same``: by :func:`replace_same`.
+    Only its owner has access, unless ``private`` is false, as for an output that a user has asked for."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     try:
         with open_file(temporary, "x+b", private=private) as file:

@@ -188,7 +188,7 @@ async def write(
     source: Source, path: Path, *, hub_weights: bool, tell: Callable[[str], None], progress: Progress | None = None
 ) -> Written:
     """Writes a backup under a temporary name, verifies it, and renames it. ``hub_weights``: whether it includes those of the Hub."""
-    with replacing(path, durable=True, private=True) as file:
+    with replacing(path, durable=True) as file:
         archive = Archive(file, str(path), progress)
         await archive.begin()
         revision = "" if hub_weights else await _omit(source.store, archive, tell, progress)

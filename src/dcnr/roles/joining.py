@@ -306,7 +306,7 @@ class Membership:
             logger.warning("the copy of community %s is now in %s", saved.community[:12], aside)
         files.make_private_folder(home)
         sync_folder(home.parent)
-        with replacing(home / "key", durable=True, private=True) as file:
+        with replacing(home / "key", durable=True) as file:
             file.write(seed)
         if saved is None or saved.community != self.community.id:
             replace_durably(home / COMMUNITY, remembered(self.community, self.addresses))

@@ -123,10 +123,10 @@ def save_gguf(
         )
     with ExitStack() as files:
         if directives is not None:
-            beside = files.enter_context(replacing(modelfile, durable=True))
+            beside = files.enter_context(replacing(modelfile, durable=True, private=False))
             beside.write(directives.encode())
             beside.flush()
-        stream = files.enter_context(replacing(file, durable=True))
+        stream = files.enter_context(replacing(file, durable=True, private=False))
         if dtype is None:
             assert weights.lora is not None
             model.write_adapter(stream, weights.lora, weights.read_adapter, about)

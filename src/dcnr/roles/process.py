@@ -149,7 +149,7 @@ def process_in(home: Path, quiet: bool = False) -> Iterator[tuple[HomeFolder, Ev
     child = supervised()
     if child:
         end_with_parent()
-    protect_user_folders()
+    protect_user_folders(thorough=not child)
     with files.private_by_default(), contextlib.closing(HomeFolder(home)) as folder:
         # A supervised process writes stderr to an unlimited file, so log only warnings there. The home has the full log.
         yield folder, logs.configure(folder.path, console=logging.WARNING if child or quiet else logging.INFO)

@@ -16,10 +16,11 @@ def state_folder() -> Path:
     return machine.state_folder(os.environ)
 
 
-def protect_user_folders() -> None:
-    """Closes this user's folders for state and caches to other accounts. They only have files of DCNR."""
+def protect_user_folders(*, thorough: bool = False) -> None:
+    """Closes this user's folders for state and caches to other accounts. They only have files of DCNR. ``thorough`` also
+    finds open files in closed folders, which takes too long for every command."""
     for folder in (state_folder(), machine.cache_folder(os.environ)):
-        files.make_private(folder)
+        files.make_private(folder, thorough=thorough)
 
 
 def client_key() -> Path:

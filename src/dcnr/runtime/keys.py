@@ -185,7 +185,7 @@ def _read_private(path: Path, make: Callable[[], bytes]) -> bytes:
 
 def _create_private(path: Path, data: bytes) -> None:
     """Write a new file that only its owner may read."""
-    with open_file(path, "xb", private=True) as file:
+    with open_file(path, "xb") as file:
         try:
             os.write(file.fileno(), data)
             files.sync_file(file.fileno())

@@ -492,7 +492,7 @@ class LocalNetwork:
         if without is not None:
             environment = {key: value for key, value in environment.items() if not key.startswith(without)}
         loaded = computing(self._threads, "--portable" in arguments) if arguments[0] == "pnode" else ORCHESTRATOR
-        with open_file(home / "stderr.log", "ab", private=True) as log:
+        with open_file(home / "stderr.log", "ab") as log:
             log_from = log.tell()
             process = FORK_SERVERS.popen(self.main, [*arguments, "--home", str(home)], environment, log, loaded)
         lines: queue.Queue[bytes] = queue.Queue(1)

@@ -75,7 +75,7 @@ def _still_runs(process: int, file: int) -> bool:
 def lock_home(path: Path) -> int:
     from dcnr.platform.process_start import start_of
 
-    file = files.open_descriptor(path, os.O_RDWR | os.O_CREAT, private=True)
+    file = files.open_descriptor(path, os.O_RDWR | os.O_CREAT)
     try:
         lock(file, path)
     except BlockingIOError:

@@ -21,5 +21,7 @@ def protect_home(home: Path) -> None:
     patterns = (*OWN_NAMES, *PERSISTED, *LOGS, *_OF_OTHER_ROLES)
     entries = list(home.iterdir())
     own = [entry for entry in entries if any(map(entry.match, patterns))]
-    for path in (*own, home) if own == entries else own:
-        files.make_private(path)
+    for path in own:
+        files.make_private(path, thorough=True)
+    if own == entries:
+        files.make_private(home)

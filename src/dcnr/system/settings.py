@@ -172,5 +172,5 @@ def save(home: Path, settings: Mapping[str, Any]) -> None:
     """Replaces the settings of a home. Raises :class:`UsageError` for an invalid limit, and ``OSError``."""
     parse_limits(settings)
     files.make_private_folder(home)
-    with replacing(home / SETTINGS, durable=True, private=True) as file:
+    with replacing(home / SETTINGS, durable=True) as file:
         file.write(json.dumps(settings).encode())

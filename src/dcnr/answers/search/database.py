@@ -45,6 +45,7 @@ def transaction(file: Path) -> Iterator[sqlite3.Connection]:
 def _connect(file: Path) -> sqlite3.Connection:
     """Opens a file; read-only if its disk is full, because even a reader of a write-ahead log has to create an index of that log."""
     db = sqlite3.connect(file, timeout=60)
+    files.make_private(file)  # SQLite gives this file's mode to its write-ahead log.
     try:
         db.executescript("PRAGMA synchronous = NORMAL; PRAGMA secure_delete = OFF; PRAGMA cache_size = -32000")
     except sqlite3.Error as error:

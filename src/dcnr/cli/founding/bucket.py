@@ -61,7 +61,7 @@ async def take_key(url: str) -> tuple[bytes, ...]:
     community, seed = await stored_community(store), await read(store, HANDOVER)
     own, waiting = open_identity(_key_file()).key.hex(), PrivateKey(seed).key.hex() if seed else ""
     if seed and own not in community.orchestrators and waiting in community.orchestrators:
-        with replacing(_key_file(), durable=True, private=True) as file:
+        with replacing(_key_file(), durable=True) as file:
             file.write(seed)
         own = waiting
     if own not in community.orchestrators:

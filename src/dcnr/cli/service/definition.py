@@ -111,7 +111,7 @@ class Service:
 
     def save(self) -> None:
         files.make_private_folder(self.file.parent)
-        with replacing(self.file, durable=True, private=True) as file:
+        with replacing(self.file, durable=True) as file:
             file.write(json.dumps(asdict(self), indent=1).encode())
 
 

@@ -17,6 +17,7 @@ from typing import IO
 from dcnr.cli.service.definition import RESTART_S, STOP_S, THIS_VERSION, Service, load
 from dcnr.cli.show.output import EXIT_USAGE
 from dcnr.platform import processes
+from dcnr.platform.durable import open_file
 from dcnr.system.home_lock import lock_home, named_user
 
 LOG = "output.log"
@@ -30,7 +31,7 @@ class Detached:
     """The :class:`~dcnr.cli.service.manager.Manager` that needs nothing of the system."""
 
     def start(self, service: Service) -> None:
-        with service.file.with_name(LOG).open("ab") as log:
+        with open_file(service.file.with_name(LOG), "ab") as log:
             subprocess.Popen(
                 [*service.program, "service", "watch", str(service.file)],
                 stdin=subprocess.DEVNULL,

@@ -18,7 +18,7 @@ _UNSUPPORTED = frozenset({errno.EINVAL, errno.ENOLCK, errno.ENOTSUP, errno.ENOSY
 _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
-def open_descriptor(path: Path | str, flags: int, *, private: bool = False) -> int:
+def open_descriptor(path: Path | str, flags: int, *, private: bool = True) -> int:
     """Opens a binary file, which may be renamed or deleted while it is open. If it is new and ``private``, only its owner has access."""
     return os.open(path, flags, 0o600 if private else 0o666)
 
@@ -30,12 +30,14 @@ def make_private_folder(folder: Path) -> None:
     folder.mkdir(mode=0o700, exist_ok=True)
 
 
-def make_private(path: Path) -> None:
+def make_private(path: Path, *, thorough: bool = False) -> None:
     """Takes all access from other accounts, if they have any: to a file, or to a folder and all in it. It does what the file system allows,
-    and raises nothing. Links below ``path`` are not followed."""
+    and raises nothing. Links below ``path`` are not followed. A folder that is closed already is only searched if
+    ``thorough`` is set."""
     with contextlib.suppress(OSError):
         found = path.stat()
-        if found.st_mode & _OTHERS and found.st_uid == os.geteuid() and not found.st_mode & stat.S_ISVTX:
+        is_due = thorough or found.st_mode & _OTHERS
+        if is_due and found.st_uid == os.geteuid() and not found.st_mode & stat.S_ISVTX:
             for folder, folders, names in os.walk(path):
                 for name in (*folders, *names):
                     _close(os.path.join(folder, name))

@@ -76,7 +76,7 @@ class _SecurityAttributes(ctypes.Structure):
     _fields_ = (("size", DWORD), ("descriptor", LPVOID), ("inherit", BOOL))
 
 
-def open_descriptor(path: Path | str, flags: int, *, private: bool = False) -> int:
+def open_descriptor(path: Path | str, flags: int, *, private: bool = True) -> int:
     """Opens a binary file. The C library's ``open`` would neither let others delete the file nor create it with an access control list."""
     access = _ACCESS[flags & (os.O_WRONLY | os.O_RDWR)]
     attributes = byref(_owner_only()) if private else None
@@ -91,8 +91,9 @@ def make_private_folder(folder: Path) -> None:
         _create_folder(str(long_path(folder)), byref(_owner_only(inherited=True)))
 
 
-def make_private(path: Path) -> None:
-    """Gives a path the list of a private folder, unless it has a protected one. The system passes it on to all that inherits from it."""
+def make_private(path: Path, *, thorough: bool = False) -> None:
+    """Gives a path the list of a private folder, unless it has a protected one. The system passes it on to all that inherits from it,
+    so ``thorough`` changes nothing."""
     name, needed, control = str(long_path(path)), DWORD(), WORD()
     descriptor, entries = ctypes.create_string_buffer(_DESCRIPTOR_BYTES), LPVOID()
     with contextlib.suppress(OSError):

@@ -194,5 +194,5 @@ def _validity_of(pem: bytes) -> Validity:
 
 
 def _write(path: Path, data: bytes) -> None:
-    with replacing(path, durable=True, private=True) as file:
+    with replacing(path, durable=True) as file:
         file.write(data)

@@ -164,6 +164,6 @@ class LanHttps:
 
     def _write(self, path: Path, content: bytes) -> bytes:
         files.make_private_folder(self._folder)
-        with replacing(path, durable=True, private=True) as file:
+        with replacing(path, durable=True) as file:
             file.write(content)
         return content
