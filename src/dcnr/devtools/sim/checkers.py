@@ -716,6 +716,8 @@ class SessionChecker:
 
     def _opened(self, message: m.OpenMicrobatch) -> None:
         """Check BoundedConserved: no more microbatches are in flight than the window allows."""
+        if message.instance < self._open_instance:
+            return  # A deposed owner's, which must not reset the count of the current placement.
         if message.instance != self._open_instance:
             self._open_instance, self._open = message.instance, {}
             placement = {v: str(s.peer) for v, s in self._placements[message.instance].placement.items()}

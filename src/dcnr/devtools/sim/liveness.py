@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from dcnr.devtools.sim.process import Process
 from dcnr.devtools.sim.timeline import Timeline
 from dcnr.devtools.sim.violation import Violation
-from dcnr.ids import SessionId, is_temporary
+from dcnr.ids import PeerId, SessionId, is_temporary
 from dcnr.protocol import messages as m
 from dcnr.session.log import Entry, Kind
 from dcnr.training.recipe import Recipe
@@ -32,6 +32,7 @@ class _PeerSnapshots:
     """Progress of a session's peer snapshots since its owner or placement last changed."""
 
     recipe: Recipe
+    owner: PeerId
     began_us: float = math.inf
     """Time at which the session began its first step after its owner or placement last changed."""
     requested_us: int | None = None
@@ -129,7 +130,7 @@ class LivenessChecker:
     def entry(self, session: SessionId, entry: Entry, recipe: Recipe) -> None:
         """Reset the tracking of peer snapshots if a log entry changes the session's owner or placement."""
         if entry.kind not in (Kind.COMMIT, Kind.DROP, Kind.INVALIDATE):
-            self._snapshots[session] = _PeerSnapshots(recipe)
+            self._snapshots[session] = _PeerSnapshots(recipe, entry.author.peer)
 
     def sent(self, process: Process, message: m.Message) -> None:
         match message:
@@ -160,6 +161,8 @@ class LivenessChecker:
         """Check MarksWhole: a requested peer snapshot completes, and the next one is requested as soon as it is due."""
         snapshots, world = self._snapshots[session], self._world
         self._opened_step[session] = step
+        if owner.peer != snapshots.owner:
+            return  # It is deposed, and its steps say nothing about the schedule of its successor.
         if snapshots.began_us == math.inf:
             snapshots.began_us, snapshots.step = world.now_us, max(snapshots.step, step)
             return
