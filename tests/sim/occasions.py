@@ -410,3 +410,19 @@ def questions_beside_a_guest(plan: Scenario) -> Scenario:
     """The only trusted PNode has a queue, and a replica is killed."""
     killed = fault("answering", "token", 5, duration_us=20 * SECOND_US)
     return a_guest_and_a_member(plan, killed, questions=30)
+
+
+def _with_twins(plan: Scenario, *faults: ScenarioFault, **changes: Any) -> Scenario:
+    """Trusted PNodes, of which two compute each stage. Peer snapshots are frequent, and the only checkpoint is the last."""
+    recipe = _recipe(plan, 10, redundancy=2, gradient_bits=0, delay=0)
+    community = {"pnodes": 4, "community": True, "trusted": 4, "scatter": False}
+    return calm(plan, *faults, recipe=recipe, limits=_limits(plan), **community, **changes)
+
+
+def owner_of_twins_dies(plan: Scenario) -> Scenario:
+    """The audits have settled steps whose reports the hosts still repeat to the next owner."""
+    return _with_twins(plan, fault("orchestrator", "step", 6))
+
+
+def links_of_twins_break(plan: Scenario) -> Scenario:
+    return _with_twins(plan, breaks_us=tuple(range(SECOND_US, 12 * SECOND_US, 370_000)))

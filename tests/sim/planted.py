@@ -761,4 +761,20 @@ PLANTED = (
         "Questions",
         occasion=o.questions_beside_a_guest,
     ),
+    _bug(
+        "a new owner waits for receipts of twins that its predecessor has settled",
+        "dcnr.orchestrator.audit.pipeline.twins",
+        "return min((step for peer, step in self._claims if peer == host), default=0)",
+        "return self._agreed.get(host, 0) + 1",
+        "LiveAndCalm",
+        occasion=o.owner_of_twins_dies,
+    ),
+    _bug(
+        "finished microbatches are opened again on a new link",
+        "dcnr.orchestrator.steps.microbatches",
+        "for key in self._opened.keys() - still_open:",
+        "for key in ():",
+        "LiveAndCalm",
+        occasion=o.links_of_twins_break,
+    ),
 )  # fmt: skip

@@ -72,6 +72,7 @@ class PipelineParallel(Strategy):
             self._open(steps, *steps.open())
 
     def _open(self, steps: StepMachine, step: int, microbatch: int) -> None:
+        self._microbatches.keep_only(steps.still_open())
         self._microbatches.open(self._session.state, step, microbatch, done_step=steps.closed_step)
 
     def handle(self, peer: PeerId, message: m.Message) -> None:
@@ -92,8 +93,7 @@ class PipelineParallel(Strategy):
             case m.Done():
                 if steps.host(report.segment) == peer:
                     steps.squares(report.step, report.microbatch, ((v.name, v.value) for v in report.squares))
-                    if steps.done(report.segment, report.step, report.microbatch, report.forward_s, report.backward_s):
-                        self._microbatches.done(report.step, report.microbatch)
+                    steps.done(report.segment, report.step, report.microbatch, report.forward_s, report.backward_s)
                 return
             case m.Loss():
                 if session.has(peer, report.vnode):
@@ -154,9 +154,11 @@ class PipelineParallel(Strategy):
         self._rebalancing.start()
 
     def repeat_to(self, host: PeerId) -> None:
-        steps = self._session.steps
-        for step, scale in steps.closed() if steps is not None else ():
+        if (steps := self._session.steps) is None:
+            return
+        for step, scale in steps.closed():
             self._send_close(host, step, scale)
+        self._microbatches.keep_only(steps.still_open())
         self._microbatches.repeat_to(host)
 
     def was_replaced(self, peer: PeerId) -> bool:

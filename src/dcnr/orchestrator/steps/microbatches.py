@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from dcnr.ids import PeerId, SessionId, VNodeId
 from dcnr.model.network import Network
 from dcnr.orchestrator.effects import Effects
@@ -70,9 +72,10 @@ class OpenMicrobatches:
         else:
             self._effects.emit("task_refused", self._id, {"peer": peer, "reason": answer.reason})
 
-    def done(self, step: int, microbatch: int) -> None:
-        self._opened.pop((step, microbatch), None)
-        self._waiting.pop((step, microbatch), None)
+    def keep_only(self, still_open: Collection[tuple[int, int]]) -> None:
+        """Forget the finished microbatches. A host that got one again would take it for a new one, which never ends."""
+        for key in self._opened.keys() - still_open:
+            del self._opened[key], self._waiting[key]
 
     def repeat_to(self, peer: PeerId) -> None:
         """Resend the unacknowledged open microbatches on a host's new link."""

@@ -60,7 +60,7 @@ class Twins:
     def resume_from(self, done_step: int) -> None:
         """Resumes comparing hosts with their twins after a takeover. Both resend their receipts of the steps that audits may still need."""
         for host in self.pairs:
-            first = min((step for peer, step in self._claims if peer == host), default=done_step + 1)
+            first = self._next_step(host) or done_step + 1
             self._agreed[host] = max(self._agreed[host], min(done_step, first - 1))
             self._compare(host)
 
@@ -104,7 +104,7 @@ class Twins:
         while not self._deciding and host in self.pairs:
             if not self._replacing.isdisjoint((host, self.pairs[host].peer)):
                 return
-            step = self._agreed.get(host, 0) + 1
+            step = self._next_step(host)
             claims = self._claims.get((host, step), {})
             if len(claims) < 2:
                 if claims and host not in self._waits:
@@ -120,6 +120,11 @@ class Twins:
             self._agreed[host], self._agreed_at[host] = step, self._effects.now
             self._session.confirmed()
 
+    def _next_step(self, host: PeerId) -> int:
+        """The oldest step of a pair with an uncompared receipt; 0 = there is none. Receipts arrive in order, so a step that both have
+        left out was settled by a previous owner."""
+        return min((step for peer, step in self._claims if peer == host), default=0)
+
     async def _wait(self, host: PeerId, step: int) -> None:
         """Waits for a pair's second receipt of a step, and drops the straggler if it takes much longer than the first."""
         await self._effects.pause(self._patience_s(host))
@@ -127,7 +132,7 @@ class Twins:
         if host not in self.pairs:
             return
         signed = self._claims.get((host, step), {})
-        if len(signed) == 1 and not self._deciding and step == self._agreed.get(host, 0) + 1:
+        if len(signed) == 1 and not self._deciding and step == self._next_step(host):
             (late,) = {host, self.pairs[host].peer} - signed.keys()
             self._effects.emit("twin_late", self._id, {"peer": late, "step": step})
             self.lost(late)
