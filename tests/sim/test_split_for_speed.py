@@ -213,7 +213,7 @@ def test_explain_shows_the_comparison(monkeypatch: pytest.MonkeyPatch, capsys: p
     found = json.loads(capsys.readouterr().out)
     assert found["split_for_speed"]
     assert 10 < found["split"]["first_token_s"] < 12
-    with pytest.raises(UnknownName, match="there is no model 'other' to serve"):
+    with pytest.raises(UnknownName, match="there is no PNode, session or model 'other'"):
         explain.explain("other")
     with pytest.raises(UnknownName, match="no gateway or chat uses a model 'unused'"):
         explain.explain("unused")
