@@ -76,12 +76,12 @@ def test_no_file_has_the_name_or_a_text_also_at_a_standby_that_was_off(processes
     club.copied(north, south)
     south.kill()
 
+    run("train", "current", "--data", "community-v1", "--lora", "--name", "long", "--steps", 9999, "--detach")
     assert "frozen datasets" in run("people", "remove", "Cemil", "--withdraw").stderr
     assert "waits for vote 1" in run("people", "erase", "Cemil", "--yes", code=1).stderr
     run("vote", "close")
-    run("train", "current", "--data", "community-v1", "--lora", "--name", "long", "--steps", 9999, "--detach")
-    assert "waits for the session long" in run("people", "erase", "Cemil", "--yes", code=1).stderr
-    run("session", "stop", "long")
+    until(lambda: "has been withdrawn" in run("session", "show", "long").stdout)
+    assert "has been withdrawn" in run("train", "current", "--data", "community-v1", "--lora", code=1).stderr
     assert "needs --yes" in run("people", "erase", "Cemil", code=2).stderr
     plan = json.loads(run("people", "erase", "Cemil", "--json").stdout)
     remains = post(http, ana, "organize/erasure", person=plan["person"], confirmed=[*plan["datasets"]])["remains"]
