@@ -63,7 +63,7 @@ def test_one_liar_changes_no_bit_of_a_session_with_twins(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", CONSTANT)
 def test_audits_find_a_constant_liar_and_undo_what_it_did(kind: str) -> None:
-    outcome = run_seed(48, change=lambda plan: replace(lying(kind, 48)(plan), faults=(), auditors_only=True))
+    outcome = run_seed(54, change=lambda plan: replace(lying(kind, 54)(plan), faults=(), auditors_only=True))
     assert (outcome.violation, outcome.stats["wrong_at_end"], len(outcome.stats["quarantined"])) == ("", 0, 1)
 
 
