@@ -36,6 +36,12 @@ def is_of_removed(directory: Directory, machine: str, invites: Collection[str]) 
     return any(invite in person.invites for person in directory.removed.values() for invite in invites)
 
 
+def removed_have_machines(directory: Directory) -> bool:
+    """Whether :func:`is_of_removed` may hold for any machine."""
+    owners = {ownership.person for ownership in directory.machines.values()}
+    return any(person.invites or person.id in owners for person in directory.removed.values())
+
+
 def _person_with(directory: Directory, machine: str, state: str) -> str:
     ownership = directory.machines.get(machine)
     if ownership is None or ownership.state != state:

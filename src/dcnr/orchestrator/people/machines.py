@@ -64,6 +64,8 @@ class Machines:
                 continue
             if self.community.reader(PeerId(lending.machine), invite) == GUEST:
                 await self.admissions.append({"peer": "*", "invite": invite, "undo": False})
+        if not (self.community.blocked or self.community.revoked or machines.removed_have_machines(directory)):
+            return  # No copy can have lapsed, and finding them lists the store's invites.
         for copy in await self.admissions.copies():
             if copy.peer not in self.community.blocked and await self._has_lapsed(copy):
                 await self.admissions.append({"peer": copy.peer, "invite": "", "undo": False})
