@@ -242,5 +242,5 @@ def test_states_are_kept_earlier_if_hosts_cannot_keep_what_they_receive(
         )
         return replace(calm(plan, 4), recipe=recipe, second=None, limits=limits)
 
-    assert run_seed(1, change=crowded).violation == ""
+    assert run_seed(4, change=crowded).violation == ""
     assert (results["passed"] > 10) == (urgent_factor < math.inf)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
@@ -16,7 +17,7 @@ from dcnr.orchestrator.inference.claims import TrainingClaims
 from dcnr.orchestrator.inference.turns import Turns
 from dcnr.planning.recommended import FOR_COMMUNITIES, unquantized
 from tests.sim.test_split_liars import Edit, plant
-from tests.sim.tight_memory.plan import LORA, Plan
+from tests.sim.tight_memory.plan import LORA, Plan, draw_plan
 from tests.sim.tight_memory.scenario import Run
 from tests.week.sizes import LONGEST_EXAMPLE_TOKENS, PROPOSED, PROPOSED_MEMORY_MIB
 
@@ -33,11 +34,6 @@ PLANTED: dict[str, tuple[int, str, Edit]] = {
         274,
         "Finishes",
         (Turns._interrupt, "max(turn.steps.setdefault(owner.id, owner.done_step()), base_step + 1)", "0"),
-    ),
-    "a session yields before its newest checkpoint is audited": (
-        13,
-        "KeepsSteps",
-        (Turns._interrupt, "owner.audits.is_settling(ENDLESS)", "False"),
     ),
     "no promise": (107, "Finishes", (Turns.advance, "!= nodes.promised, promised", "!= nodes.promised, {}")),
     "an auditor gets no turn": (106, "Answers", (AuditorSet._yielding_bytes, "return size_bytes", "return 0")),
@@ -80,6 +76,15 @@ def test_a_planted_bug_in_the_division_of_memory_is_found(bug: str, monkeypatch:
     plant([edit], monkeypatch)
     with pytest.raises(Violation, match=f"{invariant}: "):
         run([seed])
+
+
+def test_a_session_yields_only_when_its_newest_checkpoint_is_audited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In this plan, a pipeline with an untrusted stage takes turns with a model, and its audits lag behind its checkpoints."""
+    plan = draw_plan(random.Random(13))
+    assert Run(0, plan).run()["turn_over"]
+    plant([(Turns._interrupt, "owner.audits.is_settling(ENDLESS)", "False")], monkeypatch)
+    with pytest.raises(Violation, match="KeepsSteps: "):
+        Run(0, plan).run()
 
 
 def test_the_proposed_laptop_serves_audits_votes_and_trains_without_turns() -> None:
