@@ -77,6 +77,7 @@ def test_no_file_has_the_name_or_a_text_also_at_a_standby_that_was_off(processes
     south.kill()
 
     run("train", "current", "--data", "community-v1", "--lora", "--name", "long", "--steps", 9999, "--detach")
+    assert "the session long" in run("people", "erase", "Cemil", "--yes", code=1).stderr
     assert "frozen datasets" in run("people", "remove", "Cemil", "--withdraw").stderr
     assert "waits for vote 1" in run("people", "erase", "Cemil", "--yes", code=1).stderr
     run("vote", "close")
