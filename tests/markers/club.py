@@ -64,6 +64,11 @@ class MarkedClub(Club):
         with mock.patch.dict(os.environ, {tap.TAP: str(self._tap(name))}):
             self.machines[name] = self.start_pnode(name, *options, invite=self._invites.get(name))
         until(lambda: (node := self.node(name)) and node.colour == "green")
+        until(lambda: self._security(name).machine)  # Until its admission is saved, a sweep would call as a stranger.
+
+    def _security(self, name):
+        folder = self.processes.folder
+        return client_security(parse_invite(self.invite), folder.parent / name / "key", folder / name)
 
     def node(self, name):
         nodes = call(self.server, m.ListNodes()).nodes
@@ -162,8 +167,7 @@ class MarkedClub(Club):
 
     def found_by_rpcs(self, name, *people):
         """Returns the markers that a modified program on this machine gets from all servers, also with these people's keys."""
-        folder = self.processes.folder
-        security = client_security(parse_invite(self.invite), folder.parent / name / "key", folder / name)
+        security = self._security(name)
         known = [*self.known, *(values | {"key": self.keys[one]} for one in people for values in self.known[:2])]
         servers = [child.listen for child in self.running()]
         rows = [one.SerializeToString() for one in self.rows]
